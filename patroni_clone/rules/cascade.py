@@ -9,7 +9,7 @@ from ..domain.tags import Tags
 def source(cluster: Cluster, name: str, tags: Tags) -> Member | None:
     """The member that this one streams from; None: from the leader. Members that name each other in a circle would get
     no WAL at all, so each of them streams from the leader."""
-    found = _named(cluster, name, tags)
+    found = _named(cluster, name, tags) if tags.replicatefrom else None
     return None if found is None or in_circle(cluster, name, tags) else found
 
 

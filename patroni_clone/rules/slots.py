@@ -131,9 +131,8 @@ def _given_up(obs: Observation) -> list[SlotInfo]:
     the share is free. Where it does not stream from, its slot is for a failover only: there one that streams too slowly
     loses it, too, or the disks of all members were full at once, and nobody could take over."""
     room, end = obs.vitals.rooms.get("wal"), obs.server.position
-    if room is None or obs.pause:
+    if room is None or obs.pause or room.free >= (share := room.total // _ROOM_SHARE):
         return []
-    share = room.total // _ROOM_SHARE
     since = obs.now - obs.dynamic.timing.ttl * (1 if room.free < share // 2 else 10)
     members = {*obs.memory.slots_seen, *(slot_name(m.name) for m in obs.cluster.members)} - obs.dynamic.slots.keys()
     needed = {slot_name(m.name) for m in _followers(obs, list(obs.cluster.members))}
@@ -143,7 +142,7 @@ def _given_up(obs: Observation) -> list[SlotInfo]:
     much = min(share, max(room.free, share // _LITTLE))  # a disk may have less than the share free at rest
     found = [obs.server.slots[name] for name in unused]
     kept = [_kept_later(obs, slot) if slot.name in later else end - (slot.restart_lsn or 0) for slot in found]
-    return [slot for slot, size in zip(found, kept, strict=True) if room.free < share and size > much]
+    return [slot for slot, size in zip(found, kept, strict=True) if size > much]
 
 
 def _kept_later(obs: Observation, slot: SlotInfo) -> int:

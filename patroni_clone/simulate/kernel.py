@@ -27,6 +27,7 @@ class Kernel:
         self._sequence = 0
         self.hub = getcurrent()
         self.stopped = False
+        self._end = 0.0
 
     def at(self, time: float, function: Callable[[], None]) -> None:
         self._sequence += 1
@@ -37,12 +38,20 @@ class Kernel:
         heapq.heappush(self._heap, (self.now + (seconds if seconds > 0 else 0.0), self._sequence, function))
 
     def run_until(self, end: float) -> None:
-        heap, pop = self._heap, heapq.heappop
+        heap, pop, self._end = self._heap, heapq.heappop, end
         while heap and heap[0][0] <= end and not self.stopped:
             self.now, _, function = pop(heap)
             function()
         if not self.stopped:
             self.now = end
+
+    def skipped(self, seconds: float) -> bool:
+        """Let the time pass for the greenlet that runs, if nothing else happens meanwhile. That saves two switches."""
+        then, heap = self.now + seconds, self._heap
+        if seconds <= 0 or then > self._end or self.stopped or (heap and heap[0][0] <= then):
+            return False
+        self.now = then
+        return True
 
 
 class Host:
@@ -109,8 +118,13 @@ class Host:
 
     def sleep(self, seconds: float) -> None:
         """Suspend the calling greenlet for `seconds` of this host's clock."""
-        self.after(seconds, partial(self.resume, getcurrent(), self.incarnation))
-        self.kernel.hub.switch()
+        if not self.skipped(seconds):
+            self.after(seconds, partial(self.resume, getcurrent(), self.incarnation))
+            self.kernel.hub.switch()
+
+    def skipped(self, seconds: float) -> bool:
+        """See `Kernel.skipped`. A greenlet that is being killed, or whose host has frozen, has to wait."""
+        return getcurrent() in self._greenlets and not self.frozen and self.kernel.skipped(seconds / self.rate)
 
     def when_running(self, function: Callable[[], None]) -> None:
         """Call it now, or when the host thaws."""
@@ -133,10 +147,10 @@ class Host:
         self.incarnation += 1
         self.frozen = False
         self._deferred.clear()
-        for thread in list(self._greenlets):
+        threads, self._greenlets = self._greenlets, set()
+        for thread in threads:
             if thread is not getcurrent():
                 thread.throw(GreenletExit)
-        self._greenlets.clear()
 
 
 class SimLock(AbstractContextManager["SimLock"]):
@@ -179,7 +193,7 @@ class SimAlarm:
             self._host.kernel.after(0.0, waiter)
 
     def wait(self, seconds: float) -> bool:
-        if not self._set and seconds > 0:
+        if not self._set and seconds > 0 and not self._host.skipped(seconds):
             host = self._host
             me = self._waiter = partial(host.resume, getcurrent(), host.incarnation)
             host.after(seconds, partial(self._timed_out, me))
