@@ -39,7 +39,12 @@ _PAUSED = "the cluster was paused, and no other member would take over"
 
 def give_way(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
     """Hand over, or call it off. Returns whether the loop is to run a cycle at once."""
-    return _WAYS[procedure.way](procedure, state, task)
+    try:
+        return _WAYS[procedure.way](procedure, state, task)
+    except Exception:
+        if not state.lease.handed_over:  # without a pause each cycle would begin it again, and renew the lock
+            _called_off(state, "the attempt has failed")
+        raise
 
 
 class _Beside(CriticalTask):

@@ -222,8 +222,12 @@ def _all_well(world: World) -> SimNode | None:
 
 def _another_leads_in_time(world: World, leader: SimNode) -> SimNode:
     """The patience, a second one if nobody has all WAL, and ttl for members that let others go first."""
-    patience = Dynamic(world.dynamic).unable_after * 2.0 ** world.changes_of_leader()
+    dynamic = Dynamic(world.dynamic)
+    patience = dynamic.unable_after * 2.0 ** world.changes_of_leader()
     limit = 2 * patience + 3 * world.ttl + _HAND_OVER_SECONDS
+    others = [n for n in world.nodes.values() if n is not leader and n.disk.kind == "able" and _can_lead(world, n)]
+    if others and all(n.disk.all_crashes >= dynamic.unable_crashes for n in others):
+        limit += dynamic.unable_within  # so long their own crashes count against them
     leading = _written_within(world, limit)
     if leading is None:
         world.fail(

@@ -186,3 +186,14 @@ def test_a_leader_whose_disk_also_holds_up_the_monitoring_gives_way(monkeypatch:
     world.run(60.0)
     assert leader(world) is not node
     assert leader(world).server.writable
+
+
+def test_a_leader_whose_hand_over_raises_does_not_keep_the_lock() -> None:
+    """Its crashes make it give way, for which its server has to start read-only."""
+    world = settled(unable_primary={"crashes": 1})
+    node = leader(world)
+    node.server.crash()
+    node.server.fail(*FULL_DISK)
+    world.run(60.0)
+    assert leader(world) is not node
+    assert leader(world).server.writable
