@@ -10,7 +10,7 @@ from typing import Any
 from ..dcs import DcsError
 from ..domain.able import told
 from ..domain.cluster import Member
-from ..domain.model import Consent, FailsafePing, PeerAnswer
+from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState
 from ..domain.tags import Tags
 from ..domain.timing import Timing, adjusted
 from ..domain.upgrading import Examination, unexamined
@@ -113,7 +113,13 @@ class SimPeers:
             return PeerAnswer(name, "no answer")
         snapshot = node.server.live_status()
         if snapshot.in_recovery is None:
-            return PeerAnswer(name, "the server is down", uninitialized=node.server.data is None)
+            return PeerAnswer(
+                name,
+                "the server is down",
+                uninitialized=node.server.data is None,
+                starting=snapshot.state is PgState.STARTING,
+                start_failed=snapshot.state is PgState.START_FAILED,
+            )
         status = node.loop.status()
         return PeerAnswer(
             *(name, None, snapshot.in_recovery, snapshot.position, snapshot.timeline),
