@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import gc
 import os
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 try:
-    from msgspec import Struct, field
     from msgspec.structs import replace
 except ModuleNotFoundError as missing:
     print(f"error: {missing.name} is not installed. In a checkout: pip install '.[simulate]'", file=sys.stderr)
@@ -22,115 +18,14 @@ except ModuleNotFoundError as missing:
 from ..domain.timing import adjusted
 from ..system import console
 from ..system.arguments import Parser
-from . import settings
+from .batch import MODES as MODES  # programs import the modes, plans and runs here
+from .batch import TIMERS
+from .batch import Plan as Plan
+from .batch import Run as Run
+from .batch import run as run
+from .batch import runs as runs
 
-MODES: Mapping[str, Mapping[str, Any]] = {
-    "async": {},
-    "sync": {"synchronous_mode": True},
-    "strict": {"synchronous_mode": True, "synchronous_mode_strict": True},
-    "quorum": {"synchronous_mode": "quorum"},
-    "failsafe": {"failsafe_mode": True},
-    "standby": {"standby_cluster": {"host": "outside", "port": 5432}},
-    "unable": {"unable_primary": {"mode": "on", "after": 10}},
-    "unable-sync": {"unable_primary": {"mode": "on", "after": 10}, "synchronous_mode": True},
-    "unable-quorum": {"unable_primary": {"mode": "on", "after": 10}, "synchronous_mode": "quorum"},
-    "any": {},
-}
-"""What the dynamic configuration has beside the timers. `any`: whatever `settings` draws from the seed."""
-_TIMERS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 _SHOWN_LINES = 80  # of the timeline of a failure, unless --trace asks for all of it
-
-
-class Run(Struct, frozen=True):
-    """The outcome of one seed."""
-
-    seed: int
-    problem: str | None
-    """The broken invariant."""
-    seconds: float
-    """Simulated time."""
-    timeline: tuple[str, ...] = ()
-    """Empty unless asked for, or an invariant is broken."""
-    cpu: float = 0.0
-    """Seconds of processor time."""
-
-
-class Plan(Struct, frozen=True):
-    """What is simulated."""
-
-    nodes: int = 3
-    mode: str = "async"
-    """A key of `MODES`."""
-    minutes: float = 2.0
-    """How long faults happen in each history."""
-    trace: bool = False
-    """Keep the whole timeline."""
-    timers: Mapping[str, int] = field(default_factory=dict)
-    """Seconds of ttl, loop_wait and retry_timeout where they differ from the usual ones."""
-    drift: float = 0.001
-    """The fraction by which a clock may run fast or slow."""
-    focus: str | None = None
-    """A fault that happens every second time."""
-
-    @property
-    def dynamic(self) -> dict[str, Any]:
-        """The dynamic configuration of the cluster, as far as it is the same for all seeds."""
-        return {**_TIMERS, **self.timers, **MODES[self.mode]}
-
-    def configuration(self, seed: int) -> dict[str, Any]:
-        """The dynamic configuration of the cluster in one history."""
-        return {**settings.drawn(seed), **self.timers} if self.mode == "any" else self.dynamic
-
-
-def run(plan: Plan, seed: int) -> Run:
-    """One history."""
-    begun = time.process_time()
-    outcome = _history(plan, seed)
-    gc.collect(0)  # a world is full of reference cycles, and the automatic collection is rare
-    return replace(outcome, cpu=time.process_time() - begun)
-
-
-def _history(plan: Plan, seed: int) -> Run:
-    from .history import simulate
-    from .invariants import Violation
-
-    try:
-        world = simulate(
-            seed,
-            nodes=plan.nodes,
-            minutes=plan.minutes,
-            trace=plan.trace,
-            dynamic=plan.configuration(seed),
-            drift=plan.drift,
-            focus=plan.focus,
-        )
-    except Violation as violation:
-        world = violation.args[1]
-        return Run(seed, str(violation.args[0]), world.kernel.now, tuple(world.timeline))
-    return Run(seed, None, world.kernel.now, tuple(world.timeline) if plan.trace else ())
-
-
-def _work(task: tuple[Plan, int]) -> Run:
-    return run(*task)
-
-
-def _prepare_process() -> None:
-    """Exempt what is loaded now from garbage collection; a history makes many short-lived values and few cycles."""
-    from . import history  # noqa: F401
-
-    gc.freeze()
-    gc.set_threshold(1_000_000)
-
-
-def runs(plan: Plan, seeds: Sequence[int], jobs: int) -> Iterator[Run]:
-    """The outcomes in the order of the seeds, from `jobs` processes side by side."""
-    tasks = [(plan, seed) for seed in seeds]
-    if jobs <= 1:
-        _prepare_process()
-        yield from map(_work, tasks)
-        return
-    with ProcessPoolExecutor(jobs, initializer=_prepare_process) as pool:
-        yield from pool.map(_work, tasks, chunksize=max(1, min(20, len(tasks) // (4 * jobs))))
 
 
 def argument_parser() -> argparse.ArgumentParser:
@@ -151,7 +46,7 @@ def argument_parser() -> argparse.ArgumentParser:
         help="kind of cluster (default async); any: settings drawn from the seed",
     )
     parser.add_argument("--minutes", type=float, default=2.0, metavar="M", help="of faults in a history (default 2)")
-    for name, seconds in _TIMERS.items():
+    for name, seconds in TIMERS.items():
         flag = f"--{name.replace('_', '-')}"
         parser.add_argument(flag, type=int, metavar="S", help=f"seconds of the cluster's {name} (default {seconds})")
     parser.add_argument("--drift", type=float, default=0.001, metavar="X", help="of clocks, a fraction (default 0.001)")
@@ -178,7 +73,7 @@ def _arguments(argv: Sequence[str] | None) -> argparse.Namespace:
 
 
 def _plan(options: argparse.Namespace) -> Plan:
-    timers = {name: getattr(options, name) for name in _TIMERS if getattr(options, name) is not None}
+    timers = {name: getattr(options, name) for name in TIMERS if getattr(options, name) is not None}
     return Plan(options.nodes, options.mode, options.minutes, options.trace, timers, options.drift, options.focus)
 
 

@@ -123,6 +123,18 @@ def test_the_command_tells_what_it_did(capsys: pytest.CaptureFixture[str]) -> No
     assert "2 seeds, 3 nodes, async" in capsys.readouterr().out
 
 
+def test_the_command_runs_in_processes_that_inherit_nothing() -> None:
+    """That is how Python starts them from 3.14 on."""
+    program = (
+        "import multiprocessing, runpy; multiprocessing.set_start_method('forkserver'); "
+        "runpy.run_module('patroni_clone.simulate', run_name='__main__', alter_sys=True)"
+    )
+    command = [sys.executable, "-c", program, "--seeds", "2", "--jobs", "2"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stderr
+    assert "2 seeds, 3 nodes, async" in done.stdout
+
+
 def test_wrong_arguments(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["--seeds", "0"])
