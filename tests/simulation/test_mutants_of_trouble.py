@@ -14,6 +14,8 @@ from patroni_clone.loop.loopstate import LoopState
 from patroni_clone.rules import clean_stop, sync
 from patroni_clone.simulate import world
 from patroni_clone.simulate.__main__ import Plan
+from patroni_clone.simulate.commits import Commits
+from patroni_clone.simulate.store import Store
 
 from .search import harm
 from .test_mutants import Case, Patch
@@ -81,6 +83,21 @@ def promoted_although_a_setting_is_ignored(patch: Patch) -> None:
     """The server does not apply synchronous_standby_names, and takes writes that wait for no standby."""
     original = sync._require
     patch.setattr(sync, "_require", lambda obs, required: None if obs.answers.sync_set else original(obs, required))
+
+
+@mutant("full_tmp", "strict")
+def promoted_although_a_setting_could_not_be_written(patch: Patch) -> None:
+    """Without room synchronous_standby_names is not set, and the server takes writes that wait for no standby."""
+    original = sync.before_promotion
+    patch.setattr(sync, "before_promotion", lambda obs: None if obs.answers.sync_done else original(obs))
+
+
+@mutant("store_rolled_back", "sync")
+def store_confirms_what_is_not_on_disk(patch: Patch) -> None:
+    """The leader counts on a `/sync` that a power cut takes back. The fault does not excuse the loss here."""
+    restore, take_back, restored = Store.restore, Commits.take_back, []
+    patch.setattr(Store, "restore", lambda store, keys: restored.append(restore(store, keys)))
+    patch.setattr(Commits, "take_back", lambda commits: restored.pop() if restored else take_back(commits))
 
 
 @mutant("clock_set")
