@@ -28,7 +28,8 @@ class SimDisk:
         self.troubled_until = float("-inf")
         """When it was last unable to take writes."""
         self.was_full = False
-        """It was full then."""
+        """It was full then, or so shortly before that trouble that the server could not prove its room in between."""
+        self._since = 0.0
         self.reserve = True
         self.all_crashes = 0
         """Also those that earlier daemons have seen."""
@@ -61,9 +62,11 @@ class SimDisk:
         return not self.takes_wal or self.kind == "stopped"
 
     def becomes(self, kind: Kind) -> None:
+        now = self._node.host.kernel.now
         if self.troubled:
-            self.troubled_until, self.was_full = self._node.host.kernel.now, self.kind == "full"
-        self.kind = kind
+            still = self.was_full and self._since - self.troubled_until < _AGAIN_SECONDS
+            self.troubled_until, self.was_full = now, still or self.kind == "full"
+        self.kind, self._since = kind, now
         if kind in ("able", "slow"):
             self.reserve = True
 
