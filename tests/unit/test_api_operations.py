@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import Future
 from datetime import UTC, datetime
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from patroni_clone.dcs import DcsError
-from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Leader, SyncState
+from patroni_clone.domain.cluster import CleanStop, Cluster, ClusterConfig, Failover, History, Leader, Status, SyncState
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import PeerAnswer, Role
 from patroni_clone.domain.node import Answer, ChangeConfig, Request, Restart, StartUpgrade, WriteFailover
@@ -491,6 +493,32 @@ def test_unknown_outcome(api: Fixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manual, "max", lambda *_values: 0.25, raising=False)
     api.node.fresh = view(failover=Failover("n0", "n1"))
     expected = "Switchover status unknown after 0 seconds; operation may still be in progress"
+    assert api.post(SWITCH, {"leader": "n0", "candidate": "n1"}) == (503, expected)
+
+
+@pytest.mark.parametrize(
+    ("leader", "complete", "more"),
+    [
+        (None, ("n0", "n1"), ". No leader yet: waiting for n0 or n1 with all WAL"),
+        (None, ("n0",), ". No leader yet: waiting for n0 with all WAL"),
+        (None, (), ""),
+        ("n0", ("n0", "n1"), ""),  # of an earlier stop
+    ],
+)
+def test_an_unknown_outcome_names_who_is_awaited(
+    api: Fixture, monkeypatch: pytest.MonkeyPatch, leader: str | None, complete: tuple[str, ...], more: str
+) -> None:
+    """The leader has released its lock, and only a member that has all of its WAL may take it."""
+    looks = itertools.count()  # a clock that moves only when it is read: a busy machine changes nothing
+    monkeypatch.setattr(manual, "time", SimpleNamespace(monotonic=lambda: 8.0 * next(looks)))
+    status = Status(100 * MB, clean_stop=CleanStop(100 * MB, 1, complete) if complete else None)
+
+    def release(_request: Request) -> Answer:
+        api.node.fresh = view(leader, status=status, failover=Failover("n0", "n1"))
+        return Answer(200)
+
+    api.node.answer = release
+    expected = f"Switchover status unknown after 20 seconds; operation may still be in progress{more}"
     assert api.post(SWITCH, {"leader": "n0", "candidate": "n1"}) == (503, expected)
 
 

@@ -20,6 +20,7 @@ from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.model import FailsafePing, PeerAnswer, PgState, Role
 from patroni_clone.domain.ports import Peers as PeersPort
 from patroni_clone.rest.waiting import WaitingApi
+from patroni_clone.rules.awaited import comes_back
 from patroni_clone.system.httpclient import ApiClient, ApiUnreachable, endpoint_url
 from patroni_clone.system.peers import Peers, daemon_answers, name_taken, parse_answer
 from patroni_clone.unattended import Unattended
@@ -112,6 +113,17 @@ def test_members_answer(peers: Peers, caplog: pytest.LogCaptureFixture) -> None:
     assert f'Got response from n0 {url}: {{"state": "running"' in caplog.text
     failed = f"Request failed to n3: GET http://127.0.0.1:{free}/patroni ("
     assert [r.levelname for r in caplog.records if r.getMessage().startswith(failed)] == ["WARNING"]
+
+
+@pytest.mark.parametrize("state", list(PgState))
+def test_a_member_whose_start_has_failed_is_not_awaited(peers: Peers, state: PgState) -> None:
+    """An election waits for a member without a position, which may have more WAL, only while it may come back."""
+    node = GivenNode(node_status(server=snapshot(state=state, in_recovery=None, postmaster_alive=False)))
+    with running(node) as (_, port):
+        answer = peers.ask([at("n1", port)])["n1"]
+    failed = state in (PgState.START_FAILED, PgState.RESTART_FAILED)
+    assert "does not report a WAL position" in (answer.error or "")
+    assert (answer.start_failed, comes_back(answer)) == (failed, not failed)
 
 
 def test_a_failure_is_told_again_when_it_is_news(
