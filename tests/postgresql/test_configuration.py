@@ -436,3 +436,10 @@ def test_no_server_runs_without_the_encryption_that_is_configured(
         member.reload()
         assert member.server.start(Role.PRIMARY) is StartResult.UP
         assert running(member, "ssl", "shared_preload_libraries") == {"ssl": "off", "shared_preload_libraries": ""}
+
+
+def test_session_libraries_are_checked_also_with_the_configuration_elsewhere(tmp_path: Path) -> None:
+    with configured_elsewhere(tmp_path) as member:
+        change(member, {"session_preload_libraries": "auto_explain, no_such_library", "my.flag": "read"})
+        eventually(lambda: member.query("SELECT current_setting('my.flag', true)") == [("read",)])
+        assert running(member, "session_preload_libraries") == {"session_preload_libraries": '"auto_explain"'}

@@ -74,7 +74,8 @@ class Configuration:
     def wanted(self) -> dict[str, str]:
         """The parameters the server ought to have, checked by its own program."""
         accepted = self._check.accepted(self._every(), parameters.COMMAND_LINE)
-        return self._check.connectable(accepted, self.runtime.settings.data_dir)
+        settings = self.runtime.settings
+        return self._check.connectable(accepted, settings.data_dir, settings.postgresql_conf)
 
     def _every(self) -> dict[str, str]:
         return parameters.server_parameters(

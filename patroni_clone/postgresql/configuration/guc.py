@@ -10,7 +10,8 @@ a table of our own. Two questions are asked:
   socket, which comes after the libraries and before anything is written to the data.
 
 Mostly the program names the parameter that it refuses. If not, `_culprit` finds it by leaving parameters out. The file
-is in memory: a full disk prevents no check.
+is in memory: a full disk prevents no check. Beside a running server the second question needs a few kilobytes
+somewhere (`_stand_in`).
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 from msgspec import Struct
 
@@ -54,6 +55,7 @@ _LOGIN_MS = 100
 _NO_LOGIN = "PostgreSQL would end logins, too, so nobody could connect. A number without a unit means milliseconds"
 _WAL_SEGMENTS = 'must be at least twice "wal_segment_size"'
 _SHARED_MEMORY = "shared_memory_size"
+_IN_MEMORY = "/dev/shm"
 _NO_SOCKET = "/dev/null/none"
 """No socket can be there. A server that says so has accepted all that comes before."""
 _COMPLAINT = re.compile(
@@ -118,6 +120,10 @@ class Correction(Struct, frozen=True):
     """A name that it knows."""
     used: str | None = None
     """The limit that is used instead; None: the parameter is left out."""
+
+
+class _Unchecked(Exception):
+    """A question cannot be put to the program. The text says why."""
 
 
 def _logged(correction: Correction) -> None:
@@ -214,7 +220,8 @@ class GucCheck:
                 done = self._rehearsed(tls, scratch)
                 why = _REFUSAL.search(done.stderr)
                 return why[1] if done.code and why and self._rehearsed({}, scratch).code == 0 else ""
-        except OSError:
+        except _Unchecked as error:
+            logger.warning("It is not checked whether PostgreSQL can load its certificate: %s", error)
             return ""
 
     def unreadable(self, included: str, parameters: Mapping[str, str], data_dir: str) -> str:
@@ -238,31 +245,38 @@ class GucCheck:
             content = "".join(_corrected(line, wrong) for line in content.splitlines(keepends=True))
         return None
 
-    def connectable(self, parameters: Mapping[str, str], data_dir: str) -> dict[str, str]:
+    def connectable(self, parameters: Mapping[str, str], data_dir: str, config_file: str = "") -> dict[str, str]:
         """The parameters without the libraries that a new session could not load: with one of them nobody can connect.
-        A running server reads such a setting without a look at the files."""
+        A running server reads such a setting without a look at the files. `config_file`: the server's, if it may be
+        outside of `data_dir`."""
         libraries = {n: value for n, value in parameters.items() if n.lower() in _SESSION_LIBRARIES and value.strip()}
         if not libraries:
             return dict(parameters)
+        names = " and ".join(libraries)
         libraries |= {name: value for name, value in parameters.items() if name.lower() == _LIBRARY_PATH}
-        found = self._remembered("sessions", libraries, lambda wanted: self._loadable(wanted, data_dir))
+        try:
+            found = self._remembered("sessions", libraries, lambda some: self._loadable(some, data_dir, config_file))
+        except _Unchecked as error:
+            logger.warning(
+                "The libraries of %s are not checked. If one is missing, nobody can connect: %s", names, error
+            )
+            return dict(parameters)
         return {**parameters, **found}
 
-    def _loadable(self, settings: dict[str, str], data_dir: str) -> dict[str, str]:
+    def _loadable(self, settings: dict[str, str], data_dir: str, config_file: str) -> dict[str, str]:
+        """Raises _Unchecked."""
         path = next((value for name, value in settings.items() if name.lower() == _LIBRARY_PATH), None)
         if path is None:  # another file of the server may set it
-            done = _asked(self._program, "-C", _LIBRARY_PATH, "-D", data_dir)
+            file = (f"--config-file={config_file}",) if config_file else ()
+            done = _asked(self._program, "-C", _LIBRARY_PATH, "-D", data_dir, *file)
             if done.code != 0:
-                return settings  # it is not certain where PostgreSQL looks
+                raise _Unchecked(f"PostgreSQL does not tell its {_LIBRARY_PATH}: {done.tail()}")
             path = done.stdout.strip()
-        try:
-            with _stand_in(data_dir) as scratch:
-                return {
-                    name: self._present(name, value, path, scratch) if name.lower() in _SESSION_LIBRARIES else value
-                    for name, value in settings.items()
-                }
-        except OSError:
-            return settings
+        with _stand_in(data_dir) as scratch:
+            return {
+                name: self._present(name, value, path, scratch) if name.lower() in _SESSION_LIBRARIES else value
+                for name, value in settings.items()
+            }
 
     def _present(self, name: str, value: str, path: str, scratch: str) -> str:
         """The libraries of a setting that are there."""
@@ -454,14 +468,32 @@ def _culprit(
 @contextmanager
 def _stand_in(data_dir: str) -> Iterator[str]:
     """For a data directory that a running server has locked: another one with empty directories, and the two files that
-    PostgreSQL reads first. Raises OSError."""
-    with tempfile.TemporaryDirectory(prefix="patroni") as scratch:
-        with os.scandir(data_dir) as entries:
-            for name in [entry.name for entry in entries if entry.is_dir()]:
-                os.mkdir(os.path.join(scratch, name))  # versions before 15 look into some
-        for name in ("PG_VERSION", "global/pg_control"):
-            shutil.copyfile(os.path.join(data_dir, name), os.path.join(scratch, name))
-        yield scratch
+    PostgreSQL reads first. It is in the first place that has room: among the temporary files, in memory, or beside the
+    data. Raises _Unchecked."""
+    refusals = []
+    for place in (None, _IN_MEMORY, os.path.dirname(os.path.realpath(data_dir))):
+        with ExitStack() as made:
+            try:
+                scratch = made.enter_context(
+                    tempfile.TemporaryDirectory(prefix=".patroni-check-", dir=place, ignore_cleanup_errors=True)
+                )
+                _furnish(scratch, data_dir)
+            except OSError as error:
+                refusals.append(f"{place or 'the directory for temporary files'}: {error}")
+                continue
+            yield scratch
+            return
+    raise _Unchecked(f"a small copy of {data_dir} cannot be made anywhere ({'; '.join(refusals)})")
+
+
+def _furnish(scratch: str, data_dir: str) -> None:
+    """Raises OSError, also if no room is left for the lock file that the program writes first."""
+    with os.scandir(data_dir) as entries:
+        for name in [entry.name for entry in entries if entry.is_dir()]:
+            os.mkdir(os.path.join(scratch, name))  # versions before 15 look into some
+    for name in ("PG_VERSION", "global/pg_control"):
+        shutil.copyfile(os.path.join(data_dir, name), os.path.join(scratch, name))
+    os.unlink(shutil.copyfile(os.path.join(scratch, "PG_VERSION"), os.path.join(scratch, "postmaster.pid")))
 
 
 def _not_ours(group: str) -> str:
