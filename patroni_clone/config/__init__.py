@@ -24,7 +24,7 @@ from .passwords import resolved
 from .redact import changes
 from .sources import ConfigError, EmptyConfigError, Local, Source, modernised
 from .usable import check_dynamic, check_local, remarks, two_readings, without_misfits
-from .verdict import Verdict
+from .verdict import Verdict, abridged
 from .versions import CACHE
 
 logger = logging.getLogger(__name__)
@@ -180,8 +180,7 @@ class Config:
             logger.warning("%s", warning)
         judged = judge_dynamic(data)
         self._say([verdict.text for verdict in judged.verdicts if verdict.text not in warnings])
-        for path, change in changes(self.dynamic, data) if self.dynamic else ():
-            logger.info("Dynamic configuration changed: %s: %s%s", path, change, _takes_effect(path))
+        _log_changes("Dynamic configuration changed", changes(self.dynamic, data) if self.dynamic else ())
         self.dynamic, self.timing, self._understood = dict(data), timing, _with_defaults(judged)
         self._rebuild()
         return True
@@ -208,7 +207,7 @@ class Config:
         wrong = [
             self._in_bootstrap(verdict)
             for verdict in judged.verdicts
-            if (verdict in judged.refused or verdict.meant)
+            if (verdict.refused or verdict.meant)
             and _guards_data(verdict)
             and not _default_meant(verdict, schema.lookup(first, verdict.path))
         ]
@@ -260,9 +259,8 @@ class Config:
                 "bootstrap.dcs changed, but it is used only when a new cluster is made. "
                 "Change the running cluster with: patronictl edit-config"
             )
-        for path, change in changes(self.local, local):
-            if not path.startswith("bootstrap."):
-                logger.info("Configuration changed: %s: %s%s", path, change, _takes_effect(path))
+        found = changes(self.local, local)
+        _log_changes("Configuration changed", (each for each in found if not each[0].startswith("bootstrap.")))
         self.local = local
         self._rebuild()
         return True
@@ -373,11 +371,14 @@ class Config:
 
     def _say(self, sentences: Iterable[str]) -> None:
         """Log each sentence once: a reload does not repeat known warnings, even if they stand on another line now."""
+        new = []
         for sentence in sentences:
             known = _LINE.sub("", sentence)
             if known not in self._said:
                 self._said.add(known)
-                logger.warning("%s", sentence)
+                new.append(sentence)
+        for sentence in abridged(new, "remarks on the configuration"):
+            logger.warning("%s", sentence)
 
     def _with_fixed_values(self, new: dict[str, Any]) -> dict[str, Any]:
         """A new local configuration with the values that only a restart of the daemon changes."""
@@ -403,6 +404,11 @@ def _with_defaults(judged: Judged) -> dict[str, Any]:
 
 def _initial_dynamic(local: Mapping[str, Any]) -> Any:
     return schema.lookup(local, "bootstrap.dcs") or {}
+
+
+def _log_changes(title: str, found: Iterable[tuple[str, str]]) -> None:
+    for line in abridged([f"{path}: {change}{_takes_effect(path)}" for path, change in found], "changes"):
+        logger.info("%s: %s", title, line)
 
 
 def _takes_effect(path: str) -> str:

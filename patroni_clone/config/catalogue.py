@@ -6,7 +6,8 @@ Without a server only names that no parameter can have, and the parameters that 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Set
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any
 
 from ..domain.parameter import Catalogue, Parameter
@@ -27,6 +28,18 @@ _LISTS = frozenset(
     )
 )
 """Parameters whose value is a list with commas."""
+MOST_CUSTOM = 1000
+"""Parameters with a dot in their names. PostgreSQL takes any such name, and before 16 needs time that grows with the
+square of their number: for 50,000 minutes, at each start and reload, in which nobody can connect."""
+TOO_MANY = f"at most {MOST_CUSTOM} parameters may have a dot in their names"
+
+
+def surplus(names: Iterable[str]) -> list[str]:
+    """The names beyond `MOST_CUSTOM`. They are those of the most frequent prefix, so that the few settings of an
+    extension stay."""
+    prefixes = {name: name.partition(".")[0].lower() for name in names if "." in name}
+    counts = Counter(prefixes.values())
+    return sorted(prefixes, key=lambda name: (counts[prefixes[name]], name))[MOST_CUSTOM:]
 
 
 def joined(name: str, value: list[Any]) -> str | None:
@@ -58,10 +71,13 @@ def parameter_verdicts(
     """The verdicts on parameters, `postgresql.parameters` of the dynamic configuration if not said otherwise."""
     suggest = schema.Suggestions()
     extensions = {name.partition(".")[0] for name in catalogue if "." in name}
-    for name, value in parameters.items() if isinstance(parameters, Mapping) else ():
+    given = {name: v for name, v in parameters.items() if v is not None} if isinstance(parameters, Mapping) else {}
+    if beyond := surplus(map(str, given)):
+        path = f"{section}.{beyond[-1].partition('.')[0]}.*"
+        text = f"{path}: too many, some would be left out: {TOO_MANY}. Keep such values in a table"
+        yield Verdict(path, None, text, "are too many", TOO_MANY)
+    for name, value in given.items():
         lower = str(name).lower()
-        if value is None:
-            continue
         home = next((key for key in (lower, f"postgresql.{lower}") if key in schema.DYNAMIC), None)
         if home and lower not in catalogue:
             text = f"{section}.{name}: no parameter of PostgreSQL, it would be left out. Did you mean {home}?"

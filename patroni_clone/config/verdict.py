@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -30,3 +31,13 @@ class Verdict(Struct, frozen=True):
     """Taken, but Patroni's `--validate-config` calls it an error, and so does ours."""
     meant: str = ""
     """The key that the value was probably meant for: its section is wrong, or an unknown name resembles it."""
+
+
+MOST_NAMED = 100
+"""Lines of one kind in a log or an answer. More of them would overflow the queue of the log, and push out others."""
+
+
+def abridged(sentences: Sequence[str], what: str) -> list[str]:
+    """The first sentences, and one that counts the others. `what` they are: `remarks`."""
+    more = len(sentences) - MOST_NAMED
+    return [*sentences[:MOST_NAMED], f"{more} more {what} are not shown"] if more > 1 else list(sentences)

@@ -19,6 +19,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ..config.judge import judge_request
+from ..config.verdict import abridged
 from ..dcs import DcsError
 from ..domain.cluster import Cluster, Failover, Member
 from ..domain.dynamic import Dynamic
@@ -156,7 +157,7 @@ def change_config(request: HttpRequest, waiter: Waiter, before: Mapping[str, Any
     before = waiter.node.status().dynamic.data if before is None else before
     judged = judge_request(before, content, patch=patch, catalogue=waiter.node.parameters())
     if judged.refused:
-        refuse(422, "\n".join(verdict.text for verdict in judged.refused))
+        refuse(422, "\n".join(abridged([verdict.text for verdict in judged.refused], "refusals")))
     if not patch and (refusal := changes.lost_standby(before, judged.data)):
         refuse(412, refusal)
     _refuse_harm(waiter.node, before, patched(before, judged.data) if patch else judged.data)

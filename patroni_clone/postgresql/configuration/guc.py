@@ -28,7 +28,9 @@ from contextlib import ExitStack, contextmanager
 
 from msgspec import Struct
 
+from ...config.catalogue import TOO_MANY, surplus
 from ...config.schema import Suggestions
+from ...config.verdict import MOST_NAMED
 from ...domain.values import parse_bool, parse_int
 from ..server.commands import Completed
 from ..server.controldata import run_tool
@@ -164,9 +166,9 @@ class GucCheck:
     def accepted(self, parameters: Mapping[str, str], trusted: Collection[str] = ()) -> dict[str, str]:
         """The parameters without those that are unknown or malformed, those out of range at their limit.
 
-        Each change is told. Names with a dot belong to extensions; their values pass unchecked. If two
-        parameters contradict each other, one that is not `trusted` is left out. If the program cannot be asked
-        everything passes: then the server itself reports the fault.
+        Each change is told. Names with a dot belong to extensions; their values pass unchecked, and their number
+        is limited. If two parameters contradict each other, one that is not `trusted` is left out. If the program
+        cannot be asked everything passes: then the server itself reports the fault.
         """
         return self._remembered("", parameters, lambda wanted: self._checked(wanted, trusted))
 
@@ -316,8 +318,9 @@ class GucCheck:
     # -- names and values
 
     def _checked(self, parameters: dict[str, str], trusted: Collection[str]) -> dict[str, str]:
-        for name in [name for name, value in parameters.items() if not _NAME.fullmatch(name) or "\0" in value]:
-            self._leave_out(parameters, name, "its name or value has characters that PostgreSQL does not allow there")
+        odd = [name for name, value in parameters.items() if not _NAME.fullmatch(name) or "\0" in value]
+        self._leave_all_out(parameters, odd, "its name or value has characters that PostgreSQL does not allow there")
+        self._leave_all_out(parameters, surplus(parameters), TOO_MANY)
 
         def ask(some: Mapping[str, str]) -> Completed:
             return self._run({k: v for k, v in some.items() if "." not in k}, "config_file", "/")
@@ -331,9 +334,13 @@ class GucCheck:
             complaints = {match["name"].lower(): match for match in _COMPLAINT.finditer(done.stderr)}
             if not complaints.keys() & by_lower_name.keys():
                 break
+            unknown = []
             for name, match in complaints.items():
-                if name in by_lower_name:
+                if name in by_lower_name and match["text"].startswith("unrecognized"):
+                    unknown.append(by_lower_name[name])
+                elif name in by_lower_name:
                     self._correct(parameters, by_lower_name[name], match["text"], match["hint"] or "")
+            self._leave_all_out(parameters, unknown, "")
         for name in [name for name, value in parameters.items() if name.lower() == "transaction_timeout"]:
             if 0 < (parse_int(parameters[name], "ms") or 0) < _LOGIN_MS:
                 self._leave_out(parameters, name, _NO_LOGIN)
@@ -356,10 +363,17 @@ class GucCheck:
             told = f"Using {name}={zone} in place of {value}, a former name that this machine does not know"
             parameters[name] = zone
             self._tell(Correction(name, value, told, text, used=zone))
-        elif text.startswith("unrecognized"):
-            self._leave_out(parameters, name, "", self._similar(name))
         else:
             self._leave_out(parameters, name, f"{text}. {hint}" if hint else text)
+
+    def _leave_all_out(self, parameters: dict[str, str], names: Sequence[str], why: str) -> None:
+        """Of these there can be any number: the first are named, the others counted. No `why`: they are unknown."""
+        for name in names[:MOST_NAMED]:
+            self._leave_out(parameters, name, why, "" if why else self._similar(name))
+        if others := names[MOST_NAMED:]:
+            values = [parameters.pop(name) for name in others]
+            told = f"Removing {len(others)} more from the config, from parameter={_line(others[0])} on"
+            self._tell(Correction(others[0], values[0], f"{told}: {why or 'PostgreSQL does not know them'}", why))
 
     def _leave_out(self, parameters: dict[str, str], name: str, why: str, similar: str = "") -> None:
         value = parameters.pop(name)
