@@ -24,7 +24,7 @@ from .passwords import resolved
 from .redact import changes
 from .sources import ConfigError, EmptyConfigError, Local, Source, modernised
 from .usable import check_dynamic, check_local, remarks, two_readings, without_misfits
-from .verdict import Verdict, abridged
+from .verdict import MOST_NAMED, Verdict, abridged
 from .versions import CACHE
 
 logger = logging.getLogger(__name__)
@@ -180,7 +180,7 @@ class Config:
             logger.warning("%s", warning)
         judged = judge_dynamic(data)
         self._say([verdict.text for verdict in judged.verdicts if verdict.text not in warnings])
-        _log_changes("Dynamic configuration changed", changes(self.dynamic, data) if self.dynamic else ())
+        _log_changes("Dynamic configuration changed: %s: %s%s", [*changes(self.dynamic, data)] if self.dynamic else [])
         self.dynamic, self.timing, self._understood = dict(data), timing, _with_defaults(judged)
         self._rebuild()
         return True
@@ -259,8 +259,8 @@ class Config:
                 "bootstrap.dcs changed, but it is used only when a new cluster is made. "
                 "Change the running cluster with: patronictl edit-config"
             )
-        found = changes(self.local, local)
-        _log_changes("Configuration changed", (each for each in found if not each[0].startswith("bootstrap.")))
+        found = [(path, change) for path, change in changes(self.local, local) if not path.startswith("bootstrap.")]
+        _log_changes("Configuration changed: %s: %s%s", found)
         self.local = local
         self._rebuild()
         return True
@@ -406,9 +406,11 @@ def _initial_dynamic(local: Mapping[str, Any]) -> Any:
     return schema.lookup(local, "bootstrap.dcs") or {}
 
 
-def _log_changes(title: str, found: Iterable[tuple[str, str]]) -> None:
-    for line in abridged([f"{path}: {change}{_takes_effect(path)}" for path, change in found], "changes"):
-        logger.info("%s: %s", title, line)
+def _log_changes(line: str, found: list[tuple[str, str]]) -> None:
+    for path, change in found[:MOST_NAMED]:
+        logger.info(line, path, change, _takes_effect(path))
+    if len(found) > MOST_NAMED:
+        logger.info("Further changes of the configuration are not shown: %d", len(found) - MOST_NAMED)
 
 
 def _takes_effect(path: str) -> str:
