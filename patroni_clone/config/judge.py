@@ -507,6 +507,8 @@ def _portable(path: str, key: schema.Key, value: Any) -> Any:
         return value if seconds is None or parse_real(value) == seconds else seconds
     if value is None or not key.fits(value):
         return value
+    if key.choices and isinstance(value, str):
+        return value.strip()
     if key.kind == "options" and value:
         return _options(value)
     if path.partition("parameters")[0] == "postgresql." and isinstance(value, Mapping):

@@ -43,6 +43,12 @@ def postgresql(**changes: Any) -> dict[str, Any]:
 # ---------------------------------------------------------------- sources
 
 
+def test_a_choice_that_is_taken_with_blanks_around_it_is_used_without_them(tmp_path: Path) -> None:
+    given = {"log": {"level": " DEBUG"}, "restapi": {**MINIMAL["restapi"], "server_tokens": "minimal "}}
+    effective = load(tmp_path, given).effective
+    assert (effective["log"]["level"], effective["restapi"]["server_tokens"]) == ("DEBUG", "minimal")
+
+
 def test_environment_beats_the_file_and_disappears(tmp_path: Path) -> None:
     environ = {"PATRONI_NAME": "other", "PATRONI_LOG_LEVEL": "", "PATRONI_UNKNOWN": "x", "HOME": "/root"}
     config = Config.load(write(tmp_path, {**MINIMAL, "log": {"level": "DEBUG"}}), environ)
