@@ -109,6 +109,13 @@ def test_recovery_settings_and_places_are_no_parameters(tmp_path):
     assert not {name.lower() for name in parameters} & {"restore_command", "data_directory", "config_file"}
 
 
+def test_a_recovery_setting_among_the_parameters_is_named_without_its_value(tmp_path, caplog):
+    given_parameters(tmp_path, dynamic={"Primary_Conninfo": "password=s3cret", "restore_command": None})
+    assert caplog.messages == [
+        "Parameter primary_conninfo is ignored: recovery settings are taken from postgresql.recovery_conf only"
+    ]
+
+
 def test_synchronous_standby_names_belongs_to_the_daemon_in_synchronous_mode(tmp_path):
     local = {"synchronous_standby_names": "*"}
     assert given_parameters(tmp_path, local)["synchronous_standby_names"] == "*"

@@ -154,6 +154,8 @@ def _local_parameters(settings: PgSettings, role: str) -> dict[str, str]:
     for name in _OURS & merged.keys():
         if os.path.normpath(str(merged[name][1])) != os.path.normpath(ours[name]):
             logger.warning("Parameter %s is set by the daemon itself and is ignored", name)
+    for name in sorted(RECOVERY_PARAMETERS & merged.keys()):  # without the value: it may hold a password
+        logger.warning("Parameter %s is ignored: recovery settings are taken from postgresql.recovery_conf only", name)
     skipped = _PROTECTED | _OURS | RECOVERY_PARAMETERS
     return {spelling: text(value) for name, (spelling, value) in merged.items() if name not in skipped}
 
