@@ -1,5 +1,5 @@
-"""A leader goes on, and its server starts again, under configurations as people type them. Many more:
-`python -m tests.typed_settings`."""
+"""A leader goes on, says what it ignores, and its server starts again, under configurations as people type them. Many
+more: `python -m tests.typed_settings`."""
 
 from __future__ import annotations
 
@@ -17,6 +17,6 @@ def trial() -> Iterator[Trial]:
         yield Trial(cluster)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", [0, 1, 2, 20, 60])  # 20 has a recovery setting, 60 is a file to refuse
 def test_the_leader_bears_it(trial: Trial, seed: int) -> None:
     trial.run(seed)
