@@ -28,9 +28,10 @@ _LISTS = frozenset(
     )
 )
 """Parameters whose value is a list with commas."""
-MOST_CUSTOM = 1000
+MOST_CUSTOM = 4000
 """Parameters with a dot in their names. PostgreSQL takes any such name, and before 16 needs time that grows with the
-square of their number: for 50,000 minutes, at each start and reload, in which nobody can connect."""
+square of their number, at each start and reload. Nobody can connect meanwhile: this many take less than a second, and
+50,000 take minutes."""
 TOO_MANY = f"at most {MOST_CUSTOM} parameters may have a dot in their names"
 
 

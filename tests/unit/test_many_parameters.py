@@ -34,10 +34,10 @@ def test_the_server_gets_what_it_can_bear(caplog: pytest.LogCaptureFixture) -> N
     given = {**many("app.x_{}", "nothing_{}", "work-mem{}"), "jit": "perhaps", **RIGHT}
     with in_proportion():
         taken = GucCheck(os.path.join(bin_dir(), "postgres")).accepted(given)
-    assert len(taken) == 1001
+    assert len(taken) == 4001
     assert RIGHT.items() <= taken.items()
     assert len(caplog.messages) == 3 * 101 + 1
-    for told in ("16900 more from the config, from parameter=nothing_100 on", "15902 more", "parameter=jit "):
+    for told in ("16900 more from the config, from parameter=nothing_100 on", "12902 more", "parameter=jit "):
         assert told in caplog.text
 
 
@@ -70,13 +70,13 @@ def test_a_request_with_too_many_is_refused() -> None:
         return got.status, got.text.splitlines()
 
     with running(node) as (_, port):
-        status, lines = patch(many("app.x_{}", "work-mem{}", count=1001))
-        assert (status, lines[-1], node.requests) == (422, "902 more refusals are not shown", [])
-        assert "app.*: too many, some would be left out: at most 1000 parameters may have a dot" in lines[0]
-        assert patch(many("app.x_{}", count=1000))[0] == 200
+        status, lines = patch(many("app.x_{}", "work-mem{}", count=4001))
+        assert (status, lines[-1], node.requests) == (422, "3902 more refusals are not shown", [])
+        assert "app.*: too many, some would be left out: at most 4000 parameters may have a dot" in lines[0]
+        assert patch(many("app.x_{}", count=4000))[0] == 200
 
 
 def test_too_many_of_old_do_not_stand_in_the_way() -> None:
-    before = dynamic(many("app.x_{}", count=1500))
+    before = dynamic(many("app.x_{}", count=4500))
     for change in ({"ttl": 40}, dynamic({"app.x_1": None})):
         assert judge_request(before, change, patch=True).refused == ()
