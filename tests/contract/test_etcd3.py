@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -335,6 +336,22 @@ def test_a_leader_waits_for_a_slow_store_once_a_cycle(etcd: EtcdStore) -> None:
         wait_until(renewed_with_the_read, 120, "a look at the store")
         line.end_connections()
         wait_until(renewed_with_the_read, 120, "a new copy of the keys")
+
+
+def test_a_leader_does_not_wait_for_the_reads_of_other_threads(etcd: EtcdStore) -> None:
+    """The REST API reads when a switchover is asked for. There is no copy of the keys, as after a lost connection."""
+    with Proxy(etcd.server.port) as line, ThreadPoolExecutor() as api:
+        dcs = etcd.client("n1", section={"proxy": f"http://{line.address}"})
+        assert dcs.attempt_to_acquire_leader()
+        known = dcs.get_cluster().leader  # which renews the lock
+        line.hold()
+        read = api.submit(dcs.get_cluster)
+        wait_until(lambda: dcs._client._connection.waiting, what="the other thread's request")
+        try:
+            assert dcs.update_leader(known)
+        finally:
+            line.pass_on()
+        assert read.result().leader_name == "n1"
 
 
 @pytest.mark.parametrize("dead", [(), free_ports(1)], ids=["all answer", "one is dead"])

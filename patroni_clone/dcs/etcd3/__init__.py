@@ -17,6 +17,7 @@ moment when both were sent.
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
@@ -74,8 +75,8 @@ class Etcd3(EtcdBase[Client, Mirror]):
         """That of my member key, as an earlier daemon has left it; 0: there was none."""
         self._renewed: tuple[float, float] | None = None
         """When the lock was renewed together with the last read: sent at, answered at."""
-        self._leads = False
-        """Whether the lock was mine when I last asked for it."""
+        self._leading: int | None = None
+        """The thread of the loop, if the lock was mine when it last asked for it."""
 
     # ---------------------------------------------------------------- life
 
@@ -117,7 +118,9 @@ class Etcd3(EtcdBase[Client, Mirror]):
         return found
 
     def _loaded(self) -> Mapping[str, RawKey]:
-        budget, self._renewed = self._budget(), None
+        budget = self._budget()
+        if not self._beside_the_loop:
+            self._renewed = None
         with self._decided(lambda error: DcsError(f"etcd refuses to read {self.base}: {error}")):
             if self._loop_hangs:
                 return read_tree(self._client, self.base, budget)[0]  # which does not prolong the lease
@@ -130,6 +133,12 @@ class Etcd3(EtcdBase[Client, Mirror]):
                 self._mirror.begin_with(found)
             return found
 
+    @property
+    def _beside_the_loop(self) -> bool:
+        """Whether another thread of a leader asks, like one of the REST API. Its reads leave the lease alone: the loop
+        would have to wait for them, and with a slow store the time for its renewal would be over by then."""
+        return self._leading not in (None, threading.get_ident())
+
     def _proven_copy(self, mirror: Mirror, budget: Budget) -> Mapping[str, RawKey] | None:
         """The watched copy if it can be trusted. The proof is the renewal of the lease that is due anyway."""
         snapshot = mirror.snapshot()
@@ -137,13 +146,15 @@ class Etcd3(EtcdBase[Client, Mirror]):
             return None
         mirror.verify(budget, self.timing.ttl, self._read)
         if self._doubtful(snapshot):
+            if self._beside_the_loop:
+                return None
             with self._exclusive(budget):
                 self._renewed_lease(budget)
         return mirror.snapshot()
 
     def _read(self, request: RangeRequest, budget: Budget) -> RangeResponse:
-        """A read for the loop. The lock is renewed with it, so that a leader waits for a slow store once a cycle."""
-        if not self._lease or not self._leads:
+        """The lock is renewed with a read of the loop, so that a leader waits for a slow store once a cycle."""
+        if not self._lease or self._leading != threading.get_ident():
             return self._client.call(RANGE, request, budget)
         with self._exclusive(budget):
             sent = time.monotonic()
@@ -236,10 +247,15 @@ class Etcd3(EtcdBase[Client, Mirror]):
     def _acquire(self) -> bool:
         budget, self._renewed = self._budget(), None
         with self._decided():
-            self._leads = self._with_lease(budget, 1, lambda lease: self._take_free(lease, budget))
+            taken = self._with_lease(budget, 1, lambda lease: self._take_free(lease, budget))
             self.counts_from = self._kept_at  # the lease may be a second old
-            return self._leads
+            return self._leads(taken)
         return False
+
+    def _leads(self, mine: bool) -> bool:
+        """Note what the loop was answered when it asked for the lock."""
+        self._leading = threading.get_ident() if mine else None
+        return mine
 
     def _take_free(self, lease: int, budget: Budget) -> bool:
         """Create the key, and read all others in the same transaction."""
@@ -269,12 +285,11 @@ class Etcd3(EtcdBase[Client, Mirror]):
         budget = self._budget()
         with self._decided(lambda error: DcsError(f"etcd denies the renewal of {self.base}{keys.LEADER}: {error}")):
             denials = (Rejected, AuthenticationFailed)
-            self._leads = patiently(lambda: self._still_mine(known, budget), denials, budget, self._closed.wait)
-            return self._leads
+            return self._leads(patiently(lambda: self._still_mine(known, budget), denials, budget, self._closed.wait))
 
     def _still_mine(self, known: Leader | None, budget: Budget) -> bool:
         with self._exclusive(budget):
-            renewed, self._renewed = self._renewed, None  # other threads read, too
+            renewed, self._renewed = self._renewed, None
             if renewed is not None and time.monotonic() - renewed[0] < self.timing.retry_timeout:
                 self.counts_from, self.renewal_seconds = renewed[0], renewed[1] - renewed[0]
                 return True
@@ -333,7 +348,7 @@ class Etcd3(EtcdBase[Client, Mirror]):
         return released
 
     def _release(self, status: Status | None = None) -> bool:
-        budget, self._renewed, self._leads = self._budget(), None, False
+        budget, self._renewed, self._leading = self._budget(), None, None
         path = self._path(keys.LEADER)
         held = self._mirror.get(keys.LEADER) if self._mirror is not None else None
         condition = Compare.equals(path, self.name.encode())
