@@ -140,9 +140,14 @@ class EtcdBase(Dcs, Generic[C, M]):
             self._trial.begin(attempt)
 
     def _budget(self, *, quick: bool = False) -> Budget:
-        """The time of one operation; a quick one gets a third, but no less than a second."""
+        """The time of one operation; a quick one gets a third, but no less than a second. A primary whose last
+        renewal took longer than that third waits only the second: the next renewal needs the time, and the store
+        carries out a write whether or not its answer is awaited."""
         whole = self.patience
-        return Budget(min(whole, max(1.0, whole / 3)) if quick else whole, quick=quick)
+        if not quick:
+            return Budget(whole)
+        in_vain = self.answer_by < float("inf") and self.renewal_seconds > whole / 3
+        return Budget(min(whole, 1.0 if in_vain else max(1.0, whole / 3)), quick=True)
 
     @contextmanager
     def _exclusive(self, budget: Budget) -> Iterator[None]:

@@ -354,6 +354,22 @@ def test_a_leader_does_not_wait_for_the_reads_of_other_threads(etcd: EtcdStore) 
         assert read.result().leader_name == "n1"
 
 
+def test_a_leader_hardly_waits_for_writes_whose_answers_would_be_late(etcd: EtcdStore) -> None:
+    """The next renewal needs that time. They are carried out all the same."""
+    with Proxy(etcd.server.port) as line:
+        dcs = etcd.client("n1", section={"proxy": f"http://{line.address}"})
+        assert dcs.attempt_to_acquire_leader()
+        dcs.renewal_seconds = PATIENT.retry_timeout * 0.8
+        assert dcs._budget(quick=True).seconds == PATIENT.retry_timeout / 3  # without a lease that could end
+        dcs.answer_by = time.monotonic() + 3600
+        assert dcs._budget(quick=True).seconds == 1
+        assert dcs._budget().seconds == PATIENT.retry_timeout
+        line.latency = PATIENT.retry_timeout * 0.8
+        assert not dcs.write_status(Status(optime=4711))
+        beside = etcd.client("n2")
+        wait_until(lambda: beside.get_cluster().status.optime == 4711, what="the position")
+
+
 @pytest.mark.parametrize("dead", [(), free_ports(1)], ids=["all answer", "one is dead"])
 def test_a_wiped_store_is_accepted(tmp_path: Path, connect: Any, dead: Sequence[int]) -> None:
     """As after the loss of most servers, when the store is restored from a backup."""
