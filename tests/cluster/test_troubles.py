@@ -18,7 +18,7 @@ from tests.support.proxy import Proxy
 from tests.support.small_disks import SmallDisks
 
 TIMING = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}  # the defaults
-SLOW_SECONDS = 5.0  # slower than a switchover bears, and far from too slow for a renewal
+SLOW_SECONDS = 8.0  # two answers in a row would take too long for a renewal
 
 
 class Troubled(TestCluster):
