@@ -117,6 +117,32 @@ def test_switchover_goes_to_a_synchronous_standby_only(cluster: TestCluster) -> 
     cluster.settle()
 
 
+def test_what_alter_system_has_set_is_reset(cluster: TestCluster) -> None:
+    """It would win over the daemon's file: nobody could be named in `/sync`, and so nobody could take over. First on
+    the leader, then on a standby that is promoted."""
+    warning = "Resetting synchronous_standby_names after ALTER SYSTEM has set it"
+    left = "SELECT count(*) FROM pg_file_settings WHERE name = 'synchronous_standby_names' AND setting = '*'"
+
+    def alter(member: Member) -> int:
+        known = member.log_size()
+        cluster.sql(member, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+        cluster.sql(member, "SELECT pg_reload_conf()")
+        return known
+
+    leader = cluster.settle()
+    one_synchronous(cluster, leader)
+    cluster.until_logged(leader, "WARNING", warning, since=alter(leader), seconds=60)
+    assert cluster.value(leader, left) == 0
+    standby = one_synchronous(cluster, leader)
+    known = alter(standby)
+    status, text = cluster.rest(leader, "POST", "/switchover", {"leader": leader.name, "candidate": standby.name})
+    assert status == 200, text
+    cluster.until_logged(standby, "WARNING", warning, since=known, seconds=60)
+    assert cluster.settle() is standby
+    one_synchronous(cluster, standby)
+    assert cluster.value(standby, left) == 0
+
+
 def test_the_former_leader_takes_over_if_the_synchronous_standby_cannot_be_promoted(cluster: TestCluster) -> None:
     leader = cluster.settle()
     standby = one_synchronous(cluster, leader)
