@@ -391,6 +391,29 @@ def test_a_wrong_clock_does_not_make_a_foreign_cluster_ours(
         assert os.path.exists(os.path.join(data, "global", "pg_control"))
 
 
+def test_data_that_are_moved_into_a_running_copy_are_kept(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An operator puts data back by `mv away data`, not knowing that a copy has made a new `data`: they land in it."""
+    monkeypatch.setattr("patroni_clone.postgresql.copies.replica._PAUSE_SECONDS", 0.01)
+    with (
+        primary(member_config(tmp_path, "n2", plain=True), start=False) as old,
+        primary(member_config(tmp_path, plain=True)) as leader,
+    ):
+        data, away = Path(old.settings.data_dir), tmp_path / "away"
+        data.rename(away)
+        eventually(lambda: time.time() > (away / "global" / "pg_control").stat().st_ctime + 0.1)
+        tool = script(tmp_path / "pg_basebackup", f"mkdir base; mv {away} {data}; exit 1")
+        old.config["postgresql"]["bin_name"] = {"pg_basebackup": tool}
+        for _ in ("this daemon", "the next one"):
+            assert not Member.of(old.config).server.clone(leader.upstream)
+            assert (data / "away" / "global" / "pg_control").exists()
+        assert f"{data / 'away'} is a database cluster that this copy did not create" in caplog.text
+        (data / "away").rename(away)
+        del old.config["postgresql"]["bin_name"]
+        assert Member.of(old.config).server.clone(leader.upstream)
+
+
 def test_leftover_of_the_first_try_is_replaced(leader: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("patroni_clone.postgresql.copies.replica._PAUSE_SECONDS", 0.01)
     data = tmp_path / "n2" / "data"

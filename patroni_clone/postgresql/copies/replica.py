@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import glob
 import logging
 import os
 import re
@@ -334,11 +335,27 @@ class ReplicaBuilder:
                 self._settings.data_dir,
             )
             return False
+        if below := self._foreign_below():
+            self._refused = True
+            logger.error(
+                "%s is not emptied: %s is a database cluster that this copy did not create. Move it elsewhere, or "
+                "remove it. To use it, stop the daemon, put it in the place of the data directory, and remove the file "
+                "beside that whose name ends in .unfinished",
+                *(self._settings.data_dir, below),
+            )
+            return False
         return removed(self._settings.data_dir)
 
-    def _foreign(self) -> bool:
+    def _foreign_below(self) -> str:
+        """A database cluster in a subdirectory, or ''. `mv data.old data` puts one there once a copy has begun."""
+        found = glob.glob(os.path.join("*", "global", "pg_control"), root_dir=self._settings.data_dir)
+        places = (os.path.join(self._settings.data_dir, name.partition(os.sep)[0]) for name in found)
+        return next((place for place in places if not os.path.islink(place) and self._foreign(place)), "")
+
+    def _foreign(self, place: str = "") -> bool:
+        """Whether the data directory, or this other place, holds a database cluster that no try has made."""
         try:
-            control = os.stat(os.path.join(self._settings.data_dir, "global", "pg_control"))
+            control = os.stat(os.path.join(place or self._settings.data_dir, "global", "pg_control"))
         except (FileNotFoundError, NotADirectoryError):
             return False
         except OSError:
