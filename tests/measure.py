@@ -1,30 +1,37 @@
 """Measures what docs/performance.md says of each store: what a quiet cycle costs, and how fast a free lock is noticed.
 
     python -m tests.measure [STORE ...]
+    python -m tests.measure fsync         what raft pays for its writes to disk, on the disk of TMPDIR
 
 Servers are started as for the tests. A cycle is: read the view, renew the lock (the leader), publish the member key.
 """
 
 from __future__ import annotations
 
+import os
 import statistics
 import sys
 import tempfile
 import threading
 import time
 from collections.abc import Callable
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
+import psutil
 import urllib3
 
 from patroni_clone.dcs import ChangeKind, Dcs
 from patroni_clone.domain.timing import Timing
 from tests.support.proxy import Proxy
+from tests.support.raft import RaftStore
 from tests.support.stores import KINDS, Kind
 
 TIMING = Timing(ttl=20, loop_wait=2, retry_timeout=3)
 CYCLES, RELEASES = 6, 30
+ROUNDS, WRITES = 10, 20
 MEMBER = {
     "conn_url": "postgres://127.0.0.1:5432/postgres",
     "state": "running",
@@ -127,7 +134,38 @@ def wake_up(kind: Kind, server: Any) -> str:
     return f"| {kind.name} | {statistics.median(delays):.1f} | {max(delays):.1f} |"
 
 
+def with_and_without_fsync(name: str, write: Callable[[], object]) -> str:
+    """One row: milliseconds of a write, median and 95th percentile. The two kinds take turns, so that other work on
+    the machine disturbs both alike."""
+    times: dict[bool, list[float]] = {True: [], False: []}
+    for forced in (True, False) * ROUNDS:
+        with nullcontext() if forced else patch.multiple(os, fsync=lambda _: None, fdatasync=lambda _: None):
+            for _ in range(WRITES):
+                begun = time.monotonic()
+                assert write()
+                times[forced].append((time.monotonic() - begun) * 1000)
+    cells = (f"{statistics.median(each):.1f} / {statistics.quantiles(each, n=20)[-1]:.1f}" for each in times.values())
+    return f"| {name} | {' | '.join(cells)} |"
+
+
+def fsync_cost(directory: Path) -> None:
+    """Three voters in this process, their files in `directory`. The one that writes may be the raft leader or not."""
+    mounts = [each for each in psutil.disk_partitions(all=True) if directory.is_relative_to(each.mountpoint)]
+    print(f"{directory.parent} is on {max(reversed(mounts), key=lambda each: len(each.mountpoint)).fstype}\n")
+    print("| ms, median / 95th percentile | with fsync | without |", "|---|---|---|", sep="\n")
+    with closing(RaftStore(directory)) as store:
+        dcs = store.client("n1")
+        assert dcs.attempt_to_acquire_leader()
+        lock = dcs.get_cluster().leader
+        print(with_and_without_fsync("renewal of the lock", lambda: dcs.update_leader(lock)))
+        print(with_and_without_fsync("a key of 2 kB", lambda: dcs.set_config_value({"text": os.urandom(1000).hex()})))
+
+
 def main(names: list[str]) -> None:
+    if names == ["fsync"]:
+        with tempfile.TemporaryDirectory() as directory:
+            fsync_cost(Path(directory).resolve())
+        return
     kinds = [kind for name, kind in sorted(KINDS.items()) if not names or name in names]
     costs, delays = [], []
     for kind in kinds:
