@@ -353,6 +353,7 @@ unprivileged() {
         "PATRONI_TEST_SERVERS=$servers"
         ${PATRONI_TEST_VERSION:+"PATRONI_TEST_VERSION=$PATRONI_TEST_VERSION"}
         ${PATRONI_TEST_STORES:+"PATRONI_TEST_STORES=$PATRONI_TEST_STORES"}
+        ${PATRONI_TEST_KEEP:+"PATRONI_TEST_KEEP=$PATRONI_TEST_KEEP"}
         ${released:+"PATRONI_TEST_RELEASED=$released"}
     )
     cd "$tree/src" || exit
