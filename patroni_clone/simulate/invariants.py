@@ -229,6 +229,8 @@ def giving_way(world: World, node: Node) -> None:
         world.fail(f"{node.name} gives way although its disk is {disk.kind}")
     led, changes = now - world.led_since, world.changes_of_leader() - 1
     least = dynamic.unable_after / 2 * 2.0 ** (changes - 1)
+    if disk.kind == "full":  # only a member with room takes over, and a server that is down is not waited for
+        least = min(least, dynamic.unable_after) if node.server.alive else 0.0
     if changes > 1 and led < least and not crashed and node.server.role is Role.PRIMARY:
         world.fail(f"{node.name} gives way after {led:.0f} s, and {changes} others have done so within the hour")
 
