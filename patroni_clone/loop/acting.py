@@ -13,7 +13,7 @@ from ..dcs import DcsError, Vacant
 from ..domain.cluster import Status
 from ..domain.model import FailsafePing, PeerAnswer, Role, StopMode, Unfinished
 from ..domain.values import parse_int
-from ..rules import divergence, failsafe, history, manual, sync
+from ..rules import divergence, failsafe, history, manual, sync, witnesses
 from ..rules import model as m
 from ..rules import steps as s
 from ..rules.upgrade import comparable, newest
@@ -182,7 +182,7 @@ class Actor:
             self._state.lease.grant(since)
             # a guardian of an earlier daemon may act before the next renewal
             self._parts.watchdog.keepalive(self._state.lease.confirmed_at)
-            won = replace(obs.memory.sync, raced=obs.cluster.sync.revision, unproven=step.unproven)
+            won = witnesses.elected(obs, unproven=step.unproven)
             obs = self._remember(s.remember(sync=won), obs)
         return self._answered(obs, acquired=acquired, reloaded=False)
 

@@ -354,7 +354,7 @@ def _require(obs: Observation, required: Required) -> Decision | None:
             return done(DEAF)
         if not (memory.mark or memory.absent):
             return None
-        fresh = SyncMemory(proven=memory.proven, raced=memory.raced, unproven=memory.unproven, former=memory.former)
+        fresh = replace(memory, mark=None, absent={}, owing={}, warned=False, asked=None, retry_at=0.0)
         return ask(remember(sync=fresh))  # what was noticed of standbys belongs to an earlier time as the primary
     if obs.answers.sync_set:
         return done("Postponing promotion because PostgreSQL does not apply synchronous_standby_names")

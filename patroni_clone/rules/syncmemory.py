@@ -67,6 +67,8 @@ class SyncMemory(Struct, frozen=True):
     """`/sync` is left alone until then; 0: no wait."""
     former: Former | None = None
     """What this member has replaced in `/sync` when it took over."""
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    """The `api_url` of the voters when this one won the election: a voter without a store loses its key."""
 
     def written(self, before: SyncState, new: SyncState, me: str, server: str | None) -> SyncMemory:
         """The same after this member has replaced `before` by `new`; `server`: start time of its postmaster."""

@@ -8,14 +8,25 @@ So the new leader waits until too few standbys are left for that. One that strea
 
 from __future__ import annotations
 
-from . import cascade, clean_stop, sync
+from msgspec.structs import replace
+
+from ..domain.cluster import Member
+from . import cascade, clean_stop, election, sync
 from .candidates import need_peers
 from .model import Observation
 from .steps import Decision, Reason, ReleaseLock, done
+from .syncmemory import SyncMemory
 
 PATIENCE_SECONDS = 3.0  # a standby follows a new leader within a fraction of a second; a silent one is lost then
 _LONGEST = 0.8  # of ttl: after that the promotion is given up
 _QUIET_SECONDS = 0.5  # until those that are still missing are asked
+
+
+def elected(obs: Observation, *, unproven: bool) -> SyncMemory:
+    """What the winner of an election remembers of it for its promotion."""
+    sync = obs.cluster.sync
+    addresses = {m.name: m.api_url for m in election.known_members(obs) if m.api_url and sync.lists(m.name)}
+    return replace(obs.memory.sync, raced=sync.revision, unproven=unproven, addresses=addresses)
 
 
 def awaited(obs: Observation) -> Decision | None:
@@ -32,7 +43,7 @@ def awaited(obs: Observation) -> Decision | None:
     since = obs.memory.postponed_since
     waited = 0.0 if since is None else obs.now - since
     if len(missing) >= enough and waited >= _QUIET_SECONDS:
-        question = need_peers(obs, [member for member in map(obs.cluster.member, missing) if member is not None])
+        question = need_peers(obs, [member for name in missing if (member := _member(obs, name)) is not None])
         if question is not None:
             return question
         further = _further(obs, missing)
@@ -48,11 +59,17 @@ def awaited(obs: Observation) -> Decision | None:
     )
 
 
+def _member(obs: Observation, name: str) -> Member | None:
+    """The key of a voter that has lost the store may have expired together with the lock. Its server streams on."""
+    url = obs.memory.sync.addresses.get(name)
+    return obs.cluster.member(name) or (Member(name, {"api_url": url}) if url else None)
+
+
 def _may_confirm(obs: Observation, name: str, waited: float) -> bool:
     """Whether a member that does not stream from here may stream from the former leader. Its daemon changes that in its
     next cycle, if not at once. One that has no store does not know that it should: it is waited for as long as its
     server says that it streams. If that leader has become a standby meanwhile, this is in vain."""
-    answer, member = obs.answers.peers.get(name), obs.cluster.member(name)
+    answer, member = obs.answers.peers.get(name), _member(obs, name)
     if answer is None or answer.error or member is None:
         return waited < PATIENCE_SECONDS
     if cascade.source(obs.cluster, name, member.tags) is not None:

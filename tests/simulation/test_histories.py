@@ -59,6 +59,8 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("strict", 1504930),  # a member that could not be promoted took the lock again and again
         ("strict", 1502117),  # two members woke each other without a pause
         ("sync", 5005091),  # a disk that was full and then hung: its server has to prove its room all the same
+        ("sync", 5009502),  # a server that a full disk keeps from starting gives way without any patience
+        ("quorum", 5006622),  # a voter without a store and without a key confirmed a commit of the former leader
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader

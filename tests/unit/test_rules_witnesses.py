@@ -73,6 +73,18 @@ def test_who_has_no_store_is_waited_for_until_the_promotion_would_be_given_up(st
     assert (witnesses.awaited(obs) is not None) is waits
 
 
+def test_a_voter_whose_key_has_expired_is_asked_at_the_address_that_the_election_knew() -> None:
+    obs = won(waited=4)
+    known = obs.memory.sync.former
+    free = replace(obs.cluster, leader=None, members=(member("n1"),), sync=known.sync)
+    elected = witnesses.elected(replace(obs, cluster=free, memory=Memory(former=obs.cluster)), unproven=False)
+    memory = replace(obs.memory, sync=replace(elected, former=known))
+    obs = replace(obs, cluster=replace(obs.cluster, members=free.members), memory=memory)
+    assert [m.api_url for m in steps(witnesses.awaited(obs), AskPeers)[0].members] == [member("n3").api_url]
+    assert witnesses.awaited(answered(obs, peers=peers(peer("n3", streaming=True)))) is not None
+    assert witnesses.awaited(answered(obs, peers=peers(peer("n3", error="no answer")))) is None
+
+
 def test_who_is_to_follow_another_standby_does_not_come() -> None:
     members = (member("n1"), member("n3", tags={"replicatefrom": "n4"}), member("n4"))
     for waited, waits in ((1, True), (4, False)):
