@@ -44,6 +44,11 @@ class Commits:
         self.acknowledged.clear()
         self.newest = None
 
+    def rolled_back(self) -> None:
+        """The store has lost its last writes: earlier promises end, and a request that was served may be back."""
+        self.take_back()
+        self._served.clear()
+
     def acquired(self, node: Node) -> None:
         """This node has the lock now."""
         request = node.loop.view.failover if node.loop is not None else None  # a later request did not cause this

@@ -302,6 +302,6 @@ def store_rolled_back(world: World, node: SimNode) -> None:
     for other in world.nodes.values():
         other.power_off()
     world.store.restore(kept)
-    world.commits.take_back()
+    world.commits.rolled_back()
     for other in world.nodes.values():
         world.after(0, 1.5 * world.ttl, other.power_on)

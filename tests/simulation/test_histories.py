@@ -165,7 +165,9 @@ def test_a_timeline_tells_who_speaks() -> None:
     assert any(line.endswith("n2: trying to bootstrap from leader 'n1'") for line in found.timeline)
 
 
-@pytest.mark.parametrize("mode", ["async", "quorum"])
+@pytest.mark.parametrize("mode", ["async", "sync", "quorum"])
 def test_a_cluster_recovers_from_a_store_that_lost_its_last_writes(mode: str) -> None:
-    broken = [r.problem for r in runs(Plan(mode=mode, focus="store_rolled_back"), range(60), 1) if r.problem]
+    """In the first history the store brings back a request for a failover that was carried out already."""
+    outcomes = runs(Plan(mode=mode, focus="store_rolled_back"), (5000180, *range(60)), 1)
+    broken = [r.problem for r in outcomes if r.problem]
     assert not broken

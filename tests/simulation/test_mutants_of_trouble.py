@@ -15,7 +15,6 @@ from patroni_clone.rules import clean_stop, sync
 from patroni_clone.simulate import world
 from patroni_clone.simulate.__main__ import Plan
 from patroni_clone.simulate.commits import Commits
-from patroni_clone.simulate.store import Store
 
 from .search import harm
 from .test_mutants import Case, Patch
@@ -95,9 +94,7 @@ def promoted_although_a_setting_could_not_be_written(patch: Patch) -> None:
 @mutant("store_rolled_back", "sync")
 def store_confirms_what_is_not_on_disk(patch: Patch) -> None:
     """The leader counts on a `/sync` that a power cut takes back. The fault does not excuse the loss here."""
-    restore, take_back, restored = Store.restore, Commits.take_back, []
-    patch.setattr(Store, "restore", lambda store, keys: restored.append(restore(store, keys)))
-    patch.setattr(Commits, "take_back", lambda commits: restored.pop() if restored else take_back(commits))
+    patch.setattr(Commits, "rolled_back", lambda commits: commits._served.clear())
 
 
 @mutant("clock_set")
