@@ -291,8 +291,9 @@ class Postgresql:
     def clear_data_directory(self, keep: str = "", *, source: Upstream | None = None) -> bool:
         if not self._alone():
             return False
-        if keep and self._nothing_of_worth():
-            keep = ""
+        if self._nothing_of_worth():
+            moved = [p for p in unfinished.clusters_below(self.settings.data_dir) if not unfinished.copied_along(p)]
+            keep = f"it holds the database cluster {moved[0]}" if moved else ""
         needed = self._rewinder().size_of(source) if keep and source else 0
         if not Keeper(self.settings).clear(keep, needed):
             return False

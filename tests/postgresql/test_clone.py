@@ -13,8 +13,9 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult, Upstream
+from patroni_clone.domain.model import Role, StartResult, Unfinished, Upstream
 from patroni_clone.postgresql.copies.replica import DEBIANS_COPY, ReplicaBuilder
+from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.directories import moved_aside, removed
 from patroni_clone.postgresql.server.commands import Commands
 from tests.support import layout
@@ -409,9 +410,26 @@ def test_data_that_are_moved_into_a_running_copy_are_kept(
             assert not Member.of(old.config).server.clone(leader.upstream)
             assert (data / "away" / "global" / "pg_control").exists()
         assert f"{data / 'away'} is a database cluster that this copy did not create" in caplog.text
-        (data / "away").rename(away)
         del old.config["postgresql"]["bin_name"]
-        assert Member.of(old.config).server.clone(leader.upstream)
+        server = Member.of(old.config).server
+        assert server.clear_data_directory(), "as by patronictl reinit"
+        assert len(list(data.parent.glob("data.kept-*/away/global/pg_control"))) == 1
+        assert server.clone(leader.upstream)
+
+
+def test_half_a_copy_of_a_source_that_has_a_cluster_in_it_is_replaced(tmp_path: Path) -> None:
+    """The daemon was killed before pg_basebackup had written pg_control, its last file."""
+    with primary(member_config(tmp_path, plain=True)) as leader:
+        nested = Path(leader.settings.data_dir, "away", "global")
+        nested.mkdir(parents=True)
+        (nested / "pg_control").write_text("x")
+        config = member_config(tmp_path, "n2", plain=True)
+        member = Member.of(config)
+        data = Path(member.settings.data_dir)
+        assert member.server.clone(leader.upstream)
+        (data / "global" / "pg_control").unlink()
+        assert unfinished.begin(str(data), Unfinished.COPY, emptying=True)
+        assert Member.of(config).server.clone(leader.upstream)
 
 
 def test_leftover_of_the_first_try_is_replaced(leader: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import glob
 import logging
 import os
 import re
@@ -20,6 +19,7 @@ from ..configuration import recovery
 from ..configuration.configfiles import ConfigFiles
 from ..configuration.conninfo import public_conninfo, source_conn
 from ..configuration.pgpass import secret_environment
+from ..directory import unfinished
 from ..directory.directories import empty_directory, removed
 from ..directory.rewind_marker import unmark
 from ..lifecycle.archive import leave_to_leader
@@ -347,10 +347,9 @@ class ReplicaBuilder:
         return removed(self._settings.data_dir)
 
     def _foreign_below(self) -> str:
-        """A database cluster in a subdirectory, or ''. `mv data.old data` puts one there once a copy has begun."""
-        found = glob.glob(os.path.join("*", "global", "pg_control"), root_dir=self._settings.data_dir)
-        places = (os.path.join(self._settings.data_dir, name.partition(os.sep)[0]) for name in found)
-        return next((place for place in places if not os.path.islink(place) and self._foreign(place)), "")
+        """A database cluster in a subdirectory that no copy has made, not even that of an earlier daemon; or ''."""
+        found = [place for place in unfinished.clusters_below(self._settings.data_dir) if self._foreign(place)]
+        return next((place for place in found if self._began or not unfinished.copied_along(place)), "")
 
     def _foreign(self, place: str = "") -> bool:
         """Whether the data directory, or this other place, holds a database cluster that no try has made."""

@@ -6,6 +6,7 @@ An incomplete copy is no server's only data, and no client has written to an inc
 from __future__ import annotations
 
 import contextlib
+import glob
 import logging
 import os
 
@@ -72,6 +73,23 @@ def half_a_bootstrap(data_dir: str) -> bool:
     note = _note(data_dir)
     begun = (note.read() or "").strip() == Unfinished.BOOTSTRAP
     return begun and not note.older_than(os.path.join(data_dir, "global", "pg_control"))
+
+
+def clusters_below(data_dir: str) -> list[str]:
+    """Database clusters in subdirectories. `mv data.old data` puts one there once a copy has begun."""
+    found = glob.glob(os.path.join("*", "global", "pg_control"), root_dir=data_dir)
+    places = (os.path.join(data_dir, name.partition(os.sep)[0]) for name in sorted(found))
+    return [place for place in places if not os.path.islink(place)]
+
+
+def copied_along(cluster: str) -> bool:
+    """Whether pg_basebackup has brought one of `clusters_below` from its source. It writes `backup_label` first, and
+    the files of a directory that was moved keep their older times."""
+    try:
+        label = os.stat(os.path.join(os.path.dirname(cluster), "backup_label"))
+        return os.stat(os.path.join(cluster, "global", "pg_control")).st_ctime_ns >= label.st_ctime_ns
+    except OSError:
+        return False
 
 
 def begin(data_dir: str, kind: Unfinished, *, emptying: bool = False) -> bool:
