@@ -33,6 +33,8 @@ class SimDisk:
         self.reserve = True
         self.all_crashes = 0
         """Also those that earlier daemons have seen."""
+        self.crashed_at = float("-inf")
+        """When the last one was seen."""
         self.frozen = False
         """The server stands still, but for what passes WAL on."""
         self.killed_at: int | None = None
@@ -71,7 +73,7 @@ class SimDisk:
             self.reserve = True
 
     def seen_crash(self) -> None:
-        self.all_crashes += 1
+        self.all_crashes, self.crashed_at = self.all_crashes + 1, self._node.host.kernel.now
         self.crashes.append(self._node.runtime.wall().timestamp())
 
     # ------------------------------------------------------------------------------ proofs
