@@ -133,6 +133,8 @@ class Memory(Struct, frozen=True):
     """This daemon has seen the cluster exist: a missing `/initialize` then means that the store was wiped."""
     fellows: frozenset[str] = frozenset()
     """Other members of the cluster, as an earlier daemon has noted them beside the data directory."""
+    voter_addresses: Mapping[str, str] = field(default_factory=dict)
+    """The last `api_url` of the members that `/sync` listed while this one did not lead: a key may expire meanwhile."""
     promoting_timeline: int = 0
     """Timeline that this member has announced for its promotion; 0: none."""
     slots_seen: Mapping[str, float] = field(default_factory=dict)

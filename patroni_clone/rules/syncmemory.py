@@ -67,8 +67,8 @@ class SyncMemory(Struct, frozen=True):
     """`/sync` is left alone until then; 0: no wait."""
     former: Former | None = None
     """What this member has replaced in `/sync` when it took over."""
-    addresses: Mapping[str, str] = field(default_factory=dict)
-    """The `api_url` of the voters when this one won the election: a voter without a store loses its key."""
+    demoted: bool = False
+    """In the election which this member won, the former leader answered as a standby."""
 
     def written(self, before: SyncState, new: SyncState, me: str, server: str | None) -> SyncMemory:
         """The same after this member has replaced `before` by `new`; `server`: start time of its postmaster."""

@@ -126,6 +126,18 @@ def _leads(obs: Observation) -> Steps:
     return (remember(sync=replace(known, former=None)),) if obs.server.primary and known.former is not None else ()
 
 
+def _voters(obs: Observation) -> Steps:
+    """Note where the voters answer, for as long as `/sync` lists them: see `witnesses`."""
+    if obs.owner or not obs.quorum_active:
+        return ()
+    known, found = obs.memory.voter_addresses, {}
+    for name in obs.cluster.sync.voters:
+        member = obs.cluster.member(name)
+        if url := (member and member.api_url) or known.get(name):
+            found[name] = url
+    return () if found == known else (remember(voter_addresses=found),)
+
+
 def _follows(obs: Observation) -> Steps:
     """A standby that gets WAL while somebody leads need not look for an earlier leader that may have more."""
     follows = obs.cluster.leader_name is not None and obs.server.receiving
@@ -212,6 +224,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     _leaderless,
     _first_start,
     _leads,
+    _voters,
     _follows,
     _told,
     _lost_lock,

@@ -11,7 +11,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ..domain.cluster import Member
-from . import cascade, clean_stop, election, sync
+from . import cascade, clean_stop, sync
 from .candidates import need_peers
 from .model import Observation
 from .steps import Decision, Reason, ReleaseLock, done
@@ -25,8 +25,9 @@ _QUIET_SECONDS = 0.5  # until those that are still missing are asked
 def elected(obs: Observation, *, unproven: bool) -> SyncMemory:
     """What the winner of an election remembers of it for its promotion."""
     sync = obs.cluster.sync
-    addresses = {m.name: m.api_url for m in election.known_members(obs) if m.api_url and sync.lists(m.name)}
-    return replace(obs.memory.sync, raced=sync.revision, unproven=unproven, addresses=addresses)
+    answer = obs.answers.peers.get(sync.leader or "")
+    demoted = answer is not None and not answer.error and answer.in_recovery
+    return replace(obs.memory.sync, raced=sync.revision, unproven=unproven, demoted=demoted)
 
 
 def awaited(obs: Observation) -> Decision | None:
@@ -61,7 +62,7 @@ def awaited(obs: Observation) -> Decision | None:
 
 def _member(obs: Observation, name: str) -> Member | None:
     """The key of a voter that has lost the store may have expired together with the lock. Its server streams on."""
-    url = obs.memory.sync.addresses.get(name)
+    url = obs.memory.voter_addresses.get(name)
     return obs.cluster.member(name) or (Member(name, {"api_url": url}) if url else None)
 
 
@@ -72,6 +73,8 @@ def _may_confirm(obs: Observation, name: str, waited: float) -> bool:
     answer, member = obs.answers.peers.get(name), _member(obs, name)
     if answer is None or answer.error or member is None:
         return waited < PATIENCE_SECONDS
+    if obs.memory.sync.demoted and obs.cluster.member(name) is None:
+        return waited < PATIENCE_SECONDS  # it has lost the store together with that leader, and streams from a standby
     if cascade.source(obs.cluster, name, member.tags) is not None:
         return waited < PATIENCE_SECONDS  # it is to follow another standby
     timing = obs.dynamic.timing

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Status, SyncState
-from patroni_clone.domain.model import WalSender
-from patroni_clone.rules import witnesses
+from patroni_clone.domain.model import PeerAnswer, WalSender
+from patroni_clone.rules import cycle, witnesses
 from patroni_clone.rules.model import Memory, Observation
-from patroni_clone.rules.steps import AskPeers, ReleaseLock, WriteSync
+from patroni_clone.rules.steps import AskPeers, ReleaseLock, Remember, WriteSync
 from patroni_clone.rules.syncmemory import Former, SyncMemory
 from tests.support.rules import POSITION, STANDBY, answered, cluster, member, observation, peer, peers, steps
 
@@ -73,16 +73,30 @@ def test_who_has_no_store_is_waited_for_until_the_promotion_would_be_given_up(st
     assert (witnesses.awaited(obs) is not None) is waits
 
 
-def test_a_voter_whose_key_has_expired_is_asked_at_the_address_that_the_election_knew() -> None:
+def after_n3_has_lost_its_key(old_leader: PeerAnswer) -> Observation:
+    """n1 has followed n2, and has seen that key go before the lock. It has won the election 4 seconds ago."""
     obs = won(waited=4)
-    known = obs.memory.sync.former
-    free = replace(obs.cluster, leader=None, members=(member("n1"),), sync=known.sync)
-    elected = witnesses.elected(replace(obs, cluster=free, memory=Memory(former=obs.cluster)), unproven=False)
-    memory = replace(obs.memory, sync=replace(elected, former=known))
-    obs = replace(obs, cluster=replace(obs.cluster, members=free.members), memory=memory)
+    former, left, memory = obs.memory.sync.former, (member("n1"), member("n2")), Memory()
+    following = cluster("n2", sync=former.sync)
+    for view in (following, replace(following, members=left)):
+        for step in cycle.prepare(replace(obs, cluster=view, memory=memory)):
+            memory = replace(memory, **step.values) if isinstance(step, Remember) else memory
+    race = answered(replace(obs, cluster=replace(view, leader=None), memory=memory), peers=peers(old_leader))
+    sync = replace(witnesses.elected(race, unproven=False), former=former)
+    memory = replace(memory, sync=sync, postponed_since=obs.memory.postponed_since)
+    return replace(obs, cluster=replace(obs.cluster, members=left), memory=memory)
+
+
+def test_a_voter_whose_key_has_expired_is_asked_at_its_last_address() -> None:
+    obs = after_n3_has_lost_its_key(peer("n2", error="no answer"))
     assert [m.api_url for m in steps(witnesses.awaited(obs), AskPeers)[0].members] == [member("n3").api_url]
     assert witnesses.awaited(answered(obs, peers=peers(peer("n3", streaming=True)))) is not None
     assert witnesses.awaited(answered(obs, peers=peers(peer("n3", error="no answer")))) is None
+
+
+def test_such_a_voter_holds_nobody_up_if_the_former_leader_has_become_a_standby() -> None:
+    obs = after_n3_has_lost_its_key(peer("n2"))
+    assert witnesses.awaited(answered(obs, peers=peers(peer("n3", streaming=True)))) is None
 
 
 def test_who_is_to_follow_another_standby_does_not_come() -> None:
