@@ -184,6 +184,9 @@ def _can_lead(world: World, other: SimNode) -> bool:
     upgrade = parse_upgrade(raw)[0] if raw is not None else None
     if upgrade is not None and other.server.data and upgrade.outdated(other.server.data.system_identifier):
         return False
+    timelines = {n.name: n.server.data.timeline if n.server.data else 0 for n in world.nodes.values()}
+    if sync is None and other.config.dynamic.get("check_timeline") and timelines[other.name] < max(timelines.values()):
+        return False
     return (
         other.server.accepting
         and not other.config.tags.nofailover
