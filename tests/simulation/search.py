@@ -10,7 +10,7 @@ KNOWN = {
     "announced_timeline_ignored": 9,
     "anybody_takes_over": 5,
     "forced_failover_counts_before_its_promotion": 20,
-    "killed_although_nobody_has_the_rest": 541,
+    "killed_although_nobody_has_the_rest": 93,
     "lag_ignored": 32,
     "lease_measured_by_the_time_of_day": 8,
     "lock_kept_without_leading": 182,
