@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from ..domain.cluster import CleanStop, Followed, Status
+from ..domain.model import Role
 from ..domain.values import slot_name
 from . import remote
 from .model import Observation
@@ -69,6 +70,8 @@ def _followed(obs: Observation) -> Followed | None:
         return replace(last, position=server.timeline_begun)  # it was promoted by hand, and has not announced that
     if not (remote.configured(obs) and server.in_recovery and server.receiving and server.timeline):
         return None
+    if server.role is not Role.STANDBY_LEADER:
+        return None  # it has just taken the lock, and may still stream this site's own WAL from another member
     return Followed(server.timeline, server.replay_lsn, server.timeline_begun)
 
 

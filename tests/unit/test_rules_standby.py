@@ -525,3 +525,10 @@ def test_who_lags_leads_a_site_only_if_no_member_can_have_more(known: list[str])
     memory = replace(SETTLED, unlocked_since=0.0, fellows=frozenset(known))
     decision = decide(answered(obs_of(STANDBY, view, memory=memory), peers=peers(peer("n3"))))
     assert bool(steps(decision, Acquire)) is (known == ["n3"])
+
+
+@pytest.mark.parametrize(("role", "told"), [(Role.STANDBY_LEADER, True), (Role.REPLICA, False)])
+def test_only_what_comes_from_the_remote_server_is_published_as_followed(role: Role, told: bool) -> None:
+    """A member that has just taken the lock of a demoted site may still stream from the former primary."""
+    found = publishable(obs_of(replace(STANDBY, role=role, receiving=True), standby_view(ME)))
+    assert (found.followed is not None) is told
