@@ -423,6 +423,17 @@ def test_synchronous_standby_names_prevail_over_alter_system(tmp_path: Path, val
         assert member.query("SHOW work_mem") == [("5MB",)]
 
 
+@pytest.mark.parametrize(("synchronous", "in_force"), [(True, "n2"), (False, "")])
+def test_alter_system_does_not_switch_the_synchronous_mode_off_at_a_restart(
+    tmp_path: Path, synchronous: bool, in_force: str
+) -> None:
+    with primary(member_config(tmp_path), {"synchronous_mode": synchronous}) as member:
+        member.query("ALTER SYSTEM SET synchronous_standby_names = ''")
+        assert member.server.set_synchronous_standby_names("n2")
+        assert member.server.restart() is StartResult.UP
+        assert member.query("SHOW synchronous_standby_names") == [(in_force,)]
+
+
 def test_unusable_configuration_leaves_the_old_one(server: Member) -> None:
     before = server.settings
     broken = {**server.config, "postgresql": {**server.config["postgresql"], "parameters": ["x"]}}

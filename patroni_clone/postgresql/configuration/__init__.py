@@ -134,6 +134,8 @@ class Configuration:
         wanted = self._check.startable(wanted, self.runtime.settings.data_dir, parameters.COMMAND_LINE)
         self._make_directories(wanted)
         self.write(wanted)
+        if self.runtime.settings.dynamic.synchronous_mode != "off":
+            self._reset_altered_standby_names()  # else commits might wait for nobody until the next cycle
         if self.trusting:
             self.files.write_trusting_hba()
         else:
