@@ -135,6 +135,9 @@ def done_by_hand(world: World, node: SimNode) -> None:
         world.note(f"{node.name} is promoted by hand")
         world.commits.take_back()  # the person answers for what this standby lacks
         node.server.promote_by_hand()
+        mine, theirs = node.server.data, leader.server.data
+        if mine is not None and theirs is not None and mine.timeline == theirs.timeline and mine.ended != theirs.ended:
+            world.indistinguishable += 1  # it had not followed the leader, and has begun a timeline of the same number
     world.run(2 * max(world.ttl, node.config.timing.ttl))  # a promise in failsafe mode lasts as long
     if stopped and node.server.by_hand and node.server.alive and leader_of(world) is not node:
         world.fail(f"{node.name} was promoted by hand while nobody led, and does not get the lock")

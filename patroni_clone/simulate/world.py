@@ -13,7 +13,7 @@ from ..domain.model import Role
 from ..domain.tags import Tags
 from ..domain.timing import adjusted
 from ..domain.values import compact_json
-from ..rules.model import Observation
+from ..rules.model import Observation, Rewind
 from ..rules.steps import Decision
 from . import invariants
 from .commits import Commits
@@ -299,6 +299,8 @@ class World:
                 continue  # it is the way back
             if node.name != held.value:
                 server = node.server
+                if apart and server.data is not None and server.data.verdict == Rewind.FOREIGN.value:
+                    continue  # it says that it needs a reinit
                 if not (server.alive and server.accepting and server.recovering):
                     return f"{node.name} is {server.state}"
                 if not self._streams(server, leader) and not apart and not self._recovered_apart(server, leader):
@@ -334,9 +336,22 @@ class World:
             if found is None:
                 return
             problem = found
-            if any(node.paused for node in self.nodes.values()):  # a request may have come in late
+            if any(node.paused for node in self.nodes.values()) or self._promoted_too_soon():  # by a late request
                 self.store.put(CONFIG, compact_json(self.dynamic))
         raise Violation(f"does not converge within {limit:g} s: {problem}")
+
+    def _promoted_too_soon(self) -> bool:
+        """Whether the cluster was promoted again while it was being demoted: some members have been rewound to the
+        outside server, and others still have the cluster's own WAL. Which of the two counts is for a person to say."""
+        theirs = self.outside.server.data if self.outside is not None else None
+        if theirs is None or LEADER in self.store.keys or self._follows_outside():
+            return False
+        data = [node.server.data for node in self.nodes.values() if node.server.data is not None]
+        rewound = any(
+            n.copied_at > self.led_since and n.server.data and n.server.data.is_prefix_of(theirs)
+            for n in self.nodes.values()
+        )
+        return rewound and not all(one.is_prefix_of(theirs) for one in data)
 
     # ------------------------------------------------------------------------------ faults
 

@@ -62,6 +62,10 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("sync", 5009502),  # a server that a full disk keeps from starting gives way without any patience
         ("quorum", 5006622),  # a voter without a store and without a key confirmed a commit of the former leader
         ("failsafe", 5013071),  # check_timeline bars the standbys that have not yet followed a new leader
+        ("standby", 5016897),  # a demoted site's own WAL was published as that of the remote server
+        ("standby", 5016827),  # a site is promoted again before it has become a standby cluster
+        ("standby", 5018514),
+        ("quorum", 5020667),  # a person begins a timeline whose number the leader has, which then needs a reinit
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader
