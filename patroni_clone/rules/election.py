@@ -484,6 +484,9 @@ def _counted(obs: Observation, votes: int, ahead: bool, reasons: tuple[Reason, .
     if votes >= sync.quorum:
         return Verdict(True, reasons)
     short = Reason("quorum", f"{votes} of {sync.quorum} required votes", value=votes, limit=sync.quorum)
+    if votes < 0:
+        listed = ", ".join((sync.leader or "", *sync.voters))
+        short = Reason("quorum", f"not in /sync, and no member in it has voted for this one: start {listed}")
     led = (sync.leader is not None and sync.leader.lower() == obs.name.lower()) or clean_stop.complete(obs)
     return Verdict(not ahead and led, (*reasons, short))
 

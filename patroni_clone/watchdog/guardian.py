@@ -204,7 +204,8 @@ def report(
     """Why, to the file for the next daemon, and to the log that standard error is."""
     text = (
         f"the lease on the leader key was not renewed in time, and the daemon did not stop PostgreSQL in {directory}: "
-        f"killed its {count} processes, {late:.3f} seconds after the deadline, before another member can take over"
+        f"killed its {count} processes, {late:.3f} seconds after the deadline. "
+        "The deadline comes before another member can take over"
     )
     if ordered:
         text = f"PostgreSQL in {directory} cannot serve: killed its {count} processes by order of the daemon"

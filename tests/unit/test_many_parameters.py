@@ -13,6 +13,7 @@ import pytest
 from patroni_clone.config import Config
 from patroni_clone.config.judge import judge_request
 from patroni_clone.postgresql.configuration.guc import GucCheck
+from patroni_clone.postgresql.configuration.parameters import changes
 from tests.support.api import GivenNode, call, node_status, running
 from tests.support.effort import in_proportion
 from tests.support.postgres import bin_dir
@@ -60,6 +61,13 @@ def test_the_log_is_not_flooded(tmp_path: Path, caplog: pytest.LogCaptureFixture
     assert len(caplog.messages) < 250
     assert "postgresql.parameters.app.*: too many" in caplog.text
     assert "4901 more remarks on the configuration are not shown" in caplog.text
+
+
+def test_changes_of_a_running_server_do_not_flood_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    assert changes((), many("app.x_{}", count=4000), {}).rewrite
+    assert caplog.messages[0] == "Changed app.x_0 from '' to '1'"
+    assert caplog.messages[100:] == ["3900 more changed parameters are not shown"]
 
 
 def test_a_request_with_too_many_is_refused() -> None:

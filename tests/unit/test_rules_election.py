@@ -265,6 +265,13 @@ def test_quorum_needs_votes() -> None:
     assert not race(peer("n2", error="x"), peer("n3", error="x"), view=view, dynamic=quorum).ok
 
 
+def test_a_member_outside_of_sync_says_whose_vote_it_lacks() -> None:
+    view = cluster(None, sync=cluster(None).sync.__class__("n2", (), 0, 3))
+    verdict = race(peer("n2", error="x"), peer("n3"), view=view, dynamic={"synchronous_mode": "quorum"})
+    assert not verdict.ok
+    assert "not in /sync, and no member in it has voted for this one: start n2" in texts(verdict)
+
+
 def test_a_standby_that_still_replays_its_own_wal_does_not_vote_yet() -> None:
     """It accepts connections long before, and tells a position that it had left behind when it was stopped."""
     view = cluster(None, sync=cluster(None).sync.__class__("n2", ("n1", "n3"), 1, 3))

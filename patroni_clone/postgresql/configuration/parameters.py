@@ -16,6 +16,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from ...config.keys.server import CONTROLLED_BY_NAME
+from ...config.verdict import abridged
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER
 from ...domain.model import ControlData, PendingChange
 from ...domain.syncnames import ALTERED, parse_standby_names
@@ -315,7 +316,7 @@ def changes(
     running = {row.name.lower(): row for row in rows}
     new = {name.lower(): value for name, value in wanted.items()}
     old = {name.lower(): value for name, value in written.items()}
-    rewrite, address, unknown = False, False, []
+    rewrite, address, unknown, custom = False, False, [], []
     restart: dict[str, PendingChange] = {}
     for name in sorted((new.keys() | old.keys()) - _EXEMPT):
         value = new.get(name)
@@ -326,7 +327,7 @@ def changes(
                 unknown.append(name)
             elif value != old.get(name):
                 rewrite = True
-                logger.info("Changed %s from '%s' to '%s'", name, old.get(name, ""), value or "")
+                custom.append(f"Changed {name} from '{old.get(name, '')}' to '{value or ''}'")
             continue
         if row.context == "internal":
             continue
@@ -342,6 +343,8 @@ def changes(
                 restart[row.name] = PendingChange(shown(row), value or "")
         elif name not in old or not _same(row, old[name], running):
             rewrite = True  # back to the running value, while the file still has another one
+    for line in abridged(custom, "changed parameters"):
+        logger.info("%s", line)
     return Changes(rewrite, restart, tuple(unknown), address)
 
 
