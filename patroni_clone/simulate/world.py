@@ -81,7 +81,8 @@ class World:
         self.store.latency = random.Random(f"latency {seed}").choice(_LATENCIES)
         self.store.on_configured = self._configured
         self.store.on_acquired = self._acquired
-        self.store.on_releasing = lambda name: invariants.releasing(self, self.nodes[name])
+        self.store.on_releasing = self._releasing
+        self._just_taken: str | None = None
         self.indistinguishable = 0
         self.led_since = 0.0
         self._promotions: list[tuple[float, str]] = []
@@ -127,11 +128,19 @@ class World:
         else:
             invariants.acquired(self, node)
         self.commits.acquired(node)
+        self._just_taken = name if node.server.writable else None
         if waiting is not None:
             self.when_acquired = None
             waiting(node)
 
+    def _releasing(self, name: str) -> None:
+        """A primary that takes a free lock and cannot confirm that gives it back at once: all is as it was before."""
+        if name != self._just_taken:
+            invariants.releasing(self, self.nodes[name])
+
     def decided(self, node: Node, obs: Observation, decision: Decision) -> None:
+        if node.name == self._just_taken:
+            self._just_taken = None
         invariants.decided(self, node, obs, decision)
         if self.when_decided is not None:
             self.when_decided(node, obs, decision)
