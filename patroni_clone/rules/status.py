@@ -60,7 +60,15 @@ def publishable(obs: Observation) -> Status | None:
     if positions or keep_all:
         positions[slot_name(obs.name)] = position
     retained, stop = tuple(sorted(slots_seen(obs))), _clean_stop(obs)
-    return Status(position, positions, retained, clean_stop=stop, followed=_followed(obs))
+    return Status(_optime(obs), positions, retained, clean_stop=stop, followed=_followed(obs))
+
+
+def _optime(obs: Observation) -> int:
+    """The position that a successor is measured by. A standby on a timeline that has ended does not raise it: if it is
+    lost before its promotion, the member with the newest timeline would lag, and all others would wait for that one."""
+    server = obs.server
+    ended = server.in_recovery and not remote.configured(obs) and 0 < server.timeline < obs.cluster.timeline
+    return min(server.position, obs.cluster.status.optime or server.position) if ended else server.position
 
 
 def _followed(obs: Observation) -> Followed | None:

@@ -66,6 +66,8 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("standby", 5016827),  # a site is promoted again before it has become a standby cluster
         ("standby", 5018514),
         ("quorum", 5020667),  # a person begins a timeline whose number the leader has, which then needs a reinit
+        ("async", 5023443),  # a standby on a timeline that had ended raised the position that all are measured by
+        ("async", 5024962),  # a primary gives back a lock that the store did not confirm
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader
