@@ -69,8 +69,8 @@ def upgrade(cluster: TestCluster, *arguments: str) -> subprocess.CompletedProces
     return subprocess.run(command, capture_output=True, text=True, timeout=300, env=environment, check=False)
 
 
-def versions(cluster: TestCluster) -> dict[str, int]:
-    return {m.name: (m.get("/patroni") or {}).get("server_version") for m in cluster.members}
+def versions(cluster: TestCluster, field: str = "server_version") -> dict[str, int]:
+    return {m.name: (m.get("/patroni") or {}).get(field) for m in cluster.members}
 
 
 def timeline(cluster: TestCluster, leader: Member) -> int:
@@ -87,6 +87,8 @@ def test_a_bad_release_stops_at_the_first_replica_and_the_repeated_command_compl
 
     programs.install("broken", first)
     programs.install("16.15", second, leader.name)
+    # a daemon looks at its programs once a second at most
+    cluster.wait(lambda: set(versions(cluster, "installed_version").values()) == {NEW}, 60, "the new programs")
     with cluster.writing() as writer:
         failed = upgrade(cluster, "--force", "--timeout", "60")
         assert failed.returncode == 1, failed
