@@ -89,6 +89,9 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
         if remote.configured(obs):
             return done(demote_message, Begin(DEMOTE_CLUSTER, DemoteCluster()))
         return done(demote_message, divergence.armed(obs), Demote(examine=divergence.beside_its_leader(obs)))
+    elif server.role is Role.PROMOTED and not obs.pause:
+        # the order cannot be taken back: the server would become a primary that nothing watches until the next cycle
+        return done(demote_message, divergence.armed(obs), Demote())
     left_behind = _left_behind(obs)
     if left_behind is not None:
         return left_behind

@@ -532,3 +532,9 @@ def test_only_what_comes_from_the_remote_server_is_published_as_followed(role: R
     """A member that has just taken the lock of a demoted site may still stream from the former primary."""
     found = publishable(obs_of(replace(STANDBY, role=role, receiving=True), standby_view(ME)))
     assert (found.followed is not None) is told
+
+
+def test_a_server_that_was_told_to_promote_is_stopped_when_another_member_leads() -> None:
+    """It is still in recovery, and would leave that beside the leader."""
+    obs = observation(replace(STANDBY, role=Role.PROMOTED), cluster("n2"), memory=SETTLED)
+    assert steps(decide(obs), Demote)
