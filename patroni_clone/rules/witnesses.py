@@ -79,7 +79,8 @@ def _may_confirm(obs: Observation, name: str, waited: float) -> bool:
         return waited < PATIENCE_SECONDS  # it is to follow another standby
     timing = obs.dynamic.timing
     cycle = timing.loop_wait + PATIENCE_SECONDS
-    return answer.streaming is not False and waited < (max(cycle, _LONGEST * timing.ttl) if answer.streaming else cycle)
+    may_stream = answer.streaming is not False or answer.replaying  # after a restart it connects when it has replayed
+    return may_stream and waited < (max(cycle, _LONGEST * timing.ttl) if answer.streaming else cycle)
 
 
 def _stopped(obs: Observation, leader: str | None) -> bool:

@@ -118,3 +118,9 @@ def test_the_lock_goes_to_a_member_that_has_received_more_since_the_election() -
     decision = witnesses.awaited(obs)
     assert steps(decision, ReleaseLock)
     assert steps(decision, WriteSync)[0].leader == "n2", "those who could lead before may lead again"
+
+
+@pytest.mark.parametrize(("waited", "waits"), [(4, True), (14, False)])
+def test_a_voter_that_has_just_restarted_may_still_connect_to_the_former_leader(waited, waits) -> None:
+    obs = answered(won(waited=waited), peers=peers(peer("n3", streaming=False, replaying=True)))
+    assert (witnesses.awaited(obs) is not None) is waits
