@@ -498,7 +498,8 @@ class SimProcess:
         if self.alive or self.data is None or self.generation != generation:
             return False
         self.data.checkpoint = self.end
-        self.data.wal.append(-len(self.data.wal))  # a checkpoint without any change: two at one place are one
+        # a checkpoint without any change: two behind the same record are one
+        self.data.wal.append(-1 - abs(hash((len(self.data.wal), *self.data.wal[-1:]))))
         self.data.control = "shut down"
         return True
 

@@ -138,8 +138,11 @@ def done_by_hand(world: World, node: SimNode) -> None:
         mine, theirs = node.server.data, leader.server.data
         if mine is not None and theirs is not None and mine.timeline == theirs.timeline and mine.ended != theirs.ended:
             world.indistinguishable += 1  # it had not followed the leader, and has begun a timeline of the same number
+    began = world.kernel.now
+    behind = node.server.data and leader.server.data and node.server.data.timeline < leader.server.data.timeline
     world.run(2 * max(world.ttl, node.config.timing.ttl))  # a promise in failsafe mode lasts as long
-    if stopped and node.server.by_hand and node.server.alive and leader_of(world) is not node:
+    able = node.server.alive and not behind and not node.host.frozen and node.host.running_since <= began
+    if stopped and node.server.by_hand and able and leader_of(world) is not node:
         world.fail(f"{node.name} was promoted by hand while nobody led, and does not get the lock")
     submit(world, ChangeConfig({"pause": None}))
     world.run(world.ttl)

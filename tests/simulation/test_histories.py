@@ -68,6 +68,12 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("quorum", 5020667),  # a person begins a timeline whose number the leader has, which then needs a reinit
         ("async", 5023443),  # a standby on a timeline that had ended raised the position that all are measured by
         ("async", 5024962),  # a primary gives back a lock that the store did not confirm
+        ("quorum", 5030323),  # a server that was told to promote was left to follow, and became a second primary
+        ("quorum", 5032901),  # a voter that had just restarted did not stream yet, and confirmed a commit later
+        ("strict", 5039585),  # two crash recoveries at one position of different histories are not the same WAL
+        ("async", 5033967),  # a person promotes a standby that has missed a timeline: it does not get the lock
+        ("sync", 5037657),  # the same for one that freezes as soon as it has the lock
+        ("async", 5036505),  # in pause a member stops the standby whose promotion it gives up
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader
