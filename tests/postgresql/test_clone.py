@@ -417,6 +417,17 @@ def test_data_that_are_moved_into_a_running_copy_are_kept(
         assert server.clone(leader.upstream)
 
 
+def test_data_that_are_copied_into_half_a_copy_are_no_part_of_it(tmp_path: Path) -> None:
+    """As by `cp -a` or `rsync -a`, which keep only the time of the last write."""
+    control = tmp_path / "old" / "global" / "pg_control"
+    control.parent.mkdir(parents=True)
+    (tmp_path / "backup_label").touch()
+    control.touch()
+    assert unfinished.copied_along(str(tmp_path / "old"))
+    os.utime(control, (1e9, 1e9))
+    assert not unfinished.copied_along(str(tmp_path / "old"))
+
+
 def test_half_a_copy_of_a_source_that_has_a_cluster_in_it_is_replaced(tmp_path: Path) -> None:
     """The daemon was killed before pg_basebackup had written pg_control, its last file."""
     with primary(member_config(tmp_path, plain=True)) as leader:

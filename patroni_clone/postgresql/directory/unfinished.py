@@ -84,10 +84,10 @@ def clusters_below(data_dir: str) -> list[str]:
 
 def copied_along(cluster: str) -> bool:
     """Whether pg_basebackup has brought one of `clusters_below` from its source. It writes `backup_label` first, and
-    the files of a directory that was moved keep their older times."""
+    the files of a directory that was moved, or copied as an archive, keep their older times."""
     try:
         label = os.stat(os.path.join(os.path.dirname(cluster), "backup_label"))
-        return os.stat(os.path.join(cluster, "global", "pg_control")).st_ctime_ns >= label.st_ctime_ns
+        return os.stat(os.path.join(cluster, "global", "pg_control")).st_mtime_ns >= label.st_mtime_ns
     except OSError:
         return False
 
