@@ -264,7 +264,8 @@ def decided(world: World, node: Node, obs: Observation, decision: Decision) -> N
         upgrade = getattr(obs.cluster, "upgrade", None)  # a daemon of an earlier version knows none
         replaced = upgrade is not None and upgrade.outdated(obs.server.system_identifier)
         # it gives up a promotion, which an earlier daemon may have ordered already
-        gives_up = isinstance(step, Demote) and step.release and obs.memory.postponed_since is not None
+        postponed = obs.memory.postponed_since is not None and not obs.server.primary
+        gives_up = isinstance(step, Demote) and step.release and postponed
         if not allowed or (isinstance(step, (Demote, AbortStart)) and not replaced and not gives_up):
             world.fail(f"{node.name} does this in pause: {begun or step}")
 

@@ -137,7 +137,7 @@ def done_by_hand(world: World, node: SimNode) -> None:
         node.server.promote_by_hand()
         mine, theirs = node.server.data, leader.server.data
         if mine is not None and theirs is not None and mine.timeline == theirs.timeline and mine.ended != theirs.ended:
-            world.indistinguishable += 1  # it had not followed the leader, and has begun a timeline of the same number
+            world.numbered_twice.add(mine.timeline)  # it had not followed the leader
     began = world.kernel.now
     behind = node.server.data and leader.server.data and node.server.data.timeline < leader.server.data.timeline
     world.run(2 * max(world.ttl, node.config.timing.ttl))  # a promise in failsafe mode lasts as long
@@ -190,8 +190,9 @@ def _can_lead(world: World, other: SimNode) -> bool:
     upgrade = parse_upgrade(raw)[0] if raw is not None else None
     if upgrade is not None and other.server.data and upgrade.outdated(other.server.data.system_identifier):
         return False
-    timelines = {n.name: n.server.data.timeline if n.server.data else 0 for n in world.nodes.values()}
-    if sync is None and other.config.dynamic.get("check_timeline") and timelines[other.name] < max(timelines.values()):
+    leader, mine = leader_of(world), other.server.data
+    behind = leader is not None and leader.server.data and mine and mine.timeline < leader.server.data.timeline
+    if behind and sync is None and other.config.dynamic.get("check_timeline"):
         return False
     return (
         other.server.accepting

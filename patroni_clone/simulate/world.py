@@ -84,6 +84,8 @@ class World:
         self.store.on_releasing = self._releasing
         self._just_taken: str | None = None
         self.indistinguishable = 0
+        self.numbered_twice: set[int] = set()
+        """Timelines whose number a person's promotion has used again."""
         self.led_since = 0.0
         self._promotions: list[tuple[float, str]] = []
         self._lag = random.Random(f"lag {seed}")
@@ -308,7 +310,8 @@ class World:
                 continue  # it is the way back
             if node.name != held.value:
                 server = node.server
-                if apart and server.data is not None and server.data.verdict == Rewind.FOREIGN.value:
+                data = server.data
+                if data is not None and data.timeline in self.numbered_twice and data.verdict == Rewind.FOREIGN.value:
                     continue  # it says that it needs a reinit
                 if not (server.alive and server.accepting and server.recovering):
                     return f"{node.name} is {server.state}"
