@@ -76,6 +76,11 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
     """Be a standby of whoever leads. The server is running. `idle`: so is a member with the `follow_message`."""
     server, target = obs.server, whom(obs)
     steps: list[Step] = []
+    if server.role is Role.PROMOTED and not server.primary:
+        # the order cannot be taken back: as a replica the server would become a primary that nothing watches
+        if obs.pause:
+            return done("waiting for the end of the promotion, without the lock")
+        return done(demote_message, divergence.armed(obs), Demote())
     if obs.pause and not (divergence.pending(obs) and obs.cluster.leader_name):
         if server.primary:
             return done("continue to run as primary without lock", SetRole(Role.PRIMARY))
@@ -89,9 +94,6 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
         if remote.configured(obs):
             return done(demote_message, Begin(DEMOTE_CLUSTER, DemoteCluster()))
         return done(demote_message, divergence.armed(obs), Demote(examine=divergence.beside_its_leader(obs)))
-    elif server.role is Role.PROMOTED and not obs.pause:
-        # the order cannot be taken back: the server would become a primary that nothing watches until the next cycle
-        return done(demote_message, divergence.armed(obs), Demote())
     left_behind = _left_behind(obs)
     if left_behind is not None:
         return left_behind

@@ -133,7 +133,8 @@ def _voters(obs: Observation) -> Steps:
     known, found = obs.memory.voter_addresses, {}
     for name in obs.cluster.sync.voters:
         member = obs.cluster.member(name)
-        if url := (member and member.api_url) or known.get(name):
+        url = (member and member.api_url) or (obs.cluster.failsafe or {}).get(name) or known.get(name)
+        if isinstance(url, str):
             found[name] = url
     return () if found == known else (remember(voter_addresses=found),)
 

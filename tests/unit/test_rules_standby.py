@@ -538,3 +538,5 @@ def test_a_server_that_was_told_to_promote_is_stopped_when_another_member_leads(
     """It is still in recovery, and would leave that beside the leader."""
     obs = observation(replace(STANDBY, role=Role.PROMOTED), cluster("n2"), memory=SETTLED)
     assert steps(decide(obs), Demote)
+    paused = observation(obs.server, obs.cluster, {"pause": True}, memory=SETTLED)
+    assert not decide(paused).steps, "it keeps its role, by which it is stopped at the end of the pause"

@@ -124,3 +124,10 @@ def test_the_lock_goes_to_a_member_that_has_received_more_since_the_election() -
 def test_a_voter_that_has_just_restarted_may_still_connect_to_the_former_leader(waited, waits) -> None:
     obs = answered(won(waited=waited), peers=peers(peer("n3", streaming=False, replaying=True)))
     assert (witnesses.awaited(obs) is not None) is waits
+
+
+def test_a_daemon_that_has_never_seen_the_key_of_a_voter_takes_its_address_from_failsafe() -> None:
+    obs = won()
+    view = replace(obs.cluster, leader=None, members=(member("n1"),), failsafe={"n3": "http://n3:8008/patroni"})
+    noted = [s.values for s in cycle.prepare(replace(obs, cluster=view)) if isinstance(s, Remember)]
+    assert {"voter_addresses": {"n3": "http://n3:8008/patroni"}} in noted
