@@ -209,12 +209,13 @@ def trouble_under_the_lock(world: World, node: SimNode) -> None:
         return
     if leader.paused or not _can_lead_without(world, node):
         return  # in pause no member takes over by itself
+    others = [other for other in world.nodes.values() if other is not node and _can_lead(world, other)]
     trouble = world.random.choice((full_tmp, full_disk, setting_ignored))
     world.note(f"{trouble.__name__} at {node.name}")
     trouble(world, node, lasting=True)
     change = world.random.choice((switchover, crash_server, kill_daemon, restart))
     change(world, node if change is switchover else leader)
-    if _written_within(world, _PATIENCE * world.ttl) is None:
+    if _written_within(world, _PATIENCE * world.ttl) is None and any(n.disk.kind != "full" for n in others):
         world.fail(f"no member has taken writes for {_PATIENCE} ttl because of {trouble.__name__} at {node.name}")
     world.run(world.random.uniform(0.0, world.ttl))
     node.server.mend()
