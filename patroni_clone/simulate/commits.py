@@ -115,6 +115,8 @@ class Commits:
         names = parse_standby_names(node.server.synchronous_standby_names or "")
         if not self._world.synchronous or not node.server.bound or names is None or not names.count:
             return
+        if self.forced not in (None, node.name, *names.names):
+            return  # a person has put a member in its place that none of its commits waits for
         limit, waiting = self._confirmed(node, names), self._waiting.get(node.name, [])
         confirmed = [c for c in waiting if c.generation == node.server.generation and c.end <= limit]
         if confirmed:

@@ -75,6 +75,7 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("sync", 5037657),  # the same for one that freezes as soon as it has the lock
         ("async", 5036505),  # in pause a member stops the standby whose promotion it gives up
         ("sync", 5048736),  # the disks of the leader and of its synchronous standby are full: nobody may lead
+        ("quorum", 5057273),  # a failover to a member that is not synchronous gives up a frozen leader's commits
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader
