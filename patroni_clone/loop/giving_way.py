@@ -236,7 +236,7 @@ def _may_lag(procedure: GiveWay, state: LoopState) -> bool:
     obs = observed(state) if procedure.may_lag else None
     if obs is None:
         return False
-    answers = Answers(peers=state.parts.peers.ask(candidates.candidates(obs)))
+    answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
     verdict = candidates.failover_possible(replace(obs, answers=answers), for_room=procedure.for_room)
     return not isinstance(verdict, Decision) and verdict.ok
 

@@ -77,9 +77,10 @@ def somebody_has(state: LoopState, lsn: int, *, seconds: float = _CONFIRM_SECOND
         if obs is None or not members:
             return ()
         possible = partial(_possible, obs, lsn)
-        answers = state.parts.peers.ask(members, enough=possible)
+        answers = state.parts.peers.ask([*members, *candidates.barred_voters(obs)], enough=possible)
         if possible(answers):
-            return tuple(sorted(a.name for a in answers.values() if not a.error and a.position >= lsn))
+            theirs = [answers[m.name] for m in members if m.name in answers]
+            return tuple(sorted(a.name for a in theirs if not a.error and a.position >= lsn))
         if runtime.monotonic() >= until:
             return ()
         runtime.sleep(pause)  # clients wait, and a standby mostly receives the last record within milliseconds
@@ -96,7 +97,7 @@ def let_somebody_connect(state: LoopState, seconds: float) -> None:
     heard = runtime.monotonic()
     until, possible = heard + seconds, partial(_possible, obs, state.parts.server.live_status().position)
     while runtime.monotonic() < min(until, heard + _SILENT_SECONDS):
-        answers = state.parts.peers.ask(members, enough=possible)
+        answers = state.parts.peers.ask([*members, *candidates.barred_voters(obs)], enough=possible)
         if possible(answers):
             return
         if any(a.starting or not a.error for a in answers.values()):
@@ -194,7 +195,7 @@ def _replaceable(state: LoopState) -> bool:
     obs = observed(state)
     if obs is None or obs.pause or not sync.covered(obs):
         return False
-    answers = Answers(peers=state.parts.peers.ask(candidates.candidates(obs)))
+    answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
     verdict = candidates.failover_possible(replace(obs, server=state.parts.server.live_status(), answers=answers))
     return not isinstance(verdict, Decision) and verdict.ok
 

@@ -111,9 +111,28 @@ def failover_possible(
     if obs.server.in_recovery and obs.cluster.sync.lists(obs.name):
         good_voters += 1  # this member holds the lock, was not promoted, and has a vote like the others
     if obs.quorum_active and not voted and good_voters - 1 < obs.cluster.sync.quorum:
-        text = f"Quorum requirement {obs.cluster.sync.quorum} can not be reached"
-        return Verdict(False, (*reasons, Reason("quorum", text, value=good, warning=True)))
+        votes = _votes_of_barred(obs)
+        if isinstance(votes, Decision):
+            return votes
+        if good_voters + votes - 1 < obs.cluster.sync.quorum:
+            text = f"Quorum requirement {obs.cluster.sync.quorum} can not be reached"
+            return Verdict(False, (*reasons, Reason("quorum", text, value=good, warning=True)))
     return Verdict(good > 0, reasons)
+
+
+def barred_voters(obs: Observation) -> list[Member]:
+    """Quorum mode: members with the tag `nofailover` are no candidates, but a candidate may need their votes."""
+    sync = obs.cluster.sync
+    if not obs.quorum_active or not sync.quorum:
+        return []
+    barred = [m for m in obs.cluster.members if m.tags.nofailover and m.api_url and m.name != obs.name]
+    return [m for m in barred if sync.lists(m.name)]
+
+
+def _votes_of_barred(obs: Observation) -> int | Decision:
+    voters = barred_voters(obs)
+    answers = [obs.answers.peers.get(m.name) for m in voters]
+    return need_peers(obs, voters) or sum(a is not None and not a.error and not a.replaying for a in answers)
 
 
 def _led_before(obs: Observation, member: Member) -> bool:
