@@ -102,7 +102,7 @@ def acquired(world: World, node: Node) -> None:
         return
     view: Cluster = loop.view
     pause = view.config is not None and bool(view.config.data.get("pause"))
-    if server.writable:
+    if server.writable or (server.by_hand and server.could_write):  # its disk may hang
         if server.data.timeline < view.timeline and not pause:
             world.fail(f"{node.name}, a primary on timeline {server.data.timeline}, leads a cluster at {view.timeline}")
         return

@@ -231,10 +231,12 @@ class World:
         machines = (*self.nodes.values(), *((self.outside,) if self.outside else ()))
         if not any(node.server.data is not None and data.is_mistaken_for(node.server.data) for node in machines):
             return
-        if self.outside is None:
+        by_hand = any(node.server.by_hand and node.server.data is data for node in machines)
+        if self.outside is None and not by_hand:
             self.fail(f"timeline {data.timeline} exists twice")
-        # numbers given outside and here know nothing of each other: the old branch needs a reinit by hand
+        # numbers given outside, or by `pg_ctl promote`, know nothing of ours: the old branch needs a reinit by hand
         self.note(f"timeline {data.timeline} exists twice")
+        self.numbered_twice |= {data.timeline} if by_hand else set()
         self.indistinguishable += 1
 
     # ------------------------------------------------------------------------------ invariants

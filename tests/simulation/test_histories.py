@@ -77,6 +77,8 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("sync", 5048736),  # the disks of the leader and of its synchronous standby are full: nobody may lead
         ("quorum", 5057273),  # a failover to a member that is not synchronous gives up a frozen leader's commits
         ("quorum", 5061933),  # a leader with a full disk did not count the vote of a member tagged nofailover
+        ("async", 5062813),  # a person promotes a member tagged nofailover whose disk hangs
+        ("quorum", 5062813),  # and there begins a timeline whose number is in use
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader
