@@ -57,6 +57,8 @@ from .steps import (
 )
 from .still_writing import switchover_under_way
 
+_REPLY_SECONDS = 2.0  # a standby that receives WAL reports each flush to its walsender
+
 
 def decide(obs: Observation) -> Decision:
     """The decision for what is known now."""
@@ -91,7 +93,7 @@ def _store_unavailable(obs: Observation) -> Decision | None:
     allowed = failsafe.keep_leading(obs) if restarts or not obs.primary_starts else ()
     if isinstance(allowed, Decision):
         return allowed
-    if obs.now < obs.stop_at:
+    if obs.now < obs.stop_at and not _commits_alone(obs):
         return done("DCS is not accessible, asking again while the leader lock is valid", reasons=allowed)
     if obs.primary_starts:
         # between its stop and its start there is no server to demote yet, and soon there is one
@@ -109,6 +111,18 @@ def _store_unavailable(obs: Observation) -> Decision | None:
         divergence.armed(obs),
         Demote(offline=True),
         reasons=allowed,
+    )
+
+
+def _commits_alone(obs: Observation) -> bool:
+    """Return True if the primary acknowledges commits that no standby receives, so that a failover would lose them."""
+    server = obs.server
+    if server.in_recovery is not False or server.standbys_required or len(obs.cluster.members) < 2:
+        return False
+    return not any(
+        (sender.flush_lsn or 0) >= server.position
+        or (sender.reply_age_seconds is not None and sender.reply_age_seconds < _REPLY_SECONDS)
+        for sender in server.walsenders
     )
 
 

@@ -8,7 +8,7 @@ LIMIT = 150  # seeds within which a mutant must be found
 KNOWN = {
     "a_busy_checkpointer_is_awaited_forever": 11,
     "a_replaying_standby_is_awaited_forever": 9,
-    "a_stopped_primary_is_awaited_forever": 109,
+    "a_stopped_primary_is_awaited_forever": 527,
     "every_replaced_directory_is_deleted": 38,
     "votes_are_no_promise": 18,
     "a_stop_is_not_fenced": 168,

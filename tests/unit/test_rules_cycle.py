@@ -17,6 +17,7 @@ from patroni_clone.domain.model import (
     RewindSupport,
     Role,
     ServerSnapshot,
+    WalSender,
 )
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide, prepare
@@ -94,6 +95,24 @@ def test_a_primary_without_the_store_stops_taking_writes() -> None:
     decision = decide(observation(dcs_error="no answer"))
     assert decision.message == "demoted self because DCS is not accessible and I was a leader"
     assert steps(decision, Demote) == [Demote(offline=True)]
+
+
+@pytest.mark.parametrize(
+    ("senders", "synchronous", "steps_down"),
+    [
+        ((), False, True),
+        ((WalSender("n2", "streaming", flush_lsn=PRIMARY.position - 100, reply_age_seconds=9.0),), False, True),
+        ((WalSender("n2", "streaming", flush_lsn=PRIMARY.position - 100, reply_age_seconds=0.1),), False, False),
+        ((WalSender("n2", "streaming", flush_lsn=PRIMARY.position, reply_age_seconds=9.0),), False, False),
+        ((), True, False),
+    ],
+    ids=["no standby", "cut off", "busy", "idle", "commits wait"],
+)
+def test_a_primary_uses_the_rest_of_its_lease_only_if_that_risks_no_commit(senders, synchronous, steps_down) -> None:
+    server = replace(PRIMARY, walsenders=senders, standbys_required=synchronous)
+    obs = observation(server, dcs_error="no answer", stop_at=1005.0)
+    assert bool(steps(decide(obs), Demote)) is steps_down
+    assert not steps(decide(replace(obs, cluster=cluster("n1", member("n1", role="primary")))), Demote)
 
 
 @pytest.mark.parametrize(
