@@ -273,12 +273,8 @@ def remarks(cluster: Cluster) -> list[str]:
 def _demotion(cluster: Cluster) -> Iterator[str]:
     """Report commits of a demoted cluster that the remote server lacks."""
     demotion = cluster.status.demotion
-    if demotion is None or dynamic(cluster).standby_cluster is None:
-        return
-    if demotion.phase == "blocked":
-        yield f" {demotion.blocked_message}"
-    elif demotion.phase == "stopped" and demotion.missing:
-        yield f" The remote server lacks {demotion.shortfall} from this cluster. Do not promote it"
+    if demotion is not None and demotion.warning and dynamic(cluster).standby_cluster is not None:
+        yield f" {demotion.warning}"
 
 
 def _upgrade(cluster: Cluster) -> Iterator[str]:

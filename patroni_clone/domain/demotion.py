@@ -57,6 +57,13 @@ class Demotion(Struct, frozen=True):
             f"then allow the rewind: patronictl edit-config -s standby_cluster.{DISCARD_KEY}=true"
         )
 
+    @property
+    def warning(self) -> str:
+        """What the operator must know while this cluster has the only copy of some commits; empty otherwise."""
+        if self.phase == "stopped" and self.missing:
+            return f"The remote server lacks {self.shortfall} from this cluster. Do not promote it"
+        return self.blocked_message if self.phase == "blocked" else ""
+
 
 def encode_demotion(demotion: Demotion) -> dict[str, Any]:
     """Return the record as a JSON object."""

@@ -170,7 +170,8 @@ def _why(facts: Facts) -> str:
             lease += f", and the last sign of it in the store is {sign:.0f} s old"
         return f"{leader} holds the leader key, but did not answer ({problem}); {lease}"
     if answer.in_recovery and (source := _source(facts)):
-        return f"{leader} holds the leader key, and its server follows {source}"
+        verb = "has commits that are not in" if _only_here(facts) else "follows"
+        return f"{leader} holds the leader key, and its server {verb} {source}"
     if answer.in_recovery:
         return f"{leader} holds the leader key; its server is not (yet) a primary"
     return f"{leader} holds the leader key, and its server is a primary at {format_lsn(answer.position)}"
@@ -182,6 +183,12 @@ def _source(facts: Facts) -> str:
     if settings is None:
         return ""
     return f"the primary cluster ({settings.get('host') or 'by its archive'})"
+
+
+def _only_here(facts: Facts) -> str:
+    """Return a warning if the remote server lacks commits from before this cluster was demoted."""
+    demotion = facts.cluster.status.demotion
+    return demotion.warning if demotion is not None and _source(facts) else ""
 
 
 def _without_store(facts: Facts, leader: str | None) -> str:
@@ -275,7 +282,9 @@ def _candidacy(facts: Facts, member: Member) -> Candidacy:
     reasons = tuple(replace(r, age=round(facts.age, 1)) if r.test == "timeline" else r for r in told)
     primary = facts.answers.get(leader) if leader else None
     if primary is None or primary.error:
-        return Candidacy(member.name, verdict.ok, reasons, answer.position, answer.timeline)
+        last = facts.cluster.status.clean_stop if leader is None else None
+        behind = max(0, last.needed - answer.position) if last and last.timeline == answer.timeline else None
+        return Candidacy(member.name, verdict.ok, reasons, answer.position, answer.timeline, behind)
     shared: int | None = answer.position
     stale = 0 < answer.timeline < primary.timeline
     if stale:
@@ -363,6 +372,13 @@ def _all_old(cluster: Cluster) -> bool:
     return all(member.upgrade for member in cluster.members)
 
 
+def _commits_wait(facts: Facts) -> bool:
+    """Return True if strict mode is on and no standby that could confirm a commit answers."""
+    dynamic, leader = facts.dynamic, facts.cluster.leader_name
+    strict = dynamic.synchronous_mode != "off" and dynamic.synchronous_mode_strict and dynamic.standby_cluster is None
+    return strict and leader is not None and all(a.error for name, a in facts.answers.items() if name != leader)
+
+
 def _awaited(facts: Facts) -> tuple[str, ...]:
     cluster, found = facts.cluster, []
     if facts.dynamic.pause:
@@ -385,6 +401,8 @@ def _awaited(facts: Facts) -> tuple[str, ...]:
             found.append(
                 f"members with more WAL: the store has lost its keys, so former standbys wait for {ttl} seconds"
             )
+    if _commits_wait(facts):
+        found.append("a synchronous standby: synchronous_mode_strict is on, so commits wait until one confirms them")
     if cluster.upgrade is not None and cluster.upgrade.pending:
         key = cluster.upgrade
         found.append(
@@ -410,6 +428,8 @@ def _guarantees(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
         teller = facts.told_by or "this member"
         text = f"{teller} cannot know who leads now: others may reach the store, and have elected a leader"
         return Guarantees(None, None, (text,))
+    if warning := _only_here(facts):
+        return Guarantees(None, None, (f"none. {warning}",))
     able, source = [c for c in field if c.able], _source(facts)
     if not able or dynamic.pause:
         cause = "in pause nobody takes over by itself" if dynamic.pause else "no member could take over"
@@ -513,7 +533,8 @@ def text(found: Explanation) -> str:
             lines.append("The leader would refuse:")
             lines += [f"    - {_reason(r)}" for r in found.refusal]
         elif found.able:
-            lines.append(f"The leader would step down, and the new leader would be {' or '.join(found.able)}.")
+            first = "The leader would step down, and the" if found.leader else "The"
+            lines.append(f"{first} new leader would be {' or '.join(found.able)}.")
         else:
             lines.append("It would be refused: no member could take over at the moment.")
     when = "when the store answers" if found.silent else "now"

@@ -24,6 +24,7 @@ from patroni_clone.cli.doctor.findings import Finding, Severity, error, ok, warn
 from patroni_clone.cli.doctor.hba import REPLICATION, Client, Rule, admitted
 from patroni_clone.cli.settings import find
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
+from patroni_clone.domain.demotion import Demotion
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.postgresql.server.settings import Credentials
 
@@ -494,6 +495,13 @@ def test_a_healthy_view() -> None:
         (
             {"config": ClusterConfig({"synchronous_mode": True, "synchronous_mode_strict": True}, 1)},
             ("ERROR", "cluster", ": strict synchronous mode without a synchronous standby"),
+        ),
+        (
+            {
+                "config": ClusterConfig({"standby_cluster": {"host": "far"}}, 1),
+                "status": Status(demotion=Demotion(1, 200, phase="blocked", received=100)),
+            },
+            ("ERROR", "cluster", ": this demoted cluster has the only copy of some commits"),
         ),
     ],
 )

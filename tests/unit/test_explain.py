@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from patroni_clone.dcs import DcsError
 from patroni_clone.domain.able import Room
 from patroni_clone.domain.cluster import CleanStop, Cluster, Failover, History, Status, SyncState
+from patroni_clone.domain.demotion import Demotion
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.upgrading import Upgrade
@@ -331,6 +332,26 @@ def test_after_a_clean_stop_it_says_who_is_awaited_and_what_a_failover_would_giv
     assert "n0, n1 or, after primary_return_timeout, a member that lacks commits" in text(found)
     assert "waiting for n0 or n1" in text(found)
     assert "patronictl failover --candidate n2" in text(found)
+    cluster = view(leader=None, status=status, members=(member("n2"),))
+    forced = explained(cluster, Failover(None, "n2"), told=answers(n2=4 * MB))
+    assert forced.guarantees.loss_bytes == MB
+    assert "would step down" not in text(forced)
+
+
+@pytest.mark.parametrize("phase", ["stopped", "blocked"])
+def test_a_demoted_cluster_with_the_only_copy_of_commits_guarantees_nothing(phase: str) -> None:
+    status = Status(5 * MB, demotion=Demotion(1, 5 * MB, phase=phase, received=4 * MB))
+    told = {name: PeerAnswer(name, None, True, 5 * MB, 1) for name in ("n0", "n1", "n2")}
+    found = explained(view(status=status), dynamic={"standby_cluster": {"host": "far"}}, told=told)
+    assert found.guarantees.loss_bytes is None
+    assert f"lacks {MB} bytes of WAL" in text(found)
+    assert "its server follows" not in text(found)
+
+
+def test_commits_that_wait_in_strict_mode_are_named() -> None:
+    strict = {"synchronous_mode": True, "synchronous_mode_strict": True}
+    assert "commits wait" in text(explained(dynamic=strict, told=answers(n0=MB, n1=None, n2=None)))
+    assert "commits wait" not in text(explained(dynamic=strict, told=answers(n0=MB, n1=MB, n2=None)))
 
 
 def test_a_requested_switchover_goes_to_its_candidate() -> None:

@@ -88,6 +88,9 @@ def leadership(cluster: Cluster) -> Iterator[Finding]:
     if settings.pause:
         text = "maintenance mode is on: automatic failover is disabled"
         yield warning("cluster", text, "After the maintenance: patronictl resume")
+    demotion = cluster.status.demotion
+    if demotion is not None and demotion.warning and settings.standby_cluster is not None:
+        yield error("cluster", "this demoted cluster has the only copy of some commits", demotion.warning)
     if leader is None:
         yield error("cluster", "no member holds the leader lock", "Run patronictl explain to see why")
         return
