@@ -14,7 +14,7 @@ from ..rules import ability, candidates, giving_way, sync
 from ..rules.model import Answers, RunningAction
 from ..rules.steps import Fence, GiveWay, GracefulDemote, Reason, ReleaseLock, WriteSync, done
 from .giving_way import fence_beside
-from .handover import hand_over, leave_sync, let_somebody_connect, observed
+from .handover import hand_over, leave_sync, let_somebody_connect, observed, somebody_has
 from .loopstate import LongAction, LoopState, logged, logger
 
 _PREPARE_SECONDS = 5.0  # clients still write, and a service manager waits for the end of the daemon
@@ -26,8 +26,8 @@ _KILL_SECONDS = 5.0  # an immediate shutdown mostly takes milliseconds
 
 
 class Leaving:
-    """Runs on the loop's thread after the last cycle. It renews the lock until the server is down. If the lock is lost
-    earlier, it stops the server immediately."""
+    """Runs on the loop's thread after the last cycle. It renews the lock until the server is down, but for no longer
+    than `ttl` after the shutdown checkpoint. If the lock is lost earlier, it stops the server immediately."""
 
     def __init__(
         self, state: LoopState, action: LongAction, touch: Callable[[], object], silence: Callable[[], None]
@@ -38,6 +38,7 @@ class Leaving:
         self._reasons: tuple[Reason, ...] = ()
         self._killed = False  # the server, as its disk hangs
         self._asked_at = float("-inf")
+        self._unconfirmed: tuple[ShutdownLsns, float] | None = None  # a shutdown checkpoint and the limit of the wait
         self._alone_complete = False  # no other member has all WAL, and no `/sync` says who may lead
 
     def leave(self, *, pause: bool) -> None:
@@ -123,6 +124,8 @@ class Leaving:
                     text += ". A standby that lacks commits waits for this member; see primary_return_timeout"
                 logger.warning("%s", text)
                 self._reasons = (Reason("position", text),)
+            if state.lease.until:
+                self._unconfirmed = lsns, parts.runtime.monotonic() + parts.config.timing.ttl
 
         def work() -> None:
             try:
@@ -146,7 +149,24 @@ class Leaving:
                 self._hold_lock()
                 with logged:
                     self._look_at_disk()
+                    self._release_after_checkpoint()
         self._end = self._end or reads
+
+    def _release_after_checkpoint(self) -> None:
+        """Release the lock once a standby has confirmed the shutdown checkpoint, or `ttl` seconds after it.
+
+        The postmaster accepts no writes after that checkpoint, but it does not exit before the archiver and every
+        walsender have finished, and PostgreSQL sets no limit for the archiver."""
+        state = self._state
+        if self._unconfirmed is None or not state.lease.until:
+            return
+        lsns, until = self._unconfirmed
+        if holders := somebody_has(state, lsns.checkpoint, seconds=0.0):
+            self._end, self._reasons = state.stopped_at(lsns, holders), ()
+        elif self._parts.runtime.monotonic() < until:
+            return
+        self._silence()
+        state.lease.release(self._end)
 
     def _read_only_end(self) -> Status | None:
         """What the others have to wait for if this leader runs read-only, as on a full disk: its stop does not tell the
