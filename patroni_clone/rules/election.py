@@ -451,20 +451,21 @@ def _of_one_ahead(obs: Observation, member: Member, answer: PeerAnswer, further:
     if left_behind(obs, answer):
         text = f"Ignoring {member.name} being ahead of us: its timeline {answer.timeline} has ended"
         return _Opinion((further, Reason("timeline", text, member.name, answer.timeline, obs.server.timeline)))
-    if _promoted_aside(obs, answer):
-        text = (
-            f"Ignoring {member.name}: no leader has begun its timeline {answer.timeline}, and it lags too far to lead"
-        )
+    if _lags_on_later_timeline(obs, answer):
+        text = f"Ignoring the timeline {answer.timeline} of {member.name}: it lags too far to be promoted"
         return _Opinion((further, Reason("timeline", text, member.name, answer.timeline, obs.server.timeline)))
     return _Opinion((further,), ahead=True)
 
 
-def _promoted_aside(obs: Observation, answer: PeerAnswer) -> bool:
-    """Whether somebody has promoted the member by hand while another one led. Its lag keeps it from leading, so after
-    ttl seconds it does not keep others from it. What a leader has begun is in `/status` or `/history`."""
-    unknown = answer.timeline > max(history.newest(obs.cluster), obs.server.timeline)
+def _lags_on_later_timeline(obs: Observation, answer: PeerAnswer) -> bool:
+    """Return True if the member has a later timeline, lags too far to be promoted, and has been awaited for `ttl`.
+
+    With synchronous replication, this applies only to a timeline that no leader has begun, as after `pg_ctl promote`.
+    Otherwise `check_timeline` decides whether the commits of a leader's timeline may be given up."""
+    protected = obs.sync_active or obs.quorum_active or remote.configured(obs)
+    later = answer.timeline > max(history.newest(obs.cluster) if protected else 0, obs.server.timeline)
     lag = obs.cluster.status.optime - answer.position
-    return unknown and lag > obs.dynamic.maximum_lag_on_failover and patience(obs) <= 0
+    return later and lag > obs.dynamic.maximum_lag_on_failover and patience(obs) <= 0
 
 
 def _vote(obs: Observation, answer: PeerAnswer) -> tuple[bool, Reason | None]:

@@ -140,6 +140,13 @@ def cannot_be_promoted(node: Node, other: Node, answer: PeerAnswer, view: Cluste
     return other.config.tags.nofailover or unable or unlisted or other_version or diverged
 
 
+@_admitted("`check_timeline` is off")
+def lags_on_later_timeline(world: World, node: Node, answer: PeerAnswer, view: Cluster) -> bool:
+    dynamic, data = settings(world), node.server.data
+    lagging = view.status.optime - answer.position > dynamic.maximum_lag_on_failover
+    return lagging and data is not None and answer.timeline > data.timeline and not dynamic.check_timeline
+
+
 # ------------------------------------------------------------------------------------------ no primary
 
 

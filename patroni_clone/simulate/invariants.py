@@ -123,6 +123,8 @@ def acquired(world: World, node: Node) -> None:
             further = (answer.timeline, answer.position) > (server.data.timeline, server.end)
         if world.outside is not None and _common(world.outside, other) < _common(world.outside, node):
             continue  # what it has beyond is from a time when this standby cluster was a primary one
+        if excuses.lags_on_later_timeline(world, node, answer, view):
+            continue
         if further and world.dynamic.get("synchronous_mode") in (None, False):
             world.fail(f"{node.name} takes the lock although {answer.name} told that it has more WAL")
 

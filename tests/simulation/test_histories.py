@@ -79,6 +79,7 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("quorum", 5061933),  # a leader with a full disk did not count the vote of a member tagged nofailover
         ("async", 5062813),  # a person promotes a member tagged nofailover whose disk hangs
         ("quorum", 5062813),  # and there begins a timeline whose number is in use
+        ("async", 7002620),  # a former primary waited forever for a lagging standby of the next timeline
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader
