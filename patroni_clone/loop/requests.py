@@ -274,6 +274,8 @@ class Desk:
         last = self._state.last
         if last is None or not remote.configured(last) or cluster.leader_name not in (None, self._parts.name):
             return None
+        if not cluster.initialized:
+            return None  # data that belong to no cluster would keep the other members from bootstrapping one
         source = remote.member(last)
         possible = source.conn_kwargs or source.create_replica_methods or last.options.can_create_replica_without_leader
         return source if possible and not last.server.primary and last.server.role is not Role.PROMOTED else None

@@ -158,7 +158,9 @@ def nofailover(node: Node) -> bool:
 @_admitted("The standby lags by more than")
 def lags(world: World, node: Node) -> bool:
     raw = world.store.keys.get(STATUS)
-    lag = parse_status(raw)[0].optime - node.server.live_status().position if raw is not None else 0
+    last = node.loop.last if node.loop is not None else None
+    told = last.memory.told_position if last is not None else 0  # by a primary in failsafe mode
+    lag = max(parse_status(raw)[0].optime if raw is not None else 0, told) - node.server.live_status().position
     return world.listed() is None and lag > settings(world).maximum_lag_on_failover
 
 
@@ -178,11 +180,13 @@ def not_synchronous(world: World, node: Node) -> bool:
 @_admitted("In quorum mode, too few voters")
 def no_quorum(world: World, node: Node) -> bool:
     sync = world.listed()
-    if sync is None or sync.leader == node.name:
+    if sync is None:
         return False
+    if node.server.replay_stuck:
+        return sync.quorum > 0
     others = [n for n in world.nodes.values() if n is not node and sync.lists(n.name, with_leader=True)]
     up = [n for n in others if not n.lost and n.server.data is not None and not n.server.replay_stuck]
-    return len(up) < sync.quorum or (sync.quorum > 0 and node.server.replay_stuck)
+    return sync.leader != node.name and len(up) < sync.quorum
 
 
 @_admitted("Failsafe mode is on and `/failsafe` does not list")

@@ -80,6 +80,9 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("async", 5062813),  # a person promotes a member tagged nofailover whose disk hangs
         ("quorum", 5062813),  # and there begins a timeline whose number is in use
         ("async", 7002620),  # a former primary waited forever for a lagging standby of the next timeline
+        ("standby", 7000008),  # a member was reinitialized before the cluster had been bootstrapped
+        ("quorum", 7000693),  # the former primary never reaches the end of its WAL, so it cannot vote
+        ("failsafe", 7001847),  # the lag is measured from the position in a failsafe request
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader
