@@ -44,7 +44,7 @@ def process(obs: Observation) -> Decision | None:
     request = obs.cluster.failover
     if request is None or (obs.pause and not obs.server.primary):
         return None
-    if request.leader and not obs.server.primary and not remote.configured(obs):
+    if request.leader == obs.name and not obs.server.primary and not remote.configured(obs):
         return None  # a former primary that restarted read-only is promoted first: it may have WAL that others lack
     action = "switchover" if request.leader else "manual failover"
     if request.scheduled_at is not None:

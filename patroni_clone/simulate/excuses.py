@@ -158,8 +158,9 @@ def nofailover(node: Node) -> bool:
 @_admitted("The standby lags by more than")
 def lags(world: World, node: Node) -> bool:
     raw = world.store.keys.get(STATUS)
-    last = node.loop.last if node.loop is not None else None
-    told = last.memory.told_position if last is not None else 0  # by a primary in failsafe mode
+    seen = [n.loop.last for n in world.nodes.values() if n.loop is not None]
+    # A failsafe request carries the primary's position. The daemons of earlier releases do not remember it.
+    told: int = max((getattr(last.memory, "told_position", 0) for last in seen if last is not None), default=0)
     lag = max(parse_status(raw)[0].optime if raw is not None else 0, told) - node.server.live_status().position
     return world.listed() is None and lag > settings(world).maximum_lag_on_failover
 

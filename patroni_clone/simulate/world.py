@@ -160,7 +160,8 @@ class World:
 
     def listed(self) -> SyncState | None:
         raw = self.store.keys.get(SYNC)
-        sync = self.sync_state(raw) if raw is not None and self.synchronous else None
+        applies = self.synchronous or CONFIG not in self.store.keys  # then the members use their saved configuration
+        sync = self.sync_state(raw) if raw is not None and applies else None
         return sync if sync is not None and sync.active else None
 
     def cycle_ended(self, node: Node) -> None:
