@@ -234,7 +234,8 @@ def _can_lead(world: World, other: SimNode) -> bool:
     furthest = max(n.server.end for n in world.nodes.values())
     current = furthest - other.server.end <= excuses.settings(world).maximum_lag_on_failover
     barred = excuses.nofailover(other) or excuses.without_data(world, other) or excuses.old_timeline(world, other)
-    return other.server.accepting and current and not barred and not excuses.not_synchronous(world, other)
+    working = other.server.accepting and other.disk.kind != "hanging"
+    return working and current and not barred and not excuses.not_synchronous(world, other)
 
 
 def trouble_under_the_lock(world: World, node: SimNode) -> None:

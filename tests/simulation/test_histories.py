@@ -86,6 +86,7 @@ def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.Mo
         ("failsafe", 7100163),
         ("async", 7101561),  # the removal of a switchover request failed once and was not repeated
         ("sync", 7100983),  # /config was never written, and /sync applies all the same
+        ("strict", 1235),  # a synchronous standby whose disk hangs is no candidate
         ("any", 5000076),  # a hand-over raised an error, and was begun again in each cycle
         ("any", 5000091),  # the only standby with room had crashed too often itself
         ("unable-quorum", 710117),  # the only complete member needed the vote of a former leader
