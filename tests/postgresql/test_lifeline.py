@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.postgresql.lifecycle import lifeline
 from patroni_clone.postgresql.lifecycle.lifeline import SILENT_SECONDS
+from tests.support import standstill
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 
 NEVER = {"wal_retrieve_retry_interval": "300s"}
@@ -136,3 +137,29 @@ def test_a_silent_connection_is_left_alone_while_nothing_is_missing(tmp_path: Pa
 
         eventually(silent, 60)
         assert member.query("SELECT pid FROM pg_stat_wal_receiver") == before
+
+
+def test_a_stalled_walreceiver_keeps_the_wal_that_waits_in_its_socket(tmp_path: Path) -> None:
+    """If it were terminated, it would discard that WAL, and the primary might be gone by then."""
+    with (
+        primary(member_config(tmp_path)) as leader,
+        standby(member_config(tmp_path, "n2"), leader, NO_SLOTS) as member,
+    ):
+        eventually(streams(member))
+        ((receiver,),) = member.query("SELECT pid FROM pg_stat_wal_receiver")
+        age = "SELECT clock_timestamp() - last_msg_receipt_time > interval '%s s' FROM pg_stat_wal_receiver"
+        stopped = standstill.stop(receiver)
+        try:
+            leader.query("CREATE TABLE late AS SELECT 1")
+            position = leader.server.observe().flush_lsn
+
+            def silent() -> bool:
+                member.server.recovery_change(replace(leader.upstream, position=position))
+                member.server.observe()
+                return member.query(age % (SILENT_SECONDS + 2)) == [(True,)]
+
+            eventually(silent, 60)
+        finally:
+            standstill.go_on(stopped)
+        eventually(lambda: member.query("SELECT 1 FROM pg_class WHERE relname = 'late'"))
+        assert member.query("SELECT pid FROM pg_stat_wal_receiver") == [(receiver,)]

@@ -43,7 +43,7 @@ def test_the_kernel_knows_a_connection_that_was_found(family: socket.AddressFami
             end.sendall(b"x")
         found = tcp._found(os.getpid())
         assert {os.fstat(end.fileno()).st_ino for end in ends} <= {connection.inode for connection in found}
-        assert [tcp._asked(connection) for connection in found] == [0] * len(found)
+        assert [tcp._asked(connection).retransmissions for connection in found] == [0] * len(found)
         other = next(iter(found))._replace(inode=1)
         with pytest.raises(OSError, match="another connection"):
             tcp._asked(other)

@@ -26,7 +26,7 @@ from ...system.threads import Thread
 from ..configuration.conninfo import parse_conninfo
 from ..server.connection import Connection, QueryError, run_once
 from ..server.runtime import Runtime
-from ..server.tcp import unacknowledged
+from ..server.tcp import has_unread_data, unacknowledged
 
 logger = logging.getLogger(__name__)
 
@@ -183,6 +183,8 @@ class Lifeline:
         if behind or lost:
             found = self._ask()
             behind = behind and found is not None and found.silent_seconds >= SILENT_SECONDS
+            if behind and found is not None and found.pid and has_unread_data(found.pid):
+                behind = False  # the walreceiver itself is stalled, and terminating it would discard that WAL
             if found is None or not found.conninfo or (found.connected and not behind):
                 with self._lock:
                     self._lost = self._behind = False  # until the next look of the loop

@@ -1,4 +1,4 @@
-"""A process's TCP connections as the kernel sees them: whether the peer still acknowledges data."""
+"""A process's TCP connections as the kernel sees them: whether the peer acknowledges data, and the process reads it."""
 
 from __future__ import annotations
 
@@ -29,6 +29,13 @@ class _Connection(NamedTuple):
     there: bytes
 
 
+class _Backlog(NamedTuple):
+    """The consecutive retransmissions on a connection, and the bytes that the process has not read from it."""
+
+    retransmissions: int
+    unread: int
+
+
 _known: dict[int, tuple[_Connection, ...]] = {}
 """The connections of processes that were asked for: the ones watched here have the same for life."""
 
@@ -36,19 +43,28 @@ _known: dict[int, tuple[_Connection, ...]] = {}
 def unacknowledged(pid: int) -> int:
     """How often in a row the kernel has sent in vain on a connection of this process (the most of its connections); 0
     when it has none, or cannot be looked at."""
+    return max((backlog.retransmissions for backlog in _backlogs(pid)), default=0)
+
+
+def has_unread_data(pid: int) -> bool:
+    """Return True if data has arrived on a connection of this process, and the process has not read it."""
+    return any(backlog.unread for backlog in _backlogs(pid))
+
+
+def _backlogs(pid: int) -> list[_Backlog]:
     with contextlib.suppress(OSError):
         known = _known.get(pid)
         if known:
-            return max(map(_asked, known))
+            return list(map(_asked, known))
     found = _found(pid)
     if len(_known) >= _MOST_KNOWN:
         _known.clear()
     _known[pid] = tuple(found)
-    return max(found.values(), default=0)
+    return list(found.values())
 
 
-def _asked(connection: _Connection) -> int:
-    """The same of one connection, without the table of all. Raises OSError when there is no such connection."""
+def _asked(connection: _Connection) -> _Backlog:
+    """Ask the kernel about one connection. Raise OSError if it no longer exists."""
     size = _HEAD.size + _ASK.size
     head = _HEAD.pack(size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 0, 0)
     _, family, ports, here, there = connection
@@ -57,15 +73,14 @@ def _asked(connection: _Connection) -> int:
         answer = kernel.recv(4096, socket.MSG_DONTWAIT)
     if _HEAD.unpack_from(answer)[1] != _SOCK_DIAG_BY_FAMILY:
         raise OSError("the kernel does not know this connection")
-    _, _, timer, count, *_, inode = _ANSWER.unpack_from(answer, _HEAD.size)
+    _, _, timer, count, _, unread, _, _, inode = _ANSWER.unpack_from(answer, _HEAD.size)
     if inode != connection.inode:
         raise OSError("the socket belongs to another connection now")
-    return int(count) if timer == _RETRANSMITS else 0
+    return _Backlog(count if timer == _RETRANSMITS else 0, unread)
 
 
-def _found(pid: int) -> dict[_Connection, int]:
-    """The connections of a process and how often each has sent in vain, from the table of all: the kernel takes 20 ms
-    for that, however short it is."""
+def _found(pid: int) -> dict[_Connection, _Backlog]:
+    """Find the connections of a process in the table of all connections, which takes the kernel 20 ms."""
     inodes = set()
     with contextlib.suppress(OSError):
         for name in os.listdir(f"/proc/{pid}/fd"):
@@ -85,7 +100,8 @@ def _found(pid: int) -> dict[_Connection, int]:
                     ports = bytes.fromhex(port + other)
                     connection = _Connection(int(fields[9]), family, ports, _address(here), _address(there))
                     timer = int(fields[5].split(":")[0], 16)
-                    found[connection] = int(fields[6], 16) if timer == _RETRANSMITS else 0
+                    count = int(fields[6], 16) if timer == _RETRANSMITS else 0
+                    found[connection] = _Backlog(count, int(fields[4].split(":")[1], 16))
     return found
 
 
