@@ -53,6 +53,7 @@ def argument_parser() -> argparse.ArgumentParser:
     parser.add_argument("--focus", metavar="FAULT", help="a fault that happens every second time; `list` explains them")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, metavar="N", help="processes (default: CPUs)")
     parser.add_argument("--trace", action="store_true", help="print the whole timeline of every history")
+    parser.add_argument("--digests", action="store_true", help="print checksums of each history's steps and DCS writes")
     parser.add_argument(
         "--stories", type=Path, metavar="DIR", help="write the short histories of docs/histories to DIR, and do no more"
     )
@@ -74,7 +75,8 @@ def _arguments(argv: Sequence[str] | None) -> argparse.Namespace:
 
 def _plan(options: argparse.Namespace) -> Plan:
     timers = {name: getattr(options, name) for name in TIMERS if getattr(options, name) is not None}
-    return Plan(options.nodes, options.mode, options.minutes, options.trace, timers, options.drift, options.focus)
+    plan = Plan(options.nodes, options.mode, options.minutes, options.trace, timers, options.drift, options.focus)
+    return replace(plan, digests=options.digests)
 
 
 def _again(plan: Plan, seed: int) -> str:
@@ -89,6 +91,8 @@ def _again(plan: Plan, seed: int) -> str:
 def _show(found: Run, trace: bool) -> None:
     if trace:
         print("\n".join(found.timeline), flush=True)
+    if found.digest:
+        print(f"seed {found.seed} {found.digest}", flush=True)
     if found.problem is not None:
         print(f"BROKEN: {found.problem}", flush=True)
 

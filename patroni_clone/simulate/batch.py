@@ -44,6 +44,8 @@ class Run(Struct, frozen=True):
     """Empty unless asked for, or an invariant is broken."""
     cpu: float = 0.0
     """Seconds of processor time."""
+    digest: str = ""
+    """The checksums of the history, if the plan asks for them."""
 
 
 class Plan(Struct, frozen=True):
@@ -62,6 +64,8 @@ class Plan(Struct, frozen=True):
     """The fraction by which a clock may run fast or slow."""
     focus: str | None = None
     """A fault that happens every second time."""
+    digests: bool = False
+    """Compute the checksums of each history."""
 
     @property
     def dynamic(self) -> dict[str, Any]:
@@ -82,9 +86,11 @@ def run(plan: Plan, seed: int) -> Run:
 
 
 def _history(plan: Plan, seed: int) -> Run:
+    from .digest import Digest
     from .history import simulate
     from .invariants import Violation
 
+    digests: list[Digest] = []
     try:
         world = simulate(
             seed,
@@ -94,11 +100,13 @@ def _history(plan: Plan, seed: int) -> Run:
             dynamic=plan.configuration(seed),
             drift=plan.drift,
             focus=plan.focus,
+            on_created=lambda world: digests.append(Digest(world)) if plan.digests else None,
         )
     except Violation as violation:
         world = violation.args[1]
         return Run(seed, str(violation.args[0]), world.kernel.now, tuple(world.timeline))
-    return Run(seed, None, world.kernel.now, tuple(world.timeline) if plan.trace else ())
+    digest = str(digests[0]) if digests else ""
+    return Run(seed, None, world.kernel.now, tuple(world.timeline) if plan.trace else (), digest=digest)
 
 
 def _work(task: tuple[Plan, int]) -> Run:

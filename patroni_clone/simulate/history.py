@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
@@ -50,9 +50,11 @@ def simulate(
     dynamic: Mapping[str, Any] | None = None,
     drift: float = 0.001,
     focus: str | None = None,
+    on_created: Callable[[World], object] = lambda world: None,
 ) -> World:
-    """One history; `focus` names a fault that happens every second time. Raises Violation."""
+    """Run one history, and raise Violation if an invariant breaks. The fault `focus` happens every second time."""
     world = World(seed, nodes, dynamic=dynamic, drift=drift)
+    on_created(world)
     with _captured(world, trace):
         try:
             _live(world, minutes, focus)

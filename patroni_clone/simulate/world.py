@@ -75,6 +75,7 @@ class World:
         self.outside = self._outside(seed) if self.dynamic.get("standby_cluster") else None
         self.when_acquired: Callable[[SimNode], None] | None = None
         self.when_decided: Callable[[Node, Observation, Decision], None] | None = None
+        self.on_decided: Callable[[Node, Observation, Decision], None] = lambda node, obs, decision: None
         self.quiet_since = 0.0
         self.broken: Violation | None = None
         tags = random.Random(f"tags {seed}")  # drawn apart, so that tags do not change the faults of a seed
@@ -146,6 +147,7 @@ class World:
     def decided(self, node: Node, obs: Observation, decision: Decision) -> None:
         if node.name == self._just_taken:
             self._just_taken = None
+        self.on_decided(node, obs, decision)
         invariants.decided(self, node, obs, decision)
         if self.when_decided is not None:
             self.when_decided(node, obs, decision)
