@@ -1,6 +1,6 @@
 """High availability for PostgreSQL: a Patroni-compatible daemon and command line tool."""
 
-from .old_names import install
+from ._compat import install
 
 __version__ = "4.1.5"
 """The Patroni release whose interfaces this program offers, shown to peers, to the store and to Patroni's tools.

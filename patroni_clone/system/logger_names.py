@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..old_names import MODULES
+from .._compat.modules import MODULES
 
 _PACKAGE = "patroni_clone"
 _DIFFERENT = {

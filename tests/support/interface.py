@@ -58,7 +58,8 @@ def offered(module: ModuleType, *, imported: bool = False) -> dict[str, list[str
     With `imported`, also return those that it imports from the package or inherits, and all class attributes.
     """
     found: dict[str, list[str] | None] = {}
-    for name, value in vars(module).items():
+    for name in dir(module):
+        value = getattr(module, name)
         origin = str(getattr(value, "__module__", ""))
         if name.startswith("_") or not (
             origin == module.__name__ or (imported and origin.startswith("patroni_clone."))
@@ -66,6 +67,8 @@ def offered(module: ModuleType, *, imported: bool = False) -> dict[str, list[str
             continue
         if isinstance(value, type):
             found[name] = None if issubclass(value, Enum | BaseException) else arguments(value)
+            for attribute in dir(value):
+                getattr(value, attribute, None)  # a former name is resolved on first use
             bases = value.__mro__ if imported else (value,)
             own = (vars(base) for base in reversed(bases) if base.__module__.startswith("patroni_clone."))
             for method, function in chain.from_iterable(methods.items() for methods in own):

@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 from msgspec.json import encode
 
-from patroni_clone import old_names
+import patroni_clone
+from patroni_clone._compat.modules import MODULES
 from patroni_clone.config.judge import judge_request
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.timing import LONGEST
@@ -63,7 +64,7 @@ def faults_of(before: list[str] | None, now: list[str] | None, *, check_order: b
 @pytest.mark.parametrize(("commit", "path"), [(commit, path) for commit in RELEASED for path in RELEASED[commit]])
 def test_every_released_module_offers_what_it_did(commit: str, path: str) -> None:
     module = importlib.import_module(path)
-    assert module is importlib.import_module(old_names.MODULES.get(path, path))
+    assert module is importlib.import_module(MODULES.get(path, path))
     now = offered(module, imported=True)  # what has moved may be imported at its former place
     any_order = (REORDERED | TWO_FORMS).get(path) if commit == "73cc3a5" else None
     faults = {
@@ -95,7 +96,7 @@ def test_the_comparison_of_signatures(before: str, now: str, compatible: bool) -
 
 @pytest.mark.parametrize(("path", "name"), (REORDERED | TWO_FORMS).items())
 def test_the_order_is_exempt_only_where_the_releases_conflict(path: str, name: str) -> None:
-    first, second = RELEASED["73cc3a5"][path][name], RELEASED["fd71c4f"][old_names.MODULES.get(path, path)][name]
+    first, second = RELEASED["73cc3a5"][path][name], RELEASED["fd71c4f"][MODULES.get(path, path)][name]
     assert order_changed(first, second)
     assert order_changed(second, first)
     if path in REORDERED:
@@ -145,8 +146,8 @@ def test_the_pid_file_has_the_fields_of_both_releases(tmp_path: Path) -> None:
 
 def test_no_former_path_is_one_of_today() -> None:
     """The former path would hide the module."""
-    here = Path(old_names.__file__).parent
-    for old in old_names.MODULES:
+    here = Path(patroni_clone.__file__).parent
+    for old in MODULES:
         place = here.joinpath(*old.split(".")[1:])
         assert not list(place.glob("*.py")), old
         assert not place.with_suffix(".py").exists(), old
@@ -169,7 +170,7 @@ def test_levels_of_loggers_apply_under_their_former_names() -> None:
 )
 def test_programs_that_a_running_daemon_starts_by_path_stay_there(program: str) -> None:
     """A daemon whose package was upgraded after its start still has to start PostgreSQL and the guardian."""
-    assert (Path(old_names.__file__).parent / program).is_file()
+    assert (Path(patroni_clone.__file__).parent / program).is_file()
 
 
 def test_the_state_of_a_loop_is_made_and_read_with_its_former_names() -> None:

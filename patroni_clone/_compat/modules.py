@@ -1,20 +1,10 @@
-"""Former module paths: programs, scripts and logger settings that use them keep working.
+"""The released module paths that have moved. Programs, scripts and logger settings that use them keep working.
 
-`import patroni_clone.cluster` gives the module `patroni_clone.domain.cluster` itself, not a copy. A module that moves
-again gets a new value here; a path that was ever released never loses its row.
+`import patroni_clone.cluster` returns the module `patroni_clone.domain.cluster` itself. If a module moves again, its
+row gets the new path. A released path never loses its row.
 """
 
-from __future__ import annotations
-
-import sys
-
-TYPE_CHECKING = False  # every command imports this module, and `typing` alone would take a tenth of `patroni --version`
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from importlib.machinery import ModuleSpec
-    from types import ModuleType
-
-_PACKAGE = __package__ + "."
+PACKAGE = "patroni_clone."
 
 _MOVED = {  # folder: the modules that kept their own name, and where they were before
     ("", "config"): "environment passwords redact schema sources",
@@ -35,6 +25,7 @@ _MOVED = {  # folder: the modules that kept their own name, and where they were 
 _RENAMED = {
     "desk": "loop.requests",
     "leaving": "loop.shutdown",
+    "old_names": "_compat.former_old_names",
     "settings": "config.keys",
     "dcs.consul_client": "dcs.consul.client",
     "dcs.consul_service": "dcs.consul.service",
@@ -66,35 +57,9 @@ _RENAMED = {
     "watchdog.guard": "watchdog.guardian_client",
 }
 
-MODULES = {_PACKAGE + old: _PACKAGE + new for old, new in _RENAMED.items()} | {
-    _PACKAGE + f"{old}.{name}".lstrip("."): f"{_PACKAGE}{new}.{name}"
+MODULES = {PACKAGE + old: PACKAGE + new for old, new in _RENAMED.items()} | {
+    PACKAGE + f"{old}.{name}".lstrip("."): f"{PACKAGE}{new}.{name}"
     for (old, new), names in _MOVED.items()
     for name in names.split()
 }
-"""Former path: the path of today."""
-
-
-class _Former:
-    """Finds and loads a module by its former path."""
-
-    @staticmethod
-    def find_spec(name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
-        if name not in MODULES:
-            return None
-        from importlib.machinery import ModuleSpec
-
-        return ModuleSpec(name, _Former())  # type: ignore[arg-type]  # a loader needs no base class
-
-    def create_module(self, spec: ModuleSpec) -> None:
-        """Python makes an empty module; `exec_module` puts the real one in its place."""
-
-    def exec_module(self, module: ModuleType) -> None:
-        from importlib import import_module
-
-        sys.modules[module.__name__] = import_module(MODULES[module.__name__])
-
-
-def install() -> None:
-    """Make the former paths importable. First in the list: Python's own finder would load a second copy of a module
-    that it finds in a package with a former name."""
-    sys.meta_path.insert(0, _Former)  # a class with `find_spec` is a finder
+"""Maps each former path to the current one."""

@@ -1,0 +1,102 @@
+"""The import hook that serves the tables of former module paths and former names."""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+
+from .modules import MODULES, PACKAGE
+from .names import NAMES
+
+TYPE_CHECKING = False  # every command imports this module, and `typing` would slow down `patroni --version`
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from types import ModuleType
+    from typing import Any
+
+
+def _resolve(target: str) -> Any:
+    """Return the object that `module:name` or `module:Class.name` stands for."""
+    path, _, qualified = target.partition(":")
+    owner, _, name = qualified.rpartition(".")
+    module = import_module(PACKAGE + path)
+    if not owner:
+        return getattr(module, name)
+    return next(vars(base)[name] for base in getattr(module, owner).__mro__ if name in vars(base))
+
+
+class _FormerAttribute:
+    """A placeholder in a class. On first use, it replaces itself with the method or property that it stands for."""
+
+    def __init__(self, owner: type, name: str, target: str) -> None:
+        self._owner, self._name, self._target = owner, name, target
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        value = self._replace()
+        return value.__get__(instance, owner) if hasattr(value, "__get__") else value
+
+    def __set__(self, instance: object, value: object) -> None:
+        self._replace()
+        setattr(instance, self._name, value)
+
+    def _replace(self) -> Any:
+        value = _resolve(self._target)
+        setattr(self._owner, self._name, value)
+        return value
+
+
+def _add_former_names(module: ModuleType) -> None:
+    former = NAMES[module.__name__.removeprefix(PACKAGE)]
+    for qualified, target in former.items():
+        class_name, _, name = qualified.rpartition(".")
+        if class_name:
+            owner = getattr(module, class_name)
+            setattr(owner, name, _FormerAttribute(owner, name, target))
+
+    def lookup(name: str) -> Any:
+        if name not in former:
+            raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+        return _resolve(former[name])
+
+    def listing() -> list[str]:
+        return [*vars(module), *(name for name in former if "." not in name)]
+
+    vars(module).update(__getattr__=lookup, __dir__=listing)
+
+
+class _ExtendingLoader(SourceFileLoader):
+    """Loads a module as usual, and then adds its former names."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        _add_former_names(module)
+
+
+class _AliasLoader:
+    """Returns the current module, not a copy of it, for a former path."""
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python create an empty module, which `exec_module` replaces."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(MODULES[module.__name__])
+
+
+class _Finder:
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name in MODULES:
+            return ModuleSpec(name, _AliasLoader())  # type: ignore[arg-type]  # a loader needs no base class
+        if not name.startswith(PACKAGE) or name.removeprefix(PACKAGE) not in NAMES:
+            return None
+        spec = PathFinder.find_spec(name, path)
+        if spec is not None and isinstance(spec.loader, SourceFileLoader):
+            spec.loader = _ExtendingLoader(name, spec.loader.path)
+        return spec
+
+
+def install() -> None:
+    """Put the finder before Python's own, which would load a second copy of a module in a renamed package."""
+    if _Finder not in sys.meta_path:
+        sys.meta_path.insert(0, _Finder)  # a class with `find_spec` is a finder

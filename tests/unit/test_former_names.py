@@ -1,0 +1,45 @@
+"""The tables of `_compat` and the import hook that serves them."""
+
+from __future__ import annotations
+
+import importlib
+import subprocess
+import sys
+from functools import reduce
+
+import pytest
+
+from patroni_clone._compat.names import NAMES
+
+
+def output_of(program: str) -> str:
+    return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.strip()
+
+
+def test_a_row_adds_a_function_a_method_and_a_property() -> None:
+    program = """
+from patroni_clone._compat.names import NAMES
+NAMES["domain.syncnames"] = {"as_lsn": "domain.values:format_lsn"}
+NAMES["domain.cluster"] = {
+    "Cluster.vacant": "domain.cluster:Cluster.unlocked",
+    "Cluster.find": "domain.cluster:Cluster.member",
+}
+from patroni_clone.syncnames import as_lsn
+from patroni_clone.domain import cluster
+print(as_lsn(255), cluster.Cluster().vacant, cluster.Cluster().find("n1"), hasattr(cluster, "unknown"))
+"""
+    assert output_of(program) == "0/FF True None False"
+
+
+def test_every_row_resolves() -> None:
+    for path, former in NAMES.items():
+        module = importlib.import_module(f"patroni_clone.{path}")
+        for name in former:
+            assert name not in vars(module), f"{path} still defines {name}"
+            reduce(getattr, name.split("."), module)
+
+
+@pytest.mark.parametrize("entry_point", ["daemon", "ctl"])
+def test_the_programs_load_only_the_tables(entry_point: str) -> None:
+    program = f"import sys, patroni_clone.{entry_point}; print(*sorted(m for m in sys.modules if '._compat.' in m))"
+    assert output_of(program).split() == [f"patroni_clone._compat.{name}" for name in ("importer", "modules", "names")]
