@@ -27,15 +27,15 @@ from .domain.parameter import Catalogue
 from .domain.upgrading import Upgrade
 from .domain.values import format_version, parse_int
 from .ha import HaLoop
-from .loop.fellows import Fellows
+from .loop.known_peers import Fellows
 from .loop.loopstate import Parts
 from .loop.recorder import Recorder
 from .loop.upgrade import settled
 from .rest.listener import wait_for_name_server
 from .rest.settings import read_settings
-from .rules import slots
 from .rules.model import Rewind
-from .rules.record import Identity
+from .rules.replication import slots
+from .rules.reporting.member_key import Identity
 from .rules.steps import Reason, done
 from .system.claim import Claim
 from .system.log import Logs
@@ -148,7 +148,7 @@ class _Daemon:
             logger.warning(text, self._claim.holder or "unknown")
         self._choose_store()
         try:
-            from .unattended import Unattended  # not before the driver has been looked for
+            from .startup_guard import Unattended  # not before the driver has been looked for
 
             unattended = Unattended(self._config) if self._claim.holder is None else None
             with self._being_patient():

@@ -1,7 +1,8 @@
 """The loop: wait for a reason to wake, observe, decide, act, publish.
 
 `HaLoop.run` is the daemon's main thread and the only place that decides or writes cluster state. The
-rules are in `rules.cycle`, steps in `loop.acting`, long actions in `loop.procedures`, REST requests in `loop.requests`.
+rules are in `rules.cycle`, steps in `loop.executor`, long actions in `loop.procedures`, and REST requests in
+`loop.requests`.
 """
 
 from __future__ import annotations
@@ -13,25 +14,29 @@ from concurrent.futures import Future
 from msgspec.structs import replace
 
 from .dcs import ChangeKind, DcsError
-from .domain.able import Vitals
 from .domain.cluster import HISTORY, MEMBERS, STATUS, Cluster, Member
 from .domain.dynamic import Dynamic
+from .domain.health import Vitals
 from .domain.model import Consent, DataDir, FailsafePing, PeerAnswer, PgState, Role, ServerSnapshot, Unfinished
 from .domain.node import Answer, NodeStatus, Request
 from .domain.parameter import Catalogue
 from .domain.upgrading import Examination
 from .domain.values import slot_name
 from .loop import standby_upgrade
-from .loop.acting import Actor
-from .loop.fence import MAY_WRITE, Fence
+from .loop.error_policy import FailedCycles
+from .loop.executor import Actor
+from .loop.lease_enforcer import MAY_WRITE, Fence
 from .loop.loopstate import DEFECT, LongAction, LoopState, Parts, logged, logger
-from .loop.mishaps import FailedCycles
-from .loop.pace import Pace
 from .loop.requests import Desk
+from .loop.scheduler import Pace
 from .loop.shutdown import Leaving
-from .rules import ability, cycle, failsafe, slots, status
+from .rules import cycle
+from .rules.failover import failsafe
+from .rules.health import assessment
 from .rules.model import Observation, Rewind, VoteRequest
-from .rules.record import record
+from .rules.replication import slots
+from .rules.reporting import status
+from .rules.reporting.member_key import record
 from .rules.steps import Decision, Demote, Reason, done
 from .rules.upgrade import stored
 
@@ -411,7 +416,7 @@ class HaLoop:
             stop_at=state.lease.stop_at if state.lease.until else 0.0,
         )
         with logged:
-            state.last = replace(state.last, vitals=parts.fitness.look(ability.watch(state.last)))
+            state.last = replace(state.last, vitals=parts.fitness.look(assessment.watch(state.last)))
         return state.last
 
     def _recall(self) -> None:

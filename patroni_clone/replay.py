@@ -20,8 +20,8 @@ except ModuleNotFoundError as missing:
 from .loop.recorder import ROUTINE
 from .loop.wire import WireError, decode, encode
 from .rules import cycle
-from .rules.journal import account
 from .rules.model import Observation
+from .rules.reporting.decision_log import account
 from .rules.steps import Decision
 from .system import console
 from .system.arguments import Parser

@@ -1,4 +1,4 @@
-"""What is wrong with a dynamic configuration, as `edit-config` and `doctor` show it. `config.judge` finds it."""
+"""What is wrong with a dynamic configuration, as `edit-config` and `doctor` show it. `config.validation` finds it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import click
 from msgspec import Struct, ValidationError, convert
 
 from ..config import check_dynamic
-from ..config.judge import NO_SERVER, judge_dynamic
+from ..config.validation import NO_SERVER, judge_dynamic
 from ..domain.parameter import Catalogue, Parameter
 from ..domain.values import is_true
 from ..rules import changes

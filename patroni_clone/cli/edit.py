@@ -21,7 +21,7 @@ from typing import Any
 import click
 from msgspec import Struct
 
-from ..config.judge import awaiting_restart, judge_edit
+from ..config.validation import awaiting_restart, judge_edit
 from ..domain.cluster import Cluster, ClusterConfig
 from ..domain.parameter import Catalogue
 from ..domain.timing import NOTHING_SET

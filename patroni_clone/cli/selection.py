@@ -94,7 +94,7 @@ def parse_schedule(text: str) -> datetime | None:
         return None
     from dateutil import tz
 
-    from ..domain.moments import TwoReadings, read_moment
+    from ..domain.schedule_time import TwoReadings, read_moment
 
     try:
         return read_moment(text, tz.tzlocal())

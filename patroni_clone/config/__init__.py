@@ -18,13 +18,13 @@ from ..domain.values import parse_bool, same_values
 from . import environment, schema, versions
 from .catalogue import own_parameter_verdicts
 from .document import Retyped, Where, nowhere
-from .judge import Judged, is_unknown, judge_dynamic, without_effect
 from .merging import merge
 from .passwords import resolved
 from .redact import changes
 from .sources import ConfigError, EmptyConfigError, Local, Source, modernised
 from .storable import without_unstorable
 from .usable import check_dynamic, check_local, remarks, two_readings, with_former_values, without_misfits
+from .validation import Judged, is_unknown, judge_dynamic, without_effect
 from .verdict import MOST_NAMED, Verdict, abridged
 from .versions import CACHE
 

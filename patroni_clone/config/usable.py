@@ -12,8 +12,8 @@ from ..domain.key import left_empty
 from ..domain.timing import Timing, adjusted
 from . import environment, schema, storable
 from .document import Document, Retyped, Where, nowhere, stands_twice
-from .judge import USING_DEFAULT, judge_local, shown, without_effect
 from .redact import is_secret
+from .validation import USING_DEFAULT, judge_local, shown, without_effect
 
 _PUBLISHED = ("restapi.connect_address", "postgresql.connect_address", "postgresql.proxy_address")
 """Addresses that only others use. Without them those of `listen` are published."""

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..config import schema
-from ..config.judge import judge_dynamic, judge_local
 from ..config.keys.stores import KNOWN
 from ..config.sources import modernised
+from ..config.validation import judge_dynamic, judge_local
 from ..domain.key import left_empty
 from ..domain.values import parse_bool, parse_int, split_host_port
 from .contradictions import contradictions

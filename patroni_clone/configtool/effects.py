@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..config import schema
-from ..config.judge import without_effect
+from ..config.validation import without_effect
 from ..domain.values import is_true, split_host_port
 from ..postgresql.server.settings import local_host
 from .finding import Finding, judged, warning

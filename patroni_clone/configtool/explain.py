@@ -11,9 +11,9 @@ from typing import Any
 from msgspec import Struct
 
 from ..config import CACHE, check_dynamic, schema, versions
-from ..config.judge import judge_dynamic
 from ..config.redact import redacted
 from ..config.sources import ConfigError, Local, Source, modernised
+from ..config.validation import judge_dynamic
 from ..domain.timing import MINIMA, Timing
 from .stored import from_store
 

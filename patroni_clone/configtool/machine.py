@@ -19,9 +19,9 @@ from urllib.parse import urlsplit
 
 from ..config import schema
 from ..config.catalogue import NAME
-from ..config.judge import copy_methods
 from ..config.keys.stores import KNOWN, WITH_CERTIFICATE
 from ..config.redact import is_secret
+from ..config.validation import copy_methods
 from ..domain.values import join_host_port, split_host_port
 from ..postgresql.configuration.guc import Correction, GucCheck
 from ..postgresql.configuration.parameters import TRANSLATED

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ..config import environment, schema
-from ..config.judge import judge_dynamic
+from ..config.validation import judge_dynamic
 from ..domain.values import join_host_port, patched
 from . import sample
 from .content import FIXME

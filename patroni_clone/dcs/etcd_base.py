@@ -15,8 +15,8 @@ from ..domain.timing import Timing
 from . import Dcs, DcsConfigError, DcsError, DcsSettings, OnChange
 from .budget import Budget
 from .endpoints import Endpoint, EtcdSettings
+from .reload_probe import Trial
 from .servers import Servers
-from .trial import Trial
 
 logger = logging.getLogger(__name__)
 

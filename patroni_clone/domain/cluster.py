@@ -102,7 +102,7 @@ class SyncState(Struct, frozen=True):
 
 
 class CleanStop(Struct, frozen=True):
-    """Where the WAL of a leader ended that stopped cleanly and then released the lock; see `rules.clean_stop`."""
+    """The end of the WAL of a primary that stopped cleanly and released the lock; see `rules.failover.clean_stop`."""
 
     position: int
     """The end of its data, in bytes."""

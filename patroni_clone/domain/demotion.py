@@ -1,6 +1,6 @@
 """The record in `/status` of where a cluster's last primary stopped before the cluster became a standby cluster.
 
-`rules.demotion` describes how it is used. Patroni neither writes nor reads it.
+`rules.remote_cluster.demotion` describes how it is used. Patroni neither writes nor reads it.
 """
 
 from __future__ import annotations

@@ -154,7 +154,7 @@ class Member(Struct, frozen=True, dict=True):
 
     @property
     def trouble(self) -> Mapping[str, Any]:
-        """Why its server cannot serve, or may not be able to; empty while it is well. See `rules.record`."""
+        """The known or suspected fault of its server, or an empty string. See `rules.reporting.member_key`."""
         value = self.data.get("unable") or self.data.get("doubtful")
         return value if isinstance(value, dict) else EMPTY
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from .able import Room
+from .health import Room
 from .python310 import StrEnum
 
 

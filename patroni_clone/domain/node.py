@@ -9,9 +9,9 @@ from typing import Any, Protocol
 
 from msgspec import Struct, field
 
-from .able import Health, Outlook, Vitals
 from .cluster import Cluster, Member
 from .dynamic import Dynamic
+from .health import Health, Outlook, Vitals
 from .model import Consent, FailsafePing, PeerAnswer, ServerSnapshot
 from .parameter import Catalogue
 from .tags import Tags

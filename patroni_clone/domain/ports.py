@@ -12,8 +12,8 @@ from contextlib import AbstractContextManager
 from datetime import datetime
 from typing import Any, Protocol
 
-from .able import Vitals, Watch
 from .cluster import Member
+from .health import Vitals, Watch
 from .model import (
     Consent,
     ControlData,

@@ -14,9 +14,11 @@ from msgspec.structs import replace
 from ..dcs import DcsError
 from ..domain.model import PeerAnswer, Role, ShutdownLsns, StopMode
 from ..domain.ports import CriticalTask
-from ..rules import ability, candidates, failsafe, sync
-from ..rules.following import role_for, whom
+from ..rules.failover import candidates, failsafe
+from ..rules.health import assessment
 from ..rules.model import Answers, Observation, Rewind
+from ..rules.replication import sync
+from ..rules.replication.following import role_for, whom
 from ..rules.steps import Decision, DemoteCluster, GracefulDemote, Reason, StartAfterDemotion, done
 from .loopstate import LoopState, logger
 
@@ -106,7 +108,7 @@ def let_somebody_connect(state: LoopState, seconds: float) -> None:
 
 
 def _possible(obs: Observation, lsn: int, answers: Mapping[str, PeerAnswer]) -> bool:
-    full = ability.full(obs.vitals) or obs.memory.health.no_room
+    full = assessment.full(obs.vitals) or obs.memory.health.no_room
     leaves = obs.memory.leaving or candidates.requested(obs.cluster) is not None  # also if nobody is better
     found = replace(obs, answers=Answers(peers=answers))
     verdict = candidates.failover_possible(found, at_least=lsn, for_room=full and not leaves, again=True)
@@ -169,7 +171,7 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
     state.lease.begin_hand_over()
     state.forget_checkpoint()
     state.remember(rewind=Rewind.CHECK, rewind_in_pause=True, handing_over=True)
-    full = state.last is not None and ability.full(state.last.vitals)
+    full = state.last is not None and assessment.full(state.last.vitals)
     stopped = parts.server.stop(
         StopMode.FAST,
         checkpoint=not full,  # without room it is a PANIC; the stop itself removes the reserve for its own checkpoint

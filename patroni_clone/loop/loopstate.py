@@ -31,10 +31,10 @@ from ..domain.tags import Tags
 from ..domain.timing import Timing
 from ..domain.upgrade_port import NoUpgrades, Upgrader
 from ..rules.model import Checkpoint, Memory, Observation, Rewind, RunningAction
-from ..rules.record import Identity
+from ..rules.reporting.member_key import Identity
 from ..rules.steps import Decision, Procedure
 from .failsafe import FailsafeState
-from .fellows import Fellows
+from .known_peers import Fellows
 from .lease import Lease
 
 logger = logging.getLogger("patroni_clone.ha")

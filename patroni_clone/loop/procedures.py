@@ -17,8 +17,9 @@ from collections.abc import Callable
 from ..domain.cluster import primary_role
 from ..domain.model import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
 from ..domain.ports import CriticalTask
-from ..rules import ability, reason_to_keep
+from ..rules.health import assessment
 from ..rules.model import DivergenceFacts, PostBootstrap, Rewind
+from ..rules.startup import reason_to_keep
 from ..rules.steps import (
     AfterBootstrap,
     Bootstrap,
@@ -42,7 +43,6 @@ from ..rules.steps import (
     StartStandby,
     UpgradeServer,
 )
-from .giving_way import give_way
 from .handover import (
     demote_cluster,
     follow_current_leader,
@@ -57,6 +57,7 @@ from .handover import (
 )
 from .loopstate import LoopState, logger
 from .standby_upgrade import follow_upgrade
+from .stepping_down import give_way
 from .upgrade import come_along, go_back, upgrade
 
 __all__ = [
@@ -162,7 +163,7 @@ def _start_primary(procedure: StartPrimary, state: LoopState, task: CriticalTask
 def _start_standby(procedure: StartStandby, state: LoopState, task: CriticalTask) -> bool:
     keep_end(state)
     forget_sync_names(state)
-    if state.last is not None and ability.full(state.last.vitals):
+    if state.last is not None and assessment.full(state.last.vitals):
         state.parts.fitness.remove_reserve()
     state.parts.server.follow(procedure.upstream, procedure.role, timeout=procedure.timeout, task=task)
     return True

@@ -23,11 +23,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from .. import __version__
-from ..domain.able import Vitals
+from ..domain.health import Vitals
 from ..domain.python310 import UTC
 from ..rules import model as m
 from ..rules import steps as s
-from ..rules.journal import account
+from ..rules.reporting.decision_log import account
 from ..system.claim import Claim
 from ..system.threads import Thread
 from .wire import encode

@@ -19,9 +19,12 @@ from ..domain.ports import CriticalTask
 from ..domain.timing import NOTHING_SET
 from ..domain.upgrading import Upgrade, reverse
 from ..domain.values import patched, same_values
-from ..rules import changes, divergence, manual, paused_restart, remote
-from ..rules.bootstrap import clone_sources
+from ..rules import changes
+from ..rules.failover import manual
 from ..rules.model import Rewind, upstream_of
+from ..rules.remote_cluster import remote
+from ..rules.startup import divergence, paused_restart
+from ..rules.startup.bootstrap import clone_sources
 from ..rules.steps import FollowUpgrade, Procedure, RestartServer, StartStandby, UpgradeServer
 from ..rules.upgrade import IN_PROGRESS
 from . import handover, procedures

@@ -10,12 +10,14 @@ from msgspec.structs import replace
 from ..dcs import DcsError, Vacant
 from ..domain.cluster import Status
 from ..domain.model import Role, ShutdownLsns, StopMode
-from ..rules import ability, candidates, giving_way, sync
+from ..rules.failover import candidates
+from ..rules.health import assessment, step_down
 from ..rules.model import Answers, RunningAction
+from ..rules.replication import sync
 from ..rules.steps import Fence, GiveWay, GracefulDemote, Reason, ReleaseLock, WriteSync, done
-from .giving_way import fence_beside
 from .handover import hand_over, leave_sync, let_somebody_connect, observed, somebody_has
 from .loopstate import LongAction, LoopState, logged, logger
+from .stepping_down import fence_beside
 
 _PREPARE_SECONDS = 5.0  # clients still write, and a service manager waits for the end of the daemon
 _ACTION_END_SECONDS = 15.0  # a cancelled long action has ended its child commands by then
@@ -188,9 +190,9 @@ class Leaving:
             return
         if state.last.dynamic.unable_mode != "on":
             return
-        vitals = parts.fitness.look(ability.watch(state.last))
+        vitals = parts.fitness.look(assessment.watch(state.last))
         state.last = replace(state.last, now=now, wall=parts.runtime.wall(), vitals=vitals, memory=state.memory)
-        state.remember(health=ability.health(state.last))
+        state.remember(health=assessment.health(state.last))
         if not state.memory.health.failing or now < self._asked_at + _ASK_SECONDS:
             return
         self._asked_at = now
@@ -199,7 +201,7 @@ class Leaving:
         assert obs is not None
         answers = Answers(renewed=True, peers=parts.peers.ask(candidates.candidates(obs)))
         running = RunningAction("the end of this daemon", now, GracefulDemote(None))
-        decision = giving_way.end_action(replace(obs, answers=answers), running)
+        decision = step_down.end_action(replace(obs, answers=answers), running)
         if decision is None:
             return
         for step in decision.steps:
@@ -219,7 +221,7 @@ class Leaving:
         try:
             self._state.remember(leaving=True)
             takes_writes = self._touch() is not False  # the store: else no other member could take the lock
-            if self._state.last is not None and ability.full(self._state.last.vitals):
+            if self._state.last is not None and assessment.full(self._state.last.vitals):
                 logger.info("Stopping without a checkpoint before: a disk has no room for it")
                 return
             unfinished = self._parts.server.checkpoint(_PREPARE_SECONDS)

@@ -17,8 +17,8 @@ from ..domain.model import StopMode, Upstream
 from ..domain.ports import CriticalTask
 from ..domain.upgrade_port import UpgradeError
 from ..domain.upgrading import Examination, Finding, differences
-from ..rules import remote
 from ..rules.model import Rewind
+from ..rules.remote_cluster import remote
 from ..rules.steps import FollowUpgrade
 from . import handover, upgrade
 from .loopstate import LoopState, logger

@@ -21,8 +21,9 @@ from ..domain.model import PgState, Role, ServerSnapshot, ShutdownLsns, StopMode
 from ..domain.ports import CriticalTask
 from ..domain.upgrade_port import UpgradeError
 from ..domain.upgrading import DAEMON_RESTARTED, Examination, Upgrade, differences
-from ..rules import candidates, sync
+from ..rules.failover import candidates
 from ..rules.model import Rewind
+from ..rules.replication import sync
 from ..rules.steps import ComeAlong, FollowUpgrade, GoBack, StartAfterDemotion, UpgradeServer
 from ..rules.upgrade import RETRY_SECONDS, must_yield
 from . import handover

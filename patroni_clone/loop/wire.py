@@ -25,7 +25,7 @@ from ..config.redact import without_secrets
 from ..domain.cluster import ClusterConfig
 from ..domain.dynamic import Dynamic
 
-_MODULES = ("model", "cluster", "dynamic", "tags", "node", "timing", "able", "upgrading")
+_MODULES = ("model", "cluster", "dynamic", "tags", "node", "timing", "health", "upgrading")
 HIDDEN = "***"
 _SECRET_KEY = re.compile(
     r"passw|secret|token|passphrase|private|credential|command$|^old_value$|^new_value$|pg_hba|pg_ident|"
@@ -47,7 +47,7 @@ class WireError(ValueError):
 @cache
 def _types() -> dict[str, type[Any]]:
     names = [f"{domain.__name__}.{name}" for name in _MODULES]
-    names += [f"{rules.__name__}.{m.name}" for m in pkgutil.iter_modules(rules.__path__)]
+    names += [module.name for module in pkgutil.walk_packages(rules.__path__, f"{rules.__name__}.")]
     found: dict[str, type[Any]] = {}
     for name in names:
         for value in vars(importlib.import_module(name)).values():

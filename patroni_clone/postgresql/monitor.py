@@ -23,7 +23,7 @@ from .configuration.recovery import Receiver
 from .directory import unfinished
 from .fitness import collations, plugins
 from .fitness.wal_end import replayed_all
-from .lifecycle.lifeline import Lifeline
+from .lifecycle.replication_monitor import Lifeline
 from .lifecycle.start import Starter
 from .server import controldata, cut_off, timelines
 from .server.connection import Connection, QueryError, Unreachable, run_once

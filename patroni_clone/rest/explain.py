@@ -7,15 +7,15 @@ from collections.abc import Mapping
 from datetime import datetime
 
 from ..dcs import DcsError
-from ..domain.able import PLACES
 from ..domain.cluster import Cluster, Failover
 from ..domain.dynamic import Dynamic
+from ..domain.health import PLACES
 from ..domain.model import PeerAnswer
 from ..domain.node import Node, NodeStatus
 from ..domain.python310 import UTC
-from ..rules.explain import Explanation, Facts
-from ..rules.explain import explain as explained
-from ..rules.giving_way import described
+from ..rules.health.step_down import described
+from ..rules.reporting.explain import Explanation, Facts
+from ..rules.reporting.explain import explain as explained
 from ..rules.upgrade import comparable
 from .http import Reply, error_page, refuse
 

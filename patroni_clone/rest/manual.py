@@ -16,14 +16,13 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ..config.judge import judge_request
+from ..config.validation import judge_request
 from ..config.verdict import abridged
 from ..dcs import DcsError
 from ..domain.cluster import Cluster, Failover, Member
 from ..domain.demotion import PLANNED_HEADER
 from ..domain.dynamic import Dynamic
 from ..domain.model import PeerAnswer
-from ..domain.moments import TwoReadings, read_moment
 from ..domain.node import (
     Answer,
     CancelRestart,
@@ -41,6 +40,7 @@ from ..domain.node import (
     WriteFailover,
 )
 from ..domain.python310 import UTC
+from ..domain.schedule_time import TwoReadings, read_moment
 from ..domain.values import is_true, parse_bool, parse_int, patched
 from ..rules import changes
 from . import fields

@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any, Protocol
 
 from .. import RELEASE, __version__
-from ..domain.able import Trouble, sizes, told
+from ..domain.health import Trouble, sizes, told
 from ..domain.model import PgState, Role, ServerSnapshot
 from ..domain.node import NodeStatus
 from ..domain.python310 import UTC

@@ -10,27 +10,16 @@ from msgspec.structs import replace
 
 from ..domain.cluster import valid_system_identifier
 from ..domain.model import DataDir, PgState, Role
-from . import (
-    bootstrap,
-    clean_stop,
-    divergence,
-    election,
-    failsafe,
-    giving_way,
-    in_progress,
-    leading,
-    manual,
-    recovery,
-    remote,
-    standby_cluster,
-    sync,
-    upgrade,
-    upkeep,
-    witnesses,
-)
-from .candidates import requested
-from .following import follow
+from . import in_progress, leading, upgrade, upkeep
+from .failover import clean_stop, election, failsafe, manual, quorum_barrier
+from .failover.candidates import requested
+from .failover.still_writing import switchover_under_way
+from .health import step_down
 from .model import Observation, Rewind
+from .remote_cluster import remote, standby_cluster
+from .replication import sync
+from .replication.following import follow
+from .startup import bootstrap, divergence, recovery
 from .steps import (
     AbortStart,
     Acquire,
@@ -55,7 +44,6 @@ from .steps import (
     done,
     remember,
 )
-from .still_writing import switchover_under_way
 
 _REPLY_SECONDS = 2.0  # a standby that receives WAL reports each flush to its walsender
 
@@ -132,7 +120,7 @@ def _action_in_progress(obs: Observation) -> Decision | None:
 
 def _unable(obs: Observation) -> Decision | None:
     """This member leads, and its server cannot serve."""
-    return giving_way.decide(obs)
+    return step_down.decide(obs)
 
 
 def _starting(obs: Observation) -> Decision | None:
@@ -333,7 +321,7 @@ def _leader_known(obs: Observation) -> Decision | None:
 
 
 ROWS = (
-    witnesses.vote,
+    quorum_barrier.vote,
     _store_unavailable,
     _action_in_progress,
     upgrade.decide,

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from ..domain.model import Role
-from . import giving_way, manual, remote
-from .candidates import failover_possible, requested
+from .failover import manual
+from .failover.candidates import failover_possible, requested
+from .health import step_down
 from .leading import renewal, start_timed_out
 from .model import Observation, RunningAction
+from .remote_cluster import remote
 from .steps import (
     AbortStart,
     CancelAction,
@@ -37,7 +39,7 @@ def action(obs: Observation) -> Decision:
                 overdue = _crash_recovery_overdue(obs)
                 if overdue is not None:
                     return overdue
-            return giving_way.end_action(obs, running) or done(f"updated leader lock during {running.name}")
+            return step_down.end_action(obs, running) or done(f"updated leader lock during {running.name}")
     if obs.memory.bootstrapping and obs.cluster.leader_name not in (None, obs.name):
         # a member with data of this cluster was quicker; `bootstrap.finish` gives up what has been created
         return done(f"{running.name} in progress, to be given up: {obs.cluster.leader_name} leads", CancelAction())
@@ -101,7 +103,7 @@ def starting(obs: Observation) -> Decision | None:
         return done("stopped PostgreSQL while starting up because leader key was lost", Demote())
     limit = obs.memory.start_timeout or obs.dynamic.primary_start_timeout
     left = limit - (obs.now - obs.server.state_since)
-    if left <= 0 and (not obs.memory.read_only or giving_way.replay_timed_out(obs)):
+    if left <= 0 and (not obs.memory.read_only or step_down.replay_timed_out(obs)):
         return start_timed_out(obs, limit)
     requested = manual.process(obs)
     if requested is not None:

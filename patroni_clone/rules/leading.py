@@ -5,10 +5,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ..domain.model import Role
-from . import ability, election, failsafe, history, manual, remote, standby_cluster, status, sync, witnesses
-from .candidates import failover_possible, requested
-from .following import follow
+from .failover import election, failsafe, history, manual, quorum_barrier
+from .failover.candidates import failover_possible, requested
+from .health import assessment
 from .model import Checkpoint, Observation
+from .remote_cluster import remote, standby_cluster
+from .replication import sync
+from .replication.following import follow
+from .reporting import status
 from .steps import (
     ActivateWatchdog,
     AnnouncePromotion,
@@ -150,16 +154,16 @@ def enforce_primary(obs: Observation, message: str, promote_message: str, *, idl
         return _postponed(
             obs, done(message, idle=idle)
         )  # it is ending, or somebody has made this server a standby by hand
-    if ability.first_look(obs):
+    if assessment.first_look(obs):
         return _postponed(obs, done("Postponing promotion because the disk was not looked at yet"))
-    if not ability.promotable(obs.vitals):
+    if not assessment.promotable(obs.vitals):
         return _postponed(obs, done(NO_ROOM))  # the next cycle knows this server as unable, if it may act on that
     if obs.answers.request_stays:
         # a failover may cost commits: it would be carried out again when this leader is gone
         return _postponed(obs, done("Postponing promotion because the request for it could not be removed from DCS"))
     if obs.memory.lock_found:
         return _examined(obs)
-    prepared = witnesses.awaited(obs) or sync.before_promotion(obs)
+    prepared = quorum_barrier.awaited(obs) or sync.before_promotion(obs)
     if prepared is not None:
         return _postponed(obs, prepared)
     if obs.answers.announced is None:

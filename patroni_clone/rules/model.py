@@ -11,9 +11,9 @@ from enum import Enum
 
 from msgspec import Struct, field
 
-from ..domain.able import Health, Outlook, Vitals
 from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
+from ..domain.health import Health, Outlook, Vitals
 from ..domain.model import (
     Consent,
     HistoryLine,
@@ -30,6 +30,7 @@ from ..domain.model import (
 from ..domain.node import ScheduledRestart
 from ..domain.tags import Tags
 from ..domain.upgrading import Upgrade
+from .replication.sync_memory import SyncMemory
 from .steps import (
     CopySlots,
     DemoteCluster,
@@ -41,7 +42,6 @@ from .steps import (
     StartPrimary,
     UpgradeServer,
 )
-from .syncmemory import SyncMemory
 
 
 class Rewind(Enum):

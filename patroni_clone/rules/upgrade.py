@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from ..domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member, Status
 from ..domain.model import DataDir, PeerAnswer, PgState, Role
 from ..domain.upgrading import DAEMON_RESTARTED, Upgrade
-from . import remote
 from .leading import renewal
 from .model import Observation, upstream_of
+from .remote_cluster import remote
 from .steps import (
     Acquire,
     ActivateWatchdog,

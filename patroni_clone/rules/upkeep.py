@@ -12,8 +12,12 @@ from msgspec.structs import replace
 
 from ..domain.cluster import primary_role, valid_system_identifier
 from ..domain.model import Role
-from . import ability, bootstrap, divergence, giving_way, manual, remote, sync, witnesses
+from .failover import manual, quorum_barrier
+from .health import assessment, step_down
 from .model import Observation, Rewind
+from .remote_cluster import remote
+from .replication import sync
+from .startup import bootstrap, divergence
 from .steps import (
     Log,
     PrepareWatchdog,
@@ -207,7 +211,7 @@ def _shared_keys(obs: Observation) -> Steps:
 
 def _disks(obs: Observation) -> Steps:
     """A disk works again or has room: a server that did not start is started at once."""
-    troubled = ability.full(obs.vitals) or bool(ability.disk_fails(obs))
+    troubled = assessment.full(obs.vitals) or bool(assessment.disk_fails(obs))
     if troubled is obs.memory.disk_troubled:
         return ()
     return (remember(disk_troubled=True) if troubled else remember(disk_troubled=False, failed_starts=0),)
@@ -242,7 +246,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     sync.note_checkpointer,
     sync.keep_on_standby,
     _voters,
-    witnesses.expired,
+    quorum_barrier.expired,
     _follows,
     _told,
     _lost_lock,
@@ -251,6 +255,6 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     _shared_keys,
     _problems,
     _disks,
-    giving_way.noticed,
+    step_down.noticed,
     _log,
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
-from ..domain.able import Proof, Room, Trouble, Vitals, Watch
+from ..domain.health import Proof, Room, Trouble, Vitals, Watch
 from ..postgresql.fitness.trial import Trial
 from .ports import Node
 

@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from ..dcs import DcsError
-from ..domain.able import told
 from ..domain.cluster import Member
+from ..domain.health import told
 from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState
 from ..domain.tags import Tags
 from ..domain.timing import Timing, adjusted
@@ -17,7 +17,7 @@ from ..domain.upgrading import Examination, unexamined
 from ..ha import HaLoop
 from ..loop.loopstate import Parts
 from ..loop.upgrade import settled
-from ..rules.record import Identity
+from ..rules.reporting.member_key import Identity
 from .disks import SimDisk
 from .kernel import Host, SimRuntime
 from .ports import World

@@ -6,7 +6,7 @@ from .._compat.modules import MODULES
 
 _PACKAGE = "patroni_clone"
 _DIFFERENT = {
-    "__main__": ("daemon", "unattended"),
+    "__main__": ("daemon", "startup_guard"),
     "api": ("api", "rest"),
     "ha": ("ha", "loop"),
     "request": ("system.peers",),

@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from ..domain.able import PLACES, Room
 from ..domain.cluster import Member, primary_role
+from ..domain.health import PLACES, Room
 from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState, Role
 from ..domain.upgrading import Examination, read_examination, unexamined
 from ..domain.values import is_true, parse_int

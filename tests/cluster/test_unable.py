@@ -19,7 +19,7 @@ import pytest
 
 from patroni_clone.demo.members import LOCALHOST, Member
 from patroni_clone.demo.writer import Writer
-from patroni_clone.domain.able import Proof, Trouble, Watch
+from patroni_clone.domain.health import Proof, Trouble, Watch
 from patroni_clone.postgresql.fitness import prober
 from patroni_clone.rules import leading
 from tests.postgresql.test_fitness import Probed

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.dcs import DcsError, trial
+from patroni_clone.dcs import DcsError, reload_probe
 from patroni_clone.domain.timing import Timing
 from tests.contract.test_contract import Changes
 from tests.support.etcd import PATIENT, Etcd2Store, EtcdStore, wait_until
@@ -84,7 +84,7 @@ def test_a_leader_does_not_follow_a_reload_into_another_cluster(
 
 
 def test_new_addresses_are_used_as_soon_as_they_answer(store: EtcdStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trial, "PAUSE_SECONDS", 0.1)
+    monkeypatch.setattr(reload_probe, "PAUSE_SECONDS", 0.1)
     leader = leader_of(store)
     with Proxy(store.server.port) as line:
         line.hold()
@@ -99,7 +99,7 @@ def test_settings_whose_trial_meets_an_unexpected_error_are_tried_again(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Else a new token was never used, and the old one ended."""
-    monkeypatch.setattr(trial, "PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(reload_probe, "PAUSE_SECONDS", 0.01)
     errors, used = [MemoryError("no memory"), MemoryError("no memory")], threading.Event()
 
     def attempt() -> Callable[[], None]:
@@ -107,7 +107,7 @@ def test_settings_whose_trial_meets_an_unexpected_error_are_tried_again(
             raise errors.pop()
         return used.set
 
-    settings = trial.Trial("Consul")
+    settings = reload_probe.Trial("Consul")
     settings.begin(attempt)
     assert used.wait(10)
     settings.close()

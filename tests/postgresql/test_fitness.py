@@ -18,7 +18,7 @@ from queue import Queue
 import psycopg2
 import pytest
 
-from patroni_clone.domain.able import Proof, Tried, Trouble, Vitals, Watch
+from patroni_clone.domain.health import Proof, Tried, Trouble, Vitals, Watch
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.directory import reserve
 from patroni_clone.postgresql.fitness import Fitness

@@ -27,7 +27,7 @@ from patroni_clone.postgresql import Postgresql
 from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories
 from patroni_clone.rules.model import DivergenceFacts
-from patroni_clone.rules.reason_to_keep import reason_to_keep
+from patroni_clone.rules.startup.reason_to_keep import reason_to_keep
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, settings_of, standby
 
 SYSTEM = "7000000000000000001"

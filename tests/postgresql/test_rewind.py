@@ -22,8 +22,8 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.lifecycle.crash_recovery import has_unfinished_backup
-from patroni_clone.rules.divergence import resolve, verdict
 from patroni_clone.rules.model import DivergenceFacts, Memory, Rewind
+from patroni_clone.rules.startup.divergence import resolve, verdict
 from tests.support.ports import free_ports
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 from tests.support.rules import answered, cluster, observation

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.model import RewindResult, Role, StartResult
-from patroni_clone.rules.divergence import verdict
 from patroni_clone.rules.model import DivergenceFacts, Rewind
+from patroni_clone.rules.startup.divergence import verdict
 from tests.postgresql.test_rewind import checkpointed, pair, promote, rows
 from tests.support import layout
 from tests.support.postgres import eventually

@@ -16,8 +16,8 @@ from selenium.webdriver.common.by import By
 
 from patroni_clone.dcs import DcsError
 from patroni_clone.demo.members import wait_until
-from patroni_clone.domain.able import Ability, Health, Proof, Trouble
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, SyncState
+from patroni_clone.domain.health import Ability, Health, Proof, Trouble
 from patroni_clone.domain.model import PgState, Progress, Role
 from patroni_clone.domain.node import Answer
 from patroni_clone.rest import forward

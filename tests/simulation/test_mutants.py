@@ -13,25 +13,18 @@ from patroni_clone import ha
 from patroni_clone.dcs import Dcs
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop import acting, handover, procedures
+from patroni_clone.loop import executor, handover, procedures
 from patroni_clone.loop.lease import Lease
 from patroni_clone.loop.loopstate import LoopState
-from patroni_clone.rules import (
-    cycle,
-    divergence,
-    election,
-    history,
-    leading,
-    quorum,
-    standby_cluster,
-    status,
-    sync,
-    sync_standbys,
-    witnesses,
-)
+from patroni_clone.rules import cycle, leading
 from patroni_clone.rules import model as m
-from patroni_clone.rules.candidates import Verdict
-from patroni_clone.rules.quorum import Published, Required
+from patroni_clone.rules.failover import election, history, quorum_barrier
+from patroni_clone.rules.failover.candidates import Verdict
+from patroni_clone.rules.remote_cluster import standby_cluster
+from patroni_clone.rules.replication import quorum, sync, sync_standbys
+from patroni_clone.rules.replication.quorum import Published, Required
+from patroni_clone.rules.reporting import status
+from patroni_clone.rules.startup import divergence
 from patroni_clone.rules.steps import Decision, GracefulDemote, Log, Promote, done
 from patroni_clone.simulate.__main__ import Plan
 from patroni_clone.simulate.process import SimProcess
@@ -78,7 +71,7 @@ def promote_without_lock(patch: Patch) -> None:
 @mutant(focus="promotion_frozen")
 def stale_lease_at_promotion(patch: Patch) -> None:
     """What was confirmed before a pause of any length counts when the server is promoted."""
-    patch.setitem(acting._ALLOWED, Promote, lambda state: True)
+    patch.setitem(executor._ALLOWED, Promote, lambda state: True)
 
 
 @mutant()
@@ -173,7 +166,7 @@ def nofailover_ignored(patch: Patch) -> None:
 def standby_leader_promoted(patch: Patch) -> None:
     """Who holds the lock of a standby cluster becomes a primary."""
     patch.setattr(standby_cluster, "lead", lambda obs, message: leading.enforce_primary(obs, message, message))
-    patch.setitem(acting._ALLOWED, Promote, lambda state: True)
+    patch.setitem(executor._ALLOWED, Promote, lambda state: True)
 
 
 @mutant(focus="primary_left_behind")
@@ -303,9 +296,9 @@ def votes_of_who_still_replays(patch: Patch) -> None:
     patch.setattr(SimProcess, "detach", lambda *a, **k: (final := detach(*a, **k)) and replace(final, replaying=False))
 
     def vote(obs: m.Observation) -> Decision | None:
-        return witnesses.vote(replace(obs, server=replace(obs.server, replaying=False)))
+        return quorum_barrier.vote(replace(obs, server=replace(obs.server, replaying=False)))
 
-    patch.setattr(cycle, "ROWS", tuple(vote if row is witnesses.vote else row for row in cycle.ROWS))
+    patch.setattr(cycle, "ROWS", tuple(vote if row is quorum_barrier.vote else row for row in cycle.ROWS))
 
 
 @mutant("sync")

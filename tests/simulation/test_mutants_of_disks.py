@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.able import Trouble
-from patroni_clone.loop import giving_way
+from patroni_clone.domain.health import Trouble
+from patroni_clone.loop import stepping_down
 from patroni_clone.postgresql.fitness.trial import Trial
-from patroni_clone.rules import ability
-from patroni_clone.rules import giving_way as rules
+from patroni_clone.rules.health import assessment
+from patroni_clone.rules.health import step_down as rules
 from patroni_clone.rules.leading import NO_ROOM
 from patroni_clone.rules.model import Observation
 from patroni_clone.rules.steps import Decision
@@ -35,18 +35,18 @@ def mutant(focus: str, mode: str = "unable") -> Any:
 @mutant("unable_leader")
 def released_before_the_server_is_killed(patch: Patch) -> None:
     """The disk answers a moment later, and clients get their commits acknowledged."""
-    patch.setattr(giving_way, "_killed", lambda state, task: True)
+    patch.setattr(stepping_down, "_killed", lambda state, task: True)
 
 
 @mutant("unable_leader")
 def killed_although_nobody_has_the_rest(patch: Patch) -> None:
-    patch.setattr(giving_way, "somebody_has", lambda state, end, seconds: ("n1", "n2", "n3"))
+    patch.setattr(stepping_down, "somebody_has", lambda state, end, seconds: ("n1", "n2", "n3"))
 
 
 @mutant("scarce_room")
 def room_of_the_candidate_ignored(patch: Patch) -> None:
     """The next leader has as little room as the last one."""
-    patch.setattr(ability, "roomy", lambda rooms, wal_segment: True)
+    patch.setattr(assessment, "roomy", lambda rooms, wal_segment: True)
 
 
 @mutant("disk_trouble")
@@ -57,13 +57,13 @@ def promoted_on_a_full_disk(patch: Patch) -> None:
         decision = original(obs)
         return None if decision is not None and decision.message == NO_ROOM else decision
 
-    patch.setattr(ability, "promotable", lambda vitals: True)
+    patch.setattr(assessment, "promotable", lambda vitals: True)
     patch.setattr(rules, "decide", decide)
 
 
 @mutant("unable_leader")
 def patience_never_doubled(patch: Patch) -> None:
-    patch.setattr(ability, "_changes", lambda obs: 0)
+    patch.setattr(assessment, "_changes", lambda obs: 0)
 
 
 @mutant("slow_disks")

@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.loop import loopstate, mishaps
-from patroni_clone.loop.fence import Fence
+from patroni_clone.loop import error_policy, loopstate
 from patroni_clone.loop.lease import Lease
+from patroni_clone.loop.lease_enforcer import Fence
 from patroni_clone.loop.loopstate import LoopState
-from patroni_clone.rules import clean_stop, sync
+from patroni_clone.rules.failover import clean_stop
+from patroni_clone.rules.replication import sync
 from patroni_clone.simulate import world
 from patroni_clone.simulate.__main__ import Plan
 from patroni_clone.simulate.commits import Commits
@@ -52,7 +53,7 @@ def lock_kept_without_leading(patch: Patch) -> None:
         original(state, **{k: v for k, v in values.items() if k not in ("pre_promote_failed", "postponed_since")})
 
     patch.setattr(LoopState, "remember", remember)
-    patch.setattr(mishaps.FailedCycles, "_give_up", lambda _: False)
+    patch.setattr(error_policy.FailedCycles, "_give_up", lambda _: False)
 
 
 @mutant("trouble_under_the_lock", "sync")

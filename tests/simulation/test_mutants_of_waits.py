@@ -10,9 +10,12 @@ import pytest
 from patroni_clone import ha
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.values import patched
-from patroni_clone.rules import awaited, clean_stop, election, reason_to_keep, remote, sync, witnesses
-from patroni_clone.rules.candidates import Verdict
+from patroni_clone.rules.failover import clean_stop, election, missing_peers, quorum_barrier
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Observation
+from patroni_clone.rules.remote_cluster import remote
+from patroni_clone.rules.replication import sync
+from patroni_clone.rules.startup import reason_to_keep
 from patroni_clone.rules.steps import Decision
 from patroni_clone.simulate import excuses, world
 from patroni_clone.simulate.__main__ import Plan
@@ -24,7 +27,7 @@ Patch = pytest.MonkeyPatch
 
 def votes_are_no_promise(patch: Patch) -> tuple[Plan, str]:
     """A primary without a watchdog and without the lock goes on, and a voter confirms its commits."""
-    patch.setattr(witnesses, "awaited", lambda obs: None)
+    patch.setattr(quorum_barrier, "awaited", lambda obs: None)
     patch.setattr(world, "_WATCHDOGS", ("none",))
     # Only the ledger of every second counts, not the moment in which a machine wakes.
     patch.setattr(world.World, "woken", lambda *_: None)
@@ -48,7 +51,7 @@ def a_busy_checkpointer_is_awaited_forever(patch: Patch) -> tuple[Plan, str]:
 
 
 def a_replaying_standby_is_awaited_forever(patch: Patch) -> tuple[Plan, str]:
-    patch.setattr(awaited, "patience", lambda obs: 1.0)
+    patch.setattr(missing_peers, "patience", lambda obs: 1.0)
     return Plan(), "no primary"
 
 

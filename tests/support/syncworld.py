@@ -15,9 +15,10 @@ from patroni_clone.domain.cluster import Cluster, Leader, SyncState
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import ServerSnapshot, WalSender
 from patroni_clone.domain.syncnames import parse_standby_names
-from patroni_clone.rules import sync
 from patroni_clone.rules.model import Memory, Observation
-from patroni_clone.rules.quorum import Published, counts
+from patroni_clone.rules.replication import sync
+from patroni_clone.rules.replication.quorum import Published, counts
+from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.steps import (
     AskPeers,
     Decision,
@@ -28,7 +29,6 @@ from patroni_clone.rules.steps import (
     SetSyncNames,
     WriteSync,
 )
-from patroni_clone.rules.syncmemory import SyncMemory
 from tests.support.rules import NOON, PRIMARY, STANDBY, member, peer
 
 NAMES = ("a", "b", "c", "d")
@@ -216,7 +216,7 @@ class SyncWorld:
         self.view = self.stored
 
     def eligible(self, name: str, reachable: frozenset[str]) -> bool:
-        """Whether the race would let this node take the lock, as `rules.election` does."""
+        """Whether the race would let this node take the lock, as `rules.failover.election` does."""
         state, lsn = self.stored, self.nodes[name].lsn
         if not state.active:
             return False

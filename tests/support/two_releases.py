@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from msgspec import Struct
 
-from patroni_clone.domain.able import Health, Vitals
+from patroni_clone.domain.health import Health, Vitals
 from patroni_clone.simulate import invariants, sequences
 from patroni_clone.simulate.machine import SimNode, SimPeers
 from patroni_clone.simulate.store import SimDcs

@@ -13,15 +13,15 @@ from patroni_clone.cli.doctor import members, servers
 from patroni_clone.cli.doctor.facts import MemberFacts, ServerFacts
 from patroni_clone.cli.doctor.findings import Severity
 from patroni_clone.cli.members import remarks, render
-from patroni_clone.domain.able import Ability, Health, Outlook, Proof, Room, Tried, Trouble, Vitals
 from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.health import Ability, Health, Outlook, Proof, Room, Tried, Trouble, Vitals
 from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import NodeStatus
 from patroni_clone.rest.checks import health
 from patroni_clone.rest.explain import crashes
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
-from patroni_clone.rules.giving_way import described
+from patroni_clone.rules.health.step_down import described
 from patroni_clone.system.peers import parse_answer
 from tests.support.api import node_status
 from tests.support.rules import cluster, member

@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 import pytest
 
-from patroni_clone.config.judge import judge_dynamic, judge_local, without_effect
+from patroni_clone.config.validation import judge_dynamic, judge_local, without_effect
 from patroni_clone.ctl import ctl
 from patroni_clone.simulate.__main__ import main as simulate
 from tests.support.book import TOP, configurations, patronictl_commands, shell_commands

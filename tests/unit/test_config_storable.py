@@ -15,7 +15,7 @@ from patroni_clone.cli.edit import Changes, changed
 from patroni_clone.cli.table import tab_separated
 from patroni_clone.config import Config, ConfigError, schema
 from patroni_clone.config.document import parse_document
-from patroni_clone.config.judge import judge_request
+from patroni_clone.config.validation import judge_request
 from patroni_clone.configtool.check import validate
 from patroni_clone.domain.dynamic import Dynamic
 from tests.unit.test_config_broken import VALID

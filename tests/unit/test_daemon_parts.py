@@ -16,7 +16,7 @@ from patroni_clone.daemon import _Daemon
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import Unfinished
-from patroni_clone.loop.fellows import Fellows
+from patroni_clone.loop.known_peers import Fellows
 from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.system.claim import Claim

@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.dcs import DcsError
-from patroni_clone.domain.able import Room
 from patroni_clone.domain.cluster import CleanStop, Cluster, Failover, History, Status, SyncState
 from patroni_clone.domain.demotion import Demotion
 from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.health import Room
 from patroni_clone.domain.model import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules.explain import Explanation, Facts, _ends, explain, text
+from patroni_clone.rules.reporting.explain import Explanation, Facts, _ends, explain, text
 from tests.support.api import MB, GivenNode, call, member, node_status, running, snapshot, view
 
 

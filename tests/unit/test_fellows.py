@@ -10,7 +10,7 @@ import pytest
 
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.model import PgState, Role
-from patroni_clone.loop.fellows import Fellows
+from patroni_clone.loop.known_peers import Fellows
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.system.peers import Peers
 from tests.support.api import GivenNode, node_status, running, snapshot

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.able import Trouble
+from patroni_clone.domain.health import Trouble
 from patroni_clone.domain.model import StopMode
 from patroni_clone.domain.timing import Timing
 from patroni_clone.postgresql.fitness import Fitness, disk_program

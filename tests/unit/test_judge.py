@@ -19,8 +19,8 @@ from patroni_clone.cli import edit
 from patroni_clone.cli.check import problems
 from patroni_clone.cli.doctor.cluster import configuration
 from patroni_clone.config import Config, ConfigError, schema
-from patroni_clone.config.judge import judge_dynamic, judge_request, without_effect
 from patroni_clone.config.sources import Source
+from patroni_clone.config.validation import judge_dynamic, judge_request, without_effect
 from patroni_clone.configtool.check import findings
 from patroni_clone.domain.cluster import ClusterConfig, RawKey, ViewBuilder
 from patroni_clone.domain.node import Answer, ChangeConfig

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.config import Config
-from patroni_clone.config.judge import judge_request
+from patroni_clone.config.validation import judge_request
 from patroni_clone.postgresql.configuration.guc import GucCheck
 from patroni_clone.postgresql.configuration.parameters import changes
 from tests.support.api import GivenNode, call, node_status, running

@@ -7,7 +7,7 @@ from datetime import date, datetime, timedelta
 import pytest
 from dateutil import tz
 
-from patroni_clone.domain.moments import TwoReadings, read_moment
+from patroni_clone.domain.schedule_time import TwoReadings, read_moment
 
 BERLIN = tz.gettz("Europe/Berlin")
 

@@ -20,10 +20,10 @@ from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.model import FailsafePing, PeerAnswer, PgState, Role
 from patroni_clone.domain.ports import Peers as PeersPort
 from patroni_clone.rest.waiting import WaitingApi
-from patroni_clone.rules.awaited import comes_back
+from patroni_clone.rules.failover.missing_peers import comes_back
+from patroni_clone.startup_guard import Unattended
 from patroni_clone.system.httpclient import ApiClient, ApiUnreachable, endpoint_url
 from patroni_clone.system.peers import Peers, daemon_answers, name_taken, parse_answer
-from patroni_clone.unattended import Unattended
 from tests.support.api import MB, GivenNode, node_status, running, snapshot
 from tests.support.certificates import Authority
 from tests.support.etcd import wait_until

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, SyncState
 from patroni_clone.domain.model import HistoryLine, PeerAnswer
-from patroni_clone.rules import election
-from patroni_clone.rules.candidates import Verdict
+from patroni_clone.rules.failover import election
+from patroni_clone.rules.failover.candidates import Verdict
 from tests.support.rules import POSITION, STANDBY, answered, cluster, observation, peers
 
 NAMES = ("n1", "n2", "n3")

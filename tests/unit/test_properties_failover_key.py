@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Failover, SyncState
-from patroni_clone.rules import election, manual
-from patroni_clone.rules.candidates import Verdict
+from patroni_clone.rules.failover import election, manual
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Observation
 from patroni_clone.rules.steps import AskPeers, Begin, ClearFailover, Decision, GracefulDemote, Step
 from tests.support.rules import NOON, POSITION, STANDBY, answered, cluster, observation, peer, peers

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.able import Ability, Health, Proof, Room, Tried, Trouble, Vitals
 from patroni_clone.domain.cluster import History
-from patroni_clone.rules import ability
+from patroni_clone.domain.health import Ability, Health, Proof, Room, Tried, Trouble, Vitals
+from patroni_clone.rules.health import assessment
 from patroni_clone.rules.model import Memory, Observation
-from patroni_clone.rules.record import Identity, record
+from patroni_clone.rules.reporting.member_key import Identity, record
 from tests.support.rules import NOON, cluster, member, observation, peer
 
 ON = {"unable_primary": {"mode": "on"}}
@@ -36,7 +36,7 @@ def led_by(*leaders: str, minutes_ago: int = 5) -> History:
 
 
 def test_nothing_known_is_able() -> None:
-    assert ability.health(observation(dynamic=ON)) == Health()
+    assert assessment.health(observation(dynamic=ON)) == Health()
 
 
 @pytest.mark.parametrize(
@@ -50,43 +50,43 @@ def test_nothing_known_is_able() -> None:
     ],
 )
 def test_patience_is_half_for_what_load_cannot_cause(trouble: Trouble, seconds: float, expected: Ability) -> None:
-    assert ability.health(seen({Proof.DATA: failed(trouble)}, ago=seconds)).ability is expected
+    assert assessment.health(seen({Proof.DATA: failed(trouble)}, ago=seconds)).ability is expected
 
 
 def test_one_silent_try_among_certain_failures_gives_the_whole_patience() -> None:
     mixed = Tried(970.0, 1000.0, Trouble.NO_ROOM, certain=False)
-    assert ability.health(seen({Proof.DATA: mixed}, ago=59)).ability is Ability.DOUBTFUL
+    assert assessment.health(seen({Proof.DATA: mixed}, ago=59)).ability is Ability.DOUBTFUL
 
 
 def test_a_late_success_starts_the_time_again() -> None:
     """A disk that needs 8 seconds for each write is slow, not broken."""
     for ago in range(0, 600, 8):
         late = Tried(1000.0 + ago, 1000.0 + ago, Trouble.SILENT)
-        assert not ability.health(seen({Proof.COMMIT: late}, ago=ago + 8)).unable
+        assert not assessment.health(seen({Proof.COMMIT: late}, ago=ago + 8)).unable
 
 
 def test_each_change_of_leader_doubles_the_patience_up_to_an_hour() -> None:
     def patience(*leaders: str, **when: int) -> float:
-        return ability.patience(seen({}, view=cluster(history=led_by(*leaders, **when))))
+        return assessment.patience(seen({}, view=cluster(history=led_by(*leaders, **when))))
 
     assert [patience(), patience("n2"), patience("n2", "n2", "n1")] == [60, 120, 240]
     assert patience("n2", "n1", minutes_ago=61) == 60
     assert patience(*("n1", "n2") * 10) == 3600
-    assert ability.crashes_allowed(seen({}, view=cluster(history=led_by("n2")))) == 8
+    assert assessment.crashes_allowed(seen({}, view=cluster(history=led_by("n2")))) == 8
 
 
 def test_changes_of_leader_hardly_delay_the_takeover_from_a_full_disk() -> None:
     """Two switchovers by people, and writes stopped for over two minutes."""
     for trouble, expected in ((Trouble.NO_ROOM, Ability.UNABLE), (Trouble.SILENT, Ability.DOUBTFUL)):
         obs = seen({Proof.DATA: failed(trouble)}, ago=60, view=cluster(history=led_by("n2", "n1", "n2")))
-        assert ability.health(obs).ability is expected
+        assert assessment.health(obs).ability is expected
 
 
 def test_a_cluster_that_was_made_of_a_backup_begins_with_the_usual_patience() -> None:
     """The promotion of its first leader stands in the history, too."""
     founded = Memory(founded=True)
     patience = [
-        ability.patience(seen({}, view=cluster(history=led_by(*leaders)), memory=founded))
+        assessment.patience(seen({}, view=cluster(history=led_by(*leaders)), memory=founded))
         for leaders in (("n1",), ("n1", "n2"), ("n2",))
     ]
     assert patience == [60, 120, 120]
@@ -94,7 +94,7 @@ def test_a_cluster_that_was_made_of_a_backup_begins_with_the_usual_patience() ->
 
 def test_a_time_that_cannot_be_read_doubles_nothing() -> None:
     rows = ((1, 1, "", "yesterday", "n2"), (2, 1, "", None, "n1"), (3, 1), (4, 1, "", "2030-01-01T11:59:00", "n2"))
-    assert ability.patience(seen({}, view=cluster(history=History(rows)))) == 60
+    assert assessment.patience(seen({}, view=cluster(history=History(rows)))) == 60
 
 
 def test_back_from_unable_after_three_successes_over_30_seconds() -> None:
@@ -102,7 +102,7 @@ def test_back_from_unable_after_three_successes_over_30_seconds() -> None:
 
     def after(row: int, seconds: float) -> bool:
         tried = Tried(1000.0, row=row, row_since=1000.0 - seconds)
-        return ability.health(seen({Proof.DATA: tried}, memory=before)).unable
+        return assessment.health(seen({Proof.DATA: tried}, memory=before)).unable
 
     assert [after(1, 40), after(3, 29), after(3, 30)] == [True, True, False]
 
@@ -111,7 +111,7 @@ def test_the_room_that_a_removed_reserve_leaves_is_no_room() -> None:
     before = Memory(health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
     obs = seen({Proof.DATA: Tried(1000.0, row=9, row_since=900.0)}, memory=before)
     left = replace(obs, vitals=replace(obs.vitals, rooms={"data": Room(40 << 20, 1 << 30)}))
-    assert (ability.health(obs).unable, ability.health(left).unable) == (False, True)
+    assert (assessment.health(obs).unable, assessment.health(left).unable) == (False, True)
 
 
 def test_crashes_do_not_hide_the_full_disk_that_causes_them() -> None:
@@ -120,8 +120,8 @@ def test_crashes_do_not_hide_the_full_disk_that_causes_them() -> None:
     obs = seen({Proof.DATA: Tried(1000.0, row=1, row_since=1000.0)}, memory=before)
     noon = NOON.timestamp()
     obs = replace(obs, vitals=replace(obs.vitals, crashes=(noon - 40, noon - 30, noon - 20, noon - 10)))
-    assert ability.health(obs).trouble is Trouble.NO_ROOM
-    assert ability.health(replace(obs, memory=Memory())).trouble is Trouble.CRASHES
+    assert assessment.health(obs).trouble is Trouble.NO_ROOM
+    assert assessment.health(replace(obs, memory=Memory())).trouble is Trouble.CRASHES
 
 
 def test_crashes_count_on_under_the_next_daemon() -> None:
@@ -129,8 +129,8 @@ def test_crashes_count_on_under_the_next_daemon() -> None:
     me = member("n1", role="primary", crashes=[noon - 700, noon - 500, noon - 100, "x"])
     obs = seen({}, view=cluster("n1", me, member("n2")))
     obs = replace(obs, vitals=Vitals(crashes=(noon - 50, noon - 10)))
-    assert ability.crashes(obs) == (noon - 500, noon - 100, noon - 50, noon - 10)
-    assert ability.health(obs).why == "the server crashes again and again"
+    assert assessment.crashes(obs) == (noon - 500, noon - 100, noon - 50, noon - 10)
+    assert assessment.health(obs).why == "the server crashes again and again"
     published = record(obs, Identity("", ""))
     assert published["crashes"] == [noon - 500, noon - 100, noon - 50, noon - 10]
 
@@ -143,15 +143,15 @@ def test_a_healthy_member_publishes_nothing_new() -> None:
 def test_off_is_never_unable() -> None:
     obs = seen({Proof.DATA: failed(Trouble.BROKEN)}, ago=600)
     off = replace(obs, dynamic=type(obs.dynamic)({"unable_primary": {"mode": False}}))
-    assert (ability.health(off), ability.watch(off)) == (Health(), None)
+    assert (assessment.health(off), assessment.watch(off)) == (Health(), None)
 
 
 def test_only_the_disk_counts_for_the_leader_of_a_standby_cluster() -> None:
     obs = seen({Proof.CONNECT: failed(Trouble.STOPPED)}, ago=600)
     standby = replace(obs, dynamic=type(obs.dynamic)({**ON, "standby_cluster": {"host": "h"}}))
-    assert (ability.health(obs).unable, ability.health(standby).unable) == (True, False)
+    assert (assessment.health(obs).unable, assessment.health(standby).unable) == (True, False)
     crashed = Vitals(crashes=tuple(NOON.timestamp() + at for at in range(100, 500, 100)))
-    verdicts = [ability.health(replace(each, vitals=crashed)) for each in (obs, standby)]
+    verdicts = [assessment.health(replace(each, vitals=crashed)) for each in (obs, standby)]
     assert [verdict.unable for verdict in verdicts] == [True, False]
 
 
@@ -168,21 +168,21 @@ def test_only_the_disk_counts_for_the_leader_of_a_standby_cluster() -> None:
 )
 def test_a_candidate_has_room_where_the_leader_has_none(rooms: dict[str, Room], for_room: bool, fit: bool) -> None:
     answer = peer("n2", rooms=rooms, able=bool(rooms) or None)
-    assert (ability.unfit(observation(), answer, for_room=for_room) is None) is fit
+    assert (assessment.unfit(observation(), answer, for_room=for_room) is None) is fit
 
 
 def test_a_candidate_that_probes_its_disks_has_proved_them_lately() -> None:
     busy, well = peer("n2", rooms={"data": ROOMY}), observation()
     sick = observation(memory=Memory(health=Health(Ability.UNABLE, Proof.DATA, Trouble.BROKEN, 900.0, 930.0)))
-    assert ability.unfit(sick, busy, for_room=False) is not None
-    assert ability.unfit(sick, busy, for_room=False, again=True) is None, "nobody else has taken over"
-    assert ability.unfit(well, busy, for_room=False) is None, "a switchover that a person asks for"
+    assert assessment.unfit(sick, busy, for_room=False) is not None
+    assert assessment.unfit(sick, busy, for_room=False, again=True) is None, "nobody else has taken over"
+    assert assessment.unfit(well, busy, for_room=False) is None, "a switchover that a person asks for"
 
 
 def test_a_server_that_works_again_is_healing_and_one_without_room_is_not() -> None:
     def found(trouble: Trouble, tried: Tried) -> tuple[bool, bool]:
         before = Memory(health=Health(Ability.UNABLE, Proof.DATA, trouble, 900.0, 930.0))
-        health = ability.health(seen({Proof.DATA: tried}, memory=before))
+        health = assessment.health(seen({Proof.DATA: tried}, memory=before))
         return health.unable, health.failing
 
     again = Tried(999.0, row=1, row_since=999.0)

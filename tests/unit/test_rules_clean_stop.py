@@ -8,10 +8,11 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Cluster, RawKey, Status, SyncState, ViewBuilder
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import PeerAnswer
-from patroni_clone.rules import election, following
-from patroni_clone.rules.candidates import Verdict
+from patroni_clone.rules.failover import election
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Memory, Observation
-from patroni_clone.rules.status import publishable
+from patroni_clone.rules.replication import following
+from patroni_clone.rules.reporting.status import publishable
 from patroni_clone.rules.steps import Decision
 from tests.support.rules import (
     POSITION,

@@ -5,10 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from patroni_clone.domain.model import PeerAnswer
-from patroni_clone.rules import election, following
-from patroni_clone.rules.candidates import Verdict
+from patroni_clone.rules.failover import election
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Memory
-from patroni_clone.rules.record import Identity, record
+from patroni_clone.rules.replication import following
+from patroni_clone.rules.reporting.member_key import Identity, record
 from tests.support.rules import POSITION, STANDBY, answered, cluster, member, observation, peer, peers
 from tests.unit.test_rules_sync import looking, sender, wants
 

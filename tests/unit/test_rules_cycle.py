@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.able import Proof, Tried, Trouble, Vitals
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, History, SyncState
+from patroni_clone.domain.health import Proof, Tried, Trouble, Vitals
 from patroni_clone.domain.model import (
     ControlData,
     DataDir,

@@ -15,9 +15,12 @@ from patroni_clone.domain.model import (
     ServerOptions,
     SlotInfo,
 )
-from patroni_clone.rules import divergence, history, slots, status
 from patroni_clone.rules.cycle import decide
+from patroni_clone.rules.failover import history
 from patroni_clone.rules.model import DivergenceFacts, Memory, Rewind
+from patroni_clone.rules.replication import slots
+from patroni_clone.rules.reporting import status
+from patroni_clone.rules.startup import divergence
 from patroni_clone.rules.steps import Begin, CheckDivergence, Log, Reclone, RecoverCrash, Remember, RewindFrom
 from tests.support.rules import POSITION, PRIMARY, STANDBY, answered, cluster, down, member, observation, steps
 

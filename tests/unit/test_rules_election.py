@@ -9,12 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from patroni_clone.domain.able import Ability, Health, Proof, Trouble
 from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
+from patroni_clone.domain.health import Ability, Health, Proof, Trouble
 from patroni_clone.domain.model import HistoryLine, PgState
-from patroni_clone.rules import candidates, election, following, manual
-from patroni_clone.rules.candidates import Verdict
+from patroni_clone.rules.failover import candidates, election, manual
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Memory, Rewind
+from patroni_clone.rules.replication import following
 from patroni_clone.rules.steps import AskPeers, ClearFailover, Decision, ReadHistory
 from tests.support.rules import (
     NOON,

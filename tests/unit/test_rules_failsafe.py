@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Status
 from patroni_clone.domain.model import Consent, FailsafePing, PgState
 from patroni_clone.loop.failsafe import FailsafeState
-from patroni_clone.rules import election, failsafe, slots
-from patroni_clone.rules.candidates import Verdict
+from patroni_clone.rules.failover import election, failsafe
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import ConsentRound, Memory, Observation, RunningAction
+from patroni_clone.rules.replication import slots
 from patroni_clone.rules.steps import (
     AbortStart,
     AskConsent,

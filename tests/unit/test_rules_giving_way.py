@@ -8,13 +8,15 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.able import Ability, Health, Outlook, Proof, Room, Tried, Trouble, Vitals
 from patroni_clone.domain.cluster import SyncState
 from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.health import Ability, Health, Outlook, Proof, Room, Tried, Trouble, Vitals
 from patroni_clone.domain.model import DataDir, PeerAnswer, PgState
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.rules import candidates, election, giving_way, leading
+from patroni_clone.rules import leading
 from patroni_clone.rules.cycle import decide, prepare
+from patroni_clone.rules.failover import candidates, election
+from patroni_clone.rules.health import step_down
 from patroni_clone.rules.model import Memory, Observation, RunningAction
 from patroni_clone.rules.steps import (
     Begin,
@@ -70,7 +72,7 @@ def leader(
     settings = {"dynamic": ON, **more}
     memory = memory or Memory(identified=True, started_once=True)
     obs = replace(observation(server, memory=memory, **settings), vitals=Vitals(tried))
-    for step in giving_way.noticed(obs):
+    for step in step_down.noticed(obs):
         if hasattr(step, "values"):
             obs = replace(obs, memory=replace(obs.memory, **step.values))
     return answered(obs, renewed=True, peers=BETTER if answers is None else answers)
@@ -97,7 +99,7 @@ def way(obs: Observation) -> GiveWay | None:
 
 def outlook(obs: Observation) -> Outlook:
     """What the row remembers first."""
-    decision = giving_way.decide(obs)
+    decision = step_down.decide(obs)
     assert decision is not None
     (step,) = steps(decision, Remember)
     found = step.values["outlook"]
@@ -174,7 +176,7 @@ def test_a_leader_without_others_says_so() -> None:
 
 
 def test_a_lock_that_was_refused_decides_nothing() -> None:
-    assert giving_way.decide(answered(leader(FULL), renewed=False)) is None
+    assert step_down.decide(answered(leader(FULL), renewed=False)) is None
 
 
 def test_in_synchronous_mode_only_a_synchronous_standby_will_do() -> None:
@@ -215,7 +217,7 @@ def test_the_leader_of_a_standby_cluster_releases_the_lock() -> None:
     assert steps(decision, ReleaseLock)
     assert {"stood_back_at": obs.now}.items() <= steps(decision, Remember)[0].values.items()
     still_primary = leader(FULL, dynamic={**ON, "standby_cluster": {"host": "h"}})
-    assert giving_way.decide(still_primary) is None
+    assert step_down.decide(still_primary) is None
     assert not steps(decision, Begin)
 
 
@@ -274,21 +276,21 @@ def test_a_stopped_postmaster_gets_sigcont_once() -> None:
     first = prepare(obs)
     assert any(isinstance(s, ResumeServer) for s in first)
     assert any(isinstance(s, Note) for s in first)
-    assert not any(isinstance(s, (ResumeServer, Note)) for s in giving_way.noticed(leader(STOPPED)))
+    assert not any(isinstance(s, (ResumeServer, Note)) for s in step_down.noticed(leader(STOPPED)))
 
 
 def test_one_that_was_found_stopped_in_pause_gets_it_after_that() -> None:
     paused = leader(STOPPED, dynamic={**ON, "pause": True})
     assert paused.memory.health.trouble is Trouble.STOPPED
     after = replace(paused, dynamic=Dynamic(ON))
-    assert steps(Decision(giving_way.noticed(after)), ResumeServer)
+    assert steps(Decision(step_down.noticed(after)), ResumeServer)
 
 
 @pytest.mark.parametrize(("server", "expected"), [(PRIMARY, 0), (STANDBY, 1)])
 def test_a_former_primary_that_was_stopped_stands_still_until_it_is_demoted(server: Any, expected: int) -> None:
     """In pause somebody has stopped it, and another member was promoted."""
     obs = replace(observation(server, view=cluster("n2"), dynamic=ON), vitals=Vitals(STOPPED))
-    assert len(steps(Decision(giving_way.noticed(obs)), ResumeServer)) == expected
+    assert len(steps(Decision(step_down.noticed(obs)), ResumeServer)) == expected
 
 
 # ------------------------------------------------------------------------------------------ a failed start
@@ -530,4 +532,4 @@ def test_a_leader_whose_disk_refuses_every_look_gives_way() -> None:
     unreadable = replace(PRIMARY, data_dir=DataDir.UNREADABLE, data_dir_error="Input/output error")
     found = way(leader(BROKEN, server=unreadable))
     assert found is not None
-    assert found.way == giving_way.FENCE
+    assert found.way == step_down.FENCE

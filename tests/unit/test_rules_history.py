@@ -9,7 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import HISTORY, MEMBERS, Cluster, RawKey, ViewBuilder
-from patroni_clone.rules import history, upkeep
+from patroni_clone.rules import upkeep
+from patroni_clone.rules.failover import history
 from patroni_clone.rules.steps import Demote, Log, UpdateHistory
 from tests.support.rules import POSITION, PRIMARY, all_steps, cluster, observation
 

@@ -20,8 +20,8 @@ from patroni_clone.domain.model import (
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.model import Memory, Observation, PostBootstrap, Rewind, RunningAction
+from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.steps import Fatal, Log
-from patroni_clone.rules.syncmemory import SyncMemory
 from tests.support.rules import (
     EMPTY,
     ME,

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER, SyncState
 from patroni_clone.domain.model import SlotInfo, WalSender
 from patroni_clone.domain.syncnames import parse_standby_names
-from patroni_clone.rules import sync
+from patroni_clone.rules.replication import sync
 from patroni_clone.rules.steps import SetSyncNames, WriteSync
 from tests.support.rules import POSITION, member
 from tests.unit.test_rules_sync import ON, QUORUM, STRICT, looking

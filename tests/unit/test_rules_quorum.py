@@ -7,7 +7,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER
-from patroni_clone.rules.quorum import BLOCKING, Published, Required, Wait, counts, next_move, settled, taken_over
+from patroni_clone.rules.replication.quorum import (
+    BLOCKING,
+    Published,
+    Required,
+    Wait,
+    counts,
+    next_move,
+    settled,
+    taken_over,
+)
 from tests.support.syncworld import NAMES, SyncWorld, settle
 
 

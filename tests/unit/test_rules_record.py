@@ -8,15 +8,15 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Member, Status
 from patroni_clone.domain.model import PendingChange, PgState
-from patroni_clone.rules import record
 from patroni_clone.rules.model import Checkpoint, Memory, Rewind
+from patroni_clone.rules.reporting import member_key
 from tests.support.rules import NOON, POSITION, PRIMARY, STANDBY, cluster, down, member, observation
 
-IDENTITY = record.Identity("postgres://n1:5432/postgres", "http://n1:8008/patroni")
+IDENTITY = member_key.Identity("postgres://n1:5432/postgres", "http://n1:8008/patroni")
 
 
 def test_record_of_a_primary() -> None:
-    data = record.record(observation(memory=Memory(checkpoint=Checkpoint.DONE)), IDENTITY)
+    data = member_key.record(observation(memory=Memory(checkpoint=Checkpoint.DONE)), IDENTITY)
     assert data == {
         "conn_url": "postgres://n1:5432/postgres",
         "api_url": "http://n1:8008/patroni",
@@ -26,15 +26,15 @@ def test_record_of_a_primary() -> None:
         "xlog_location": POSITION,
         "timeline": 1,
     }
-    assert record.record(observation(), IDENTITY)["checkpoint_after_promote"] is False
-    without_lock = record.record(observation(view=cluster(None)), IDENTITY)
+    assert member_key.record(observation(), IDENTITY)["checkpoint_after_promote"] is False
+    without_lock = member_key.record(observation(view=cluster(None)), IDENTITY)
     assert without_lock["checkpoint_after_promote"] is False, "it stands there when the lock is taken again"
 
 
 def test_record_of_a_standby_and_of_a_stopped_server() -> None:
-    data = record.record(observation(STANDBY, cluster("n2")), IDENTITY)
+    data = member_key.record(observation(STANDBY, cluster("n2")), IDENTITY)
     assert (data["receive_lsn"], data["replay_lsn"], data["replication_state"]) == (POSITION, POSITION, "streaming")
-    stopped = record.record(observation(down(PgState.STOPPED)), IDENTITY)
+    stopped = member_key.record(observation(down(PgState.STOPPED)), IDENTITY)
     assert "xlog_location" not in stopped
 
 
@@ -42,26 +42,26 @@ def test_a_member_that_gave_way_says_so_in_each_cycle_alike() -> None:
     """Each change wakes the other members, which may have given way themselves: they would keep each other awake."""
     wall = NOON + timedelta(seconds=0.9)
     obs = observation(STANDBY, cluster("n2"), memory=Memory(identified=True, gave_way=wall.timestamp()), wall=wall)
-    first = record.record(obs, IDENTITY)
+    first = member_key.record(obs, IDENTITY)
     later = replace(obs, wall=wall + timedelta(milliseconds=2), cluster=cluster("n2", Member("n1", first)))
-    assert record.record(later, IDENTITY) == first
+    assert member_key.record(later, IDENTITY) == first
     assert first["gave_way"] == NOON.timestamp()
 
 
 def test_versions_are_published_while_the_server_runs_another_one_than_is_installed() -> None:
     versions = ("server_version", "installed_version")
     server = replace(PRIMARY, server_version=150018, installed_version=150019)
-    data = record.record(observation(server), IDENTITY)
+    data = member_key.record(observation(server), IDENTITY)
     assert [data[key] for key in versions] == [150018, 150019]
     for installed in (150018, 0):
-        same = record.record(observation(replace(server, installed_version=installed)), IDENTITY)
+        same = member_key.record(observation(replace(server, installed_version=installed)), IDENTITY)
         assert not any(key in same for key in versions)
 
 
 def test_record_of_pending_restarts_pause_and_tags() -> None:
     server = replace(PRIMARY, pending_restart={"max_connections": PendingChange("100", "200")})
     tags = member("x", tags={"clonefrom": True, "nofailover": False, "custom": "a"}).tags
-    data = record.record(observation(server, dynamic={"pause": True}, tags=tags), IDENTITY)
+    data = member_key.record(observation(server, dynamic={"pause": True}, tags=tags), IDENTITY)
     assert data["pending_restart_reason"] == {"max_connections": {"old_value": "100", "new_value": "200"}}
     assert data["pause"] is True
     assert data["tags"] == {"clonefrom": True, "custom": "a"}
@@ -70,7 +70,7 @@ def test_record_of_pending_restarts_pause_and_tags() -> None:
 def test_a_member_that_has_diverged_for_good_tells_the_others() -> None:
     """They would else take its newer timeline for the cluster's, and wait for it."""
     for state in Rewind:
-        data = record.record(observation(STANDBY, cluster("n2"), memory=Memory(rewind=state)), IDENTITY)
+        data = member_key.record(observation(STANDBY, cluster("n2"), memory=Memory(rewind=state)), IDENTITY)
         assert Member("n1", data).diverged is (state in (Rewind.FAILED, Rewind.FOREIGN))
 
 
@@ -79,4 +79,4 @@ def test_a_timeline_that_the_cluster_never_had_is_no_merit() -> None:
     for timeline, diverged in ((2, False), (3, True)):
         server, memory = replace(STANDBY, timeline=timeline), Memory(rewind=Rewind.NEED)
         view = cluster("n2", status=Status(announced=2))
-        assert Member("n1", record.record(observation(server, view, memory=memory), IDENTITY)).diverged is diverged
+        assert Member("n1", member_key.record(observation(server, view, memory=memory), IDENTITY)).diverged is diverged

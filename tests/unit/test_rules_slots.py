@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.able import Room, Vitals
 from patroni_clone.domain.cluster import Member, Status
+from patroni_clone.domain.health import Room, Vitals
 from patroni_clone.domain.model import PgState, Role, SlotInfo, SlotPlan
 from patroni_clone.domain.tags import Tags
-from patroni_clone.rules import status
 from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.model import Answers, Memory, Observation, RunningAction
-from patroni_clone.rules.slots import complaints, copy, plan
+from patroni_clone.rules.replication.slots import complaints, copy, plan
+from patroni_clone.rules.reporting import status
 from patroni_clone.rules.steps import Begin, CancelAction, CopySlots
 from tests.support.rules import PRIMARY, STANDBY, cluster, member, observation
 

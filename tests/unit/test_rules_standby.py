@@ -19,12 +19,12 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop import wire
-from patroni_clone.rules import remote
 from patroni_clone.rules.cycle import decide
-from patroni_clone.rules.following import whom
 from patroni_clone.rules.model import DEMOTE_CLUSTER, DivergenceFacts, Memory, PostBootstrap, Rewind, RunningAction
-from patroni_clone.rules.slots import plan
-from patroni_clone.rules.status import publishable
+from patroni_clone.rules.remote_cluster import remote
+from patroni_clone.rules.replication.following import whom
+from patroni_clone.rules.replication.slots import plan
+from patroni_clone.rules.reporting.status import publishable
 from patroni_clone.rules.steps import (
     Acquire,
     ActivateWatchdog,

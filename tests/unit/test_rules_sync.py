@@ -10,12 +10,14 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, SyncState
 from patroni_clone.domain.model import Role, WalSender
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules import election, sync, sync_standbys
-from patroni_clone.rules.candidates import Verdict
 from patroni_clone.rules.cycle import decide
+from patroni_clone.rules.failover import election
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Memory, Observation
-from patroni_clone.rules.quorum import Published, Required, Wait
-from patroni_clone.rules.record import Identity, record
+from patroni_clone.rules.replication import sync, sync_standbys
+from patroni_clone.rules.replication.quorum import Published, Required, Wait
+from patroni_clone.rules.replication.sync_memory import Mark, Owing, SyncMemory
+from patroni_clone.rules.reporting.member_key import Identity, record
 from patroni_clone.rules.steps import (
     Acquire,
     AskPeers,
@@ -27,7 +29,6 @@ from patroni_clone.rules.steps import (
     SetSyncNames,
     WriteSync,
 )
-from patroni_clone.rules.syncmemory import Mark, Owing, SyncMemory
 from tests.support.rules import (
     NOON,
     POSITION,

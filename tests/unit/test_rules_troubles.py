@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import SyncState
 from patroni_clone.domain.model import LocalPosition, PgState, RecoveryChange, RemotePosition, Role
-from patroni_clone.rules import candidates, election
-from patroni_clone.rules.candidates import Verdict
 from patroni_clone.rules.cycle import decide
+from patroni_clone.rules.failover import candidates, election
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import CRASH_RECOVERY, DivergenceFacts, Memory, Observation, Rewind, RunningAction
 from patroni_clone.rules.steps import (
     AskPeers,

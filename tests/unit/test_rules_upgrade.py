@@ -21,8 +21,10 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules import bootstrap, cycle, following, slots, upgrade
+from patroni_clone.rules import cycle, upgrade
 from patroni_clone.rules.model import Answers, Observation, RunningAction
+from patroni_clone.rules.replication import following, slots
+from patroni_clone.rules.startup import bootstrap
 from patroni_clone.rules.steps import (
     Acquire,
     Begin,

@@ -23,7 +23,7 @@ from patroni_clone import RELEASE, __version__
 from patroni_clone.config.schema import STORES
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
-from patroni_clone.domain.able import Proof, Room, Tried, Vitals
+from patroni_clone.domain.health import Proof, Room, Tried, Vitals
 from patroni_clone.domain.model import Role
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts

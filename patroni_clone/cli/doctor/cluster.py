@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ...config.judge import NO_SERVER
 from ...config.keys.stores import KNOWN
+from ...config.validation import NO_SERVER
 from ...dcs import section_of
 from ...domain.parameter import Catalogue
 from ...domain.values import join_host_port, split_host_port

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ...domain.values import format_version, parse_amount
-from ...rules.manual import version_number
+from ...rules.failover.manual import version_number
 from ..selection import parse_schedule
 from . import major, rolling
 from . import run as another

@@ -21,7 +21,7 @@ from ...domain.timing import Timing
 from .. import ChangeKind, Dcs, DcsConfigError, DcsError, DcsRefused, DcsSettings, OnChange, TooLarge, Vacant
 from ..budget import Budget, patiently
 from ..own_writes import OwnWrites
-from ..trial import Trial
+from ..reload_probe import Trial
 from .client import Agent, Connections, InvalidSession, Rejected, raw_key
 from .service import Service, service_name
 from .settings import ConsulSettings

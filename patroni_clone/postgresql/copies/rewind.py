@@ -3,7 +3,7 @@
 A promotion ends the old timeline at a switch point. A member with WAL beyond that point on the old timeline has
 diverged: it holds records that the new leader never had. PostgreSQL cannot stream to it before those are undone.
 
-1. `local_position` and `remote_position` collect the facts. `rules.divergence` compares them and decides.
+1. `local_position` and `remote_position` collect the facts. `rules.startup.divergence` compares them and decides.
 2. `rewind` first archives the WAL files that still wait for that, because pg_rewind removes them.
 3. The leader must have completed its first checkpoint as primary. Until then its pg_control names the old timeline, and
    pg_rewind would find nothing to do. The same holds for this server, see `_behind_its_timeline`.

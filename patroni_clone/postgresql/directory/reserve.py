@@ -6,7 +6,7 @@ import contextlib
 import logging
 import os
 
-from ...domain.able import SCARCE
+from ...domain.health import SCARCE
 
 logger = logging.getLogger(__name__)
 

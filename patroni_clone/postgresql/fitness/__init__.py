@@ -8,7 +8,7 @@ import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 
-from ...domain.able import Vitals, Watch
+from ...domain.health import Vitals, Watch
 from ...domain.model import PgState
 from ..directory import reserve
 from ..server import processes

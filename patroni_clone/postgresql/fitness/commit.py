@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ...domain.able import Trouble
+from ...domain.health import Trouble
 from ...system.threads import Thread
 from ..server.connection import Connection, QueryError, Unreachable
 

@@ -10,7 +10,7 @@ import subprocess
 
 from msgspec import Struct
 
-from ...domain.able import SCARCE, Room
+from ...domain.health import SCARCE, Room
 from ...system import helper
 from . import disk_program
 

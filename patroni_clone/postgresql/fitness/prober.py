@@ -23,7 +23,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ...domain.able import DISKS, SCARCE, Proof, Room, Trouble, Vitals, Watch, segment_fits
+from ...domain.health import DISKS, SCARCE, Proof, Room, Trouble, Vitals, Watch, segment_fits
 from ...domain.model import PgState, Role
 from ...system.threads import Thread
 from ..directory import reserve

@@ -7,7 +7,7 @@ import os
 
 from msgspec.structs import replace
 
-from ...domain.able import Tried, Trouble
+from ...domain.health import Tried, Trouble
 
 LATE_SECONDS = 5.0  # a try without an answer counts as failed from then on, until the answer comes
 _TROUBLES = {

@@ -1,0 +1,135 @@
+"""When the next cycle runs: after `loop_wait`, or sooner if the lease, the server or a schedule asks for it."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ..domain.health import Ability
+from ..domain.model import PgState
+from ..domain.ports import Alarm
+from ..rules import cycle
+from ..rules.failover import clean_stop, manual, precedence, quorum_barrier
+from ..rules.model import Answers, Rewind
+from ..rules.replication import sync
+from ..rules.startup import recovery
+from .loopstate import LongAction, LoopState, logged, logger
+
+_HURRY_SECONDS = 0.2  # until the next cycle, when the lock has to be renewed, or a promotion waits for others
+_ASK_AGAIN_SECONDS = 1.0  # a leader whose store does not answer; most calls have waited for long already
+_ANSWER_SECONDS = 3.0  # what a renewal may take at least before the primary has to stop
+_BREATH_SECONDS = 0.01  # between cycles without a pause: a long action needs the mutex to end
+_UNASKED = Answers()
+_DOUBT_SECONDS = 5.0  # between two looks at a server that may be unable to serve
+_IMPATIENT_SECONDS = 1.0  # first pause before a divergence check that could not be decided is repeated
+
+
+class Pace:
+    """How long the loop sleeps. The alarm ends the sleep at once."""
+
+    def __init__(self, state: LoopState, action: LongAction, alarm: Alarm) -> None:
+        self._state, self._parts, self._action, self._alarm = state, state.parts, action, alarm
+        self.next_run = self._parts.runtime.monotonic()
+        """When the next cycle is due at the latest."""
+        self._impatience = _IMPATIENT_SECONDS
+
+    def schedule(self) -> None:
+        """When the next cycle is due at the latest."""
+        now = self._parts.runtime.monotonic()
+        timing = self._parts.config.timing
+        self.next_run += timing.loop_wait
+        if self.next_run <= now:
+            logger.warning("Loop time exceeded, rescheduling immediately.")
+            self.next_run = now
+            return
+        self.next_run = min(self.next_run, now + timing.loop_wait)
+        lease, last = self._state.lease, self._state.last
+        if lease.left <= 0 or self._state.dynamic(self._state.view).pause:
+            return
+        # a store may end the lease long before ttl is over: then loop_wait would be too long
+        renew_at = lease.stop_at - min(_ANSWER_SECONDS, timing.retry_timeout)
+        self.next_run = min(self.next_run, max(renew_at, now + _HURRY_SECONDS))
+        if lease.left < 2 * timing.retry_timeout:
+            silent = last is not None and last.dcs_error is not None
+            pause = min(_ASK_AGAIN_SECONDS, lease.stop_at - now) if silent else _HURRY_SECONDS
+            self.next_run = min(self.next_run, now + max(0.0, pause))  # renew before anything else
+
+    def sleep(self) -> None:
+        now = self._parts.runtime.monotonic()
+        if now >= self.next_run:
+            self._parts.runtime.sleep(_BREATH_SECONDS)
+            return
+        woken = self._nap(min(self.next_run - now, self._until_next_event()))
+        now = self._parts.runtime.monotonic()
+        self.next_run = now if woken else min(self.next_run, now)
+
+    def _nap(self, seconds: float) -> bool:
+        """Sleep; true if there is a reason to run a cycle now. The leader looks at its synchronous standbys meanwhile:
+        one that is gone holds up every commit."""
+        until = self._parts.runtime.monotonic() + seconds
+        waiting = True
+        while self._state.last is not None and sync.watched(self._state.last):
+            left = until - self._parts.runtime.monotonic()
+            every = sync.HURRY_SECONDS if waiting else sync.WATCH_SECONDS
+            if every >= left:
+                break
+            if self._alarm.wait(every):
+                return True
+            found: tuple[bool, bool] | None = None
+            with logged:
+                found = self._look_at_standbys()
+            if found is None:
+                break
+            act, waiting = found
+            if act:
+                return True
+        return self._alarm.wait(max(0.0, until - self._parts.runtime.monotonic()))
+
+    def _look_at_standbys(self) -> tuple[bool, bool]:
+        """Whether there is something to do for synchronous replication, and whether something is being waited for."""
+        state, parts = self._state, self._parts
+        assert state.last is not None
+        snapshot = parts.server.observe()
+        if snapshot.in_recovery is not False or self._action.current is not None:
+            return False, False
+        plan = sync.look(
+            replace(state.last, server=snapshot, now=parts.runtime.monotonic(), memory=state.memory, answers=_UNASKED)
+        )
+        if plan.memory is not state.memory.sync:
+            state.remember(sync=plan.memory)
+        return plan.step is not None, plan.waiting
+
+    def _until_next_event(self) -> float:
+        """Seconds to something that must not wait for the next tick."""
+        times = [float(self._parts.config.timing.loop_wait)]
+        obs = self._state.last
+        if obs is not None:
+            scheduled = manual.seconds_until_schedule(obs)
+            if scheduled is not None:
+                times.append(scheduled)
+            checking = self._state.memory.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name
+            if checking and not obs.owner and self._action.current is None:
+                times.append(self._impatience)
+                self._impatience = min(self._impatience * 2, float(self._parts.config.timing.loop_wait))
+            else:
+                self._impatience = _IMPATIENT_SECONDS
+            postponed = self._state.memory.postponed_since
+            if (obs.server.starting or postponed is not None) and self._action.current is None:
+                short = postponed is not None and obs.now < postponed + quorum_barrier.PATIENCE_SECONDS
+                times.append(_HURRY_SECONDS if short else _IMPATIENT_SECONDS)
+            if obs.server.state is PgState.START_FAILED and self._state.memory.recovering:
+                times.append(_IMPATIENT_SECONDS)
+            if obs.server.state is PgState.START_FAILED:
+                retry_at = recovery.retry_at(replace(obs, memory=self._state.memory))
+                left = (retry_at or 0.0) - self._parts.runtime.monotonic()
+                times += [left] if left > 0 else []
+            health = self._state.memory.health
+            if health.ability is not Ability.ABLE:
+                left = (health.unable_at or 0.0) - self._parts.runtime.monotonic()
+                times.append(min(_DOUBT_SECONDS, left) if left > 0 else _DOUBT_SECONDS)
+            if obs.cluster.unlocked:
+                backoff, waiting = cycle.backoff_left(obs) or 0.0, precedence.patience(obs)
+                if waiting > 0 >= backoff and not obs.pause:
+                    times.append(_IMPATIENT_SECONDS)  # no key changes when a standby gets the WAL that it lacks
+                races = (backoff, waiting, clean_stop.seconds_left(obs))
+                times += [max(race_in, _BREATH_SECONDS) for race_in in races if race_in > 0]
+        return min(times)

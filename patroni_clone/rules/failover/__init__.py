@@ -1,0 +1,1 @@
+"""The rules that decide which member is promoted, and when."""

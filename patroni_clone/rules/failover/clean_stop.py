@@ -1,0 +1,137 @@
+"""Decide which standby may be promoted after the primary has shut down cleanly.
+
+A primary that shuts down for a switchover, with its daemon, or for the demotion of its cluster publishes a `CleanStop`
+in `/status` before it releases the leader lock. It contains the end of the last commit.
+
+* A standby that has the last commit may be promoted at once.
+* Any other standby waits, and meanwhile streams from a member that has more WAL; see `following`.
+* The wait ends after `primary_return_timeout`, or as soon as no member has the missing commits any more. Then the
+  standbys race as after a crash, and the winner logs the loss.
+
+In the synchronous modes `/sync` decides instead. There the clean stop only helps members that `/sync` or `/failsafe`
+does not list, for example because they have been renamed; see `complete`.
+"""
+
+from __future__ import annotations
+
+from ...domain.cluster import CleanStop, Member
+from ...domain.model import PeerAnswer
+from ...domain.values import format_lsn
+from ..model import Observation
+from ..remote_cluster import remote
+from ..startup import divergence
+from ..steps import Decision, Reason
+from .candidates import Verdict, need_peers
+
+
+def published(obs: Observation) -> CleanStop | None:
+    """Return the clean stop that governs the election, or None if there is none or another rule decides.
+
+    A standby cluster waits for `ttl` only, because every member can get the WAL of the remote primary."""
+    waited = _unlocked_for(obs) >= obs.dynamic.timing.ttl
+    elsewhere = obs.sync_active or obs.quorum_active or (remote.configured(obs) and waited)
+    return None if elsewhere else obs.cluster.status.clean_stop
+
+
+def last(obs: Observation) -> CleanStop | None:
+    """Return the clean stop of the last primary, unless another member has announced its promotion since."""
+    status = obs.cluster.status
+    stop, announced = status.clean_stop, status.announced or 0
+    own = announced == obs.memory.promoting_timeline  # it did not take place, because this server is a standby
+    if (obs.sync_active or obs.quorum_active) and status.announced_by:
+        # A member writes its name to /sync before it announces a promotion, and takes it back if that fails.
+        own = own or (obs.cluster.sync.leader or "").lower() != status.announced_by.lower()
+    return None if stop is None or (announced > stop.timeline and not own) else stop
+
+
+def of_sync_leader(obs: Observation) -> CleanStop | None:
+    """Return the last clean stop if it is that of the primary named in `/sync`, which had every acknowledged commit."""
+    stop = last(obs)
+    return stop if stop is not None and stop.members[0].lower() == (obs.cluster.sync.leader or "").lower() else None
+
+
+def has_commits(obs: Observation, stop: CleanStop | None) -> bool:
+    """Return True if there was a clean stop and this server has every commit from before it."""
+    server = obs.server
+    if stop is None or divergence.departed(obs):
+        return False
+    return _has_all(obs, stop, server.timeline, server.position, server.timeline_begun)
+
+
+def lacks_commits(obs: Observation) -> bool:
+    """Return True if a clean stop governs the election and this server does not have its last commit."""
+    stop = published(obs)
+    return stop is not None and not has_commits(obs, stop)
+
+
+def complete(obs: Observation) -> bool:
+    """Return True if this member may be promoted although `/sync` does not list it.
+
+    It must have every commit of the primary that `/sync` names. The listed members go first for `ttl` seconds."""
+    waited = _unlocked_for(obs) >= obs.dynamic.timing.ttl
+    return waited and not obs.server.replaying and has_commits(obs, of_sync_leader(obs))
+
+
+def judge(obs: Observation) -> Verdict | Decision | None:
+    """Decide whether this member may race although it lacks commits. Return None if it lacks none."""
+    stop, server = published(obs), obs.server
+    if stop is None or has_commits(obs, stop):
+        return None
+    names = dict.fromkeys((*stop.members, *obs.cluster.by_name))
+    others = [_known(obs, name) for name in names if name != obs.name]
+    missing = need_peers(obs, others)
+    if missing is not None:
+        return missing
+    holders = [m.name for m in others if _may_have_commits(obs, stop, m.name, obs.answers.peers.get(m.name))]
+    if server.replaying:
+        holders.append(obs.name)  # the rest may be in its own pg_wal
+    value, limit, lacking = format_lsn(server.position), format_lsn(stop.needed), stop.needed - server.position
+    behind = f"My wal position {value} is behind" if lacking > 0 else f"My timeline {server.timeline} does not lead to"
+    behind += f" {limit}, the last commit before {stop.members[0]} stopped cleanly"
+    loss = f"{lacking} bytes of WAL" if lacking > 0 else "that WAL"
+    left = seconds_left(obs)
+    if holders and left > 0:
+        how_long = "" if left == float("inf") else f" for up to {left:.0f} seconds"
+        remedy = f"To give up {loss} now: patronictl failover --candidate {obs.name}"
+        text = f"{behind}: waiting for {' or '.join(holders)}{how_long}. {remedy}"
+        return Verdict(False, (Reason("clean stop", text, holders[0], value, limit, warning=True),))
+    why = "primary_return_timeout has expired" if holders else "no member has that WAL any more"
+    text = f"{behind}, but {why}. Promoting this member loses the commits in {loss}"
+    return Verdict(True, (Reason("clean stop", text, "", value, limit, warning=True),))
+
+
+def seconds_left(obs: Observation) -> float:
+    """Return how much longer a standby waits for missing commits."""
+    return obs.dynamic.seconds(obs.dynamic.primary_return_timeout) - _unlocked_for(obs)
+
+
+def volumes_awaited(obs: Observation) -> bool:
+    """Return True if members that seem to have no data have had the time to mount their volumes."""
+    return _unlocked_for(obs) >= max(obs.dynamic.primary_start_timeout, 3 * obs.dynamic.timing.ttl)
+
+
+def _unlocked_for(obs: Observation) -> float:
+    return 0.0 if obs.memory.unlocked_since is None else obs.now - obs.memory.unlocked_since
+
+
+def _has_all(obs: Observation, stop: CleanStop, timeline: int, position: int, begun: int) -> bool:
+    """Return True if a server at this position has every commit from before the clean stop.
+
+    A later timeline normally continues from there. The exception is one that began earlier and was never announced,
+    because a standby was promoted by hand while the primary ran."""
+    aside = stop.timeline < timeline and 0 < begun < stop.needed and timeline > (obs.cluster.status.announced or 0)
+    return stop.within(timeline, position, begun) and (not aside or remote.configured(obs))
+
+
+def _known(obs: Observation, name: str) -> Member:
+    """Return the member, also if its key has expired. One that this daemon has never seen has no address."""
+    former = obs.memory.former.member(name) if obs.memory.former else None
+    return obs.cluster.member(name) or former or Member(name)
+
+
+def _may_have_commits(obs: Observation, stop: CleanStop, name: str, answer: PeerAnswer | None) -> bool:
+    """Return True if the member has the last commit, or had it and may return with it."""
+    if answer is None or answer.error:
+        emptied = answer is not None and answer.uninitialized and volumes_awaited(obs)
+        return name in stop.members and not emptied
+    return answer.replaying or _has_all(obs, stop, answer.timeline, answer.position, answer.begun)

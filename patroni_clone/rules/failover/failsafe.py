@@ -1,0 +1,158 @@
+"""Failsafe mode: without the store a primary goes on as long as every member that could take over agrees.
+
+The leader lists those members in `/failsafe`; nobody else races. Each that agrees follows this leader for ttl seconds
+and does not race meanwhile, whatever the store says.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from ... import __version__
+from ...domain.cluster import Cluster, Leader, Member
+from ...domain.model import FailsafePing
+from ...domain.values import slot_name
+from ..model import Observation
+from ..remote_cluster import remote
+from ..reporting import status
+from ..steps import AskConsent, Decision, LeadByConsent, Reason, ask, done
+from . import clean_stop
+from .candidates import Verdict, need_peers, requested
+from .precedence import patience
+
+CONTINUE = "continue to run as a leader because failsafe mode is enabled and all members are accessible"
+TRY_SECONDS = 2.0  # TCP repeats a lost first packet after one second
+
+
+def topology(obs: Observation) -> Mapping[str, str] | None:
+    """What the leader writes to `/failsafe`: itself, and who could take over. None: leave it. Its own key may be
+    missing for a moment only."""
+    if not obs.dynamic.failsafe_mode or obs.cluster.member(obs.name) is None:
+        return None
+    members = [m for m in obs.cluster.members if m.name == obs.name or not m.tags.nofailover]
+    return {m.name: m.api_url for m in sorted(members, key=lambda m: m.name) if m.api_url}
+
+
+def _listed(obs: Observation) -> Mapping[str, str]:
+    """The members that must agree: of the last copy read, and of what was written since."""
+    if obs.cluster.failsafe is None:
+        return {}
+    urls = {**obs.cluster.failsafe, **obs.failsafe_offered}
+    return {name: url if isinstance(url, str) else "" for name, url in urls.items()}
+
+
+def try_seconds(obs: Observation) -> float:
+    """How long a member may take to answer, of two tries. Grows with retry_timeout, and both fit into it."""
+    limit = obs.dynamic.timing.retry_timeout
+    return min(limit / 2, max(TRY_SECONDS, limit / 5))
+
+
+def keep_leading(obs: Observation) -> Decision | tuple[Reason, ...]:
+    """The store does not answer a running primary: the decision to ask, or to go on; else why it may not."""
+    if not obs.dynamic.failsafe_mode:
+        return ()
+    listed = _listed(obs)
+    if obs.name not in listed:
+        return (_refused("/failsafe does not list this member", obs.name),)
+    consent = obs.answers.consent
+    if consent is None:
+        needed = tuple(Member(name, {"api_url": url}) for name, url in listed.items() if name != obs.name)
+        others = tuple(m for m in obs.cluster.members if m.name not in listed and m.tags.nofailover)  # for their slots
+        published = status.publishable(obs)
+        slots = published.slots if published and published.slots else {}
+        return ask(AskConsent(needed, slots, try_seconds(obs), others))
+    against = [a for a in consent.answers.values() if a.error is not None and a.name in listed]
+    if against:
+        return tuple(_refused(f"{a.name} has not agreed: {a.error}", a.name) for a in against)
+    if consent.ended >= obs.lease_until:
+        # somebody may have led in between, and what was committed there must not be lost
+        return (_refused("the lease ended before all members had agreed", obs.name),)
+    return done(CONTINUE, LeadByConsent(consent.since))
+
+
+def _refused(text: str, about: str) -> Reason:
+    return Reason("failsafe", f"failsafe mode does not apply: {text}", about, warning=True)
+
+
+def unlisted(obs: Observation, name: str) -> bool:
+    """Whether the last leader would not have asked this member. See `barred`."""
+    return obs.dynamic.failsafe_mode and bool(obs.cluster.failsafe) and name not in (obs.cluster.failsafe or {})
+
+
+def barred(obs: Observation) -> Verdict | Decision | None:
+    """Why a standby must not take the free lock. None: no objection.
+
+    The primary may be running with the consent of the members in `/failsafe`. A member that is not listed must not
+    race, and neither must one whose daemon has just started, because the previous daemon may have consented. That
+    danger is over after a clean stop, or when every listed member answers as a standby or as one without data.
+
+    Even then an unlisted member may come from an old backup. It races only after `ttl`, and only with every commit that
+    is known of, unless the operator has named it.
+    """
+    listed, stop, request = obs.cluster.failsafe, clean_stop.last(obs), requested(obs.cluster)
+    if not obs.dynamic.failsafe_mode or not listed or remote.configured(obs):
+        return None  # no member leads a standby cluster by consent
+    until = obs.memory.started_at + obs.dynamic.timing.ttl
+    if obs.name not in listed:
+        why = "failsafe mode is on and this member is not in /failsafe"
+        complete = clean_stop.has_commits(obs, stop) if stop else obs.server.position >= obs.cluster.status.optime
+        if not (request and request.candidate == obs.name) and (patience(obs) > 0 or not complete):
+            detail = f"{patience(obs):.0f} seconds left" if complete else "and it lacks WAL of the last primary"
+            return Verdict(False, (Reason("failsafe", f"{why}, {detail}"),))
+    elif obs.now < until:
+        why = f"this member may have agreed to a leader before its daemon started, {until - obs.now:.0f} seconds left"
+    else:
+        return None
+    if stop is not None:
+        return None
+    others = [Member(name, {"api_url": url}) for name, url in listed.items() if name != obs.name]
+    missing = need_peers(obs, others)
+    if missing is not None:
+        return missing
+    for member in others:
+        answer = obs.answers.peers.get(member.name)
+        if answer is not None and answer.uninitialized:
+            continue
+        if answer is None or answer.error or not answer.in_recovery:
+            return Verdict(False, (Reason("failsafe", f"{why}, and {member.name} may lead", member.name),))
+    return None
+
+
+def led_by(view: Cluster, ping: FailsafePing | None) -> Cluster:
+    """The view with the member that this node has promised to follow as the leader, if nobody holds the lock."""
+    if ping is None or not view.unlocked:
+        return view
+    members = view.members
+    if view.member(ping.name) is None:  # its key has expired with the lock
+        data: dict[str, Any] = {"conn_url": ping.conn_url, "api_url": ping.api_url}
+        data |= {"state": "running", "role": "primary"}
+        if not ping.checkpointed:
+            data |= {"version": __version__, "checkpoint_after_promote": False}
+        members = (*members, Member(ping.name, data))
+    return replace(view, leader=Leader(ping.name), members=members)
+
+
+def slots_view(obs: Observation, ping: FailsafePing | None) -> Observation | None:
+    """What slots are to be kept by while the store does not answer; None: leave them alone."""
+    cluster = obs.cluster
+    if obs.answers.consent is not None:
+        positions = {slot_name(a.name): a.position for a in obs.answers.consent.answers.values() if a.position}
+        return replace(obs, cluster=replace(cluster, members=_at(cluster, positions)))
+    if ping is None or cluster.leader_name != ping.name:
+        return None
+    slots = {**(cluster.status.slots or {}), **ping.slots}
+    known = replace(cluster.status, optime=max(cluster.status.optime, *ping.slots.values(), 0), slots=slots)
+    return replace(obs, cluster=replace(cluster, status=known, members=_at(cluster, ping.slots)))
+
+
+def _at(cluster: Cluster, positions: Mapping[str, int]) -> tuple[Member, ...]:
+    """The members, at newer positions than those in the store, by slot name."""
+    return tuple(
+        replace(m, data={**m.data, "xlog_location": positions[slot_name(m.name)]})
+        if slot_name(m.name) in positions
+        else m
+        for m in cluster.members
+    )

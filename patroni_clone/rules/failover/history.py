@@ -1,0 +1,80 @@
+"""The `/history` key: which timelines there were, why they ended, who led next."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from ...domain.cluster import HISTORY, Cluster, History
+from ...domain.model import HistoryLine
+from ...domain.values import parse_int
+from ..model import Observation
+
+
+def newest(cluster: Cluster) -> int:
+    """A new leader announces its timeline before it is promoted, and may be gone before it writes `/history`."""
+    return max(cluster.timeline, cluster.status.announced or 0)
+
+
+def outdated(obs: Observation) -> bool:
+    """Whether the key does not yet describe how the current timeline began, or has something wrong in it."""
+    timeline, stored = obs.server.timeline, obs.cluster.history
+    if timeline <= 0 or obs.server.in_recovery is not False:
+        return False
+    if HISTORY in obs.cluster.unread:
+        return True
+    if timeline == 1:
+        return stored is not None and bool(stored.rows)
+    if stored is None or not stored.rows:
+        return True
+    last = stored.rows[-1]
+    return parse_int(last[0]) != timeline - 1 or len(last) < 5
+
+
+def _without_gaps(lines: Sequence[HistoryLine], timeline: int) -> list[HistoryLine]:
+    """Numbers that were skipped because they may be in use elsewhere get a line too: readers count on the last one."""
+    result = list(lines)
+    while result and result[-1].timeline < timeline - 1:
+        last = result[-1]
+        result.append(HistoryLine(last.timeline + 1, last.lsn, "timeline not used", last.time))
+    return result
+
+
+def rows(lines: Sequence[HistoryLine], stored: History | None, me: str, keep: int, *, timeline: int) -> list[list[Any]]:
+    """The new content for a leader on `timeline`: the local history file, the newest line with the time and the new
+    leader, older lines with what was stored for them. `keep`: how many of the last rows to keep, 0 for all."""
+    lines = _without_gaps(lines, timeline)
+    known = {(parse_int(r[0]), parse_int(r[1])): r for r in stored.rows} if stored else {}
+    result: list[list[Any]] = []
+    for index, line in enumerate(lines):
+        row: list[Any] = [line.timeline, line.lsn, line.reason]
+        before = known.get((line.timeline, line.lsn))
+        if index == len(lines) - 1:
+            row += [line.time, me] if before is None or len(before) < 5 else list(before[3:5])
+        elif before is not None:
+            row += list(before[3:5])
+        result.append(row)
+    return result[-keep:] if keep else result
+
+
+def taken(obs: Observation) -> tuple[HistoryLine, ...]:
+    """Timelines beyond mine whose numbers a promotion must not use again: those in `/history`, and the one that a
+    leader announced but may not have had the time to write there."""
+    mine = _mine(obs)
+    stored = obs.cluster.history
+    numbers = [(parse_int(row[0]), parse_int(row[1]), str(row[2])) for row in stored.rows] if stored else []
+    lines = [HistoryLine(tl, lsn, reason) for tl, lsn, reason in numbers if tl is not None and lsn is not None]
+    announced = obs.cluster.status.announced or 0
+    newest = max((line.timeline for line in lines), default=0)
+    if announced > max(newest + 1, mine) and announced != obs.memory.promoting_timeline:
+        lines.append(HistoryLine(announced - 1, 1, "announced for a promotion"))
+    return tuple(lines) if any(line.timeline >= mine for line in lines) else ()
+
+
+def next_timeline(obs: Observation) -> int:
+    """The number that a promotion now will give."""
+    return max(_mine(obs), *(line.timeline + 1 for line in taken(obs)), 0) + 1
+
+
+def _mine(obs: Observation) -> int:
+    return obs.server.timeline or obs.server.received_timeline or obs.server.control_timeline

@@ -1,0 +1,162 @@
+"""What people ask for: switchover, failover, scheduled restarts, and whether a failover has anybody to go to."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Literal
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Failover
+from ...domain.model import ServerSnapshot
+from ..model import Observation
+from ..remote_cluster import remote
+from ..steps import (
+    Begin,
+    ClearFailover,
+    Decision,
+    DropScheduledRestart,
+    GracefulDemote,
+    Log,
+    ReloadView,
+    RunScheduledRestart,
+    ask,
+    done,
+)
+from .candidates import failover_possible
+
+Due = Literal["early", "now", "stale"]
+_LATE_SECONDS = 5  # a cycle that asks a member in vain takes two, also where loop_wait is 1
+
+
+def due(at: datetime, now: datetime, loop_wait: int) -> tuple[Due, float]:
+    """Where a schedule stands and the seconds until it: acted on from loop_wait before to 1.5 loop_wait after, or five
+    seconds, so that a cycle which begins half a loop late still finds it."""
+    seconds = (at - now).total_seconds()
+    if seconds > loop_wait:
+        return "early", seconds
+    return ("stale", seconds) if seconds < -max(int(1.5 * loop_wait), _LATE_SECONDS) else ("now", seconds)
+
+
+def process(obs: Observation) -> Decision | None:
+    """The failover key as the leader treats it after a renewal. None: go on as if there were none."""
+    request = obs.cluster.failover
+    if request is None or (obs.pause and not obs.server.primary):
+        return None
+    if request.leader == obs.name and not obs.server.primary and not remote.configured(obs):
+        return None  # a former primary that restarted read-only is promoted first: it may have WAL that others lack
+    action = "switchover" if request.leader else "manual failover"
+    if request.scheduled_at is not None:
+        state, seconds = due(request.scheduled_at, obs.wall, obs.dynamic.timing.loop_wait)
+        at = request.scheduled_at.isoformat()
+        if obs.pause:
+            return None
+        if state == "early":
+            return None
+        if state == "stale":
+            return cleared(request, f"Found a stale {action} value, cleaning up: {at}")
+        if seconds > 0 or obs.answers.request_stays:
+            return None  # the loop wakes up at that instant
+        if seconds > -obs.dynamic.timing.loop_wait / 2:
+            # a candidate may only just be connecting again: there is time for a second try
+            present = replace(obs.cluster, failover=replace(request, scheduled_at=None))
+            possible = failover_possible(replace(obs, cluster=present), planned=request.leader is not None)
+            if isinstance(possible, Decision) or not possible.ok:
+                return possible if isinstance(possible, Decision) else None
+        # The other members follow a request only if it is for now: else they would not wait for the candidate, and in
+        # pause none would take over
+        now = ClearFailover(request.revision, keep_candidate=request.candidate, keep_leader=request.leader)
+        return ask(Log(f"{action.capitalize()} is due: {at}"), now, ReloadView())
+    if request.leader and request.leader != obs.name:
+        return cleared(request, f"{action}: leader name does not match: {request.leader} != {obs.name}")
+    if request.candidate == obs.name:
+        bare = "switchover" if request.leader else "failover"
+        return cleared(request, f"{action}: I am already the leader, no need to {bare}")
+    if obs.pause and not request.candidate:
+        text = f"{action.capitalize()} is possible only to a specific candidate in a paused state"
+        return cleared(request, text)
+    possible = failover_possible(obs, planned=request.leader is not None)
+    if isinstance(possible, Decision):
+        return possible
+    if not possible.ok:
+        bare = "switchover" if request.leader else "failover"
+        decision = cleared(request, f"{action}: no healthy members found, {bare} is not possible")
+        return Decision(decision.steps, decision.message, possible.reasons)
+    return done(
+        f"{action}: demoting myself",
+        Begin(f"{action}: demote", GracefulDemote(request.candidate, may_lose=not request.leader)),
+        reasons=possible.reasons,
+    )
+
+
+def cleared(request: Failover, text: str) -> Decision:
+    """Remove a request that cannot be met, conditioned on what was read, and go on."""
+    return Decision((Log(text, "warning"), Log("Cleaning up failover key"), ClearFailover(request.revision)))
+
+
+def awaited(obs: Observation) -> list[str]:
+    """What is scheduled for later and concerns this node, for the log."""
+    found, request, restart = [], obs.cluster.failover, obs.scheduled_restart
+    if obs.pause:
+        return []
+    if request and request.scheduled_at and obs.owner and obs.server.primary:
+        found.append(("switchover" if request.leader else "manual failover", request.scheduled_at))
+    if restart and obs.cluster.leader_name and obs.action is None:
+        found.append(("restart", restart.at))
+    times = [(action, at, (at - obs.wall).total_seconds()) for action, at in found]
+    return [f"Awaiting {action} at {at.isoformat()} (in {left:.0f} seconds)" for action, at, left in times if left > 0]
+
+
+def seconds_until_schedule(obs: Observation) -> float | None:
+    """Time to the next scheduled action of this node, for the loop's alarm clock; None if there is none."""
+    request, times = obs.cluster.failover, []
+    if request and request.scheduled_at and obs.owner:
+        times.append((request.scheduled_at - obs.wall).total_seconds())
+    if obs.scheduled_restart:
+        times.append((obs.scheduled_restart.at - obs.wall).total_seconds())
+    return min([t for t in times if t > 0], default=None)
+
+
+def restart_matches(filters: Mapping[str, Any], server: ServerSnapshot) -> str | None:
+    """Which filter of a restart request does not hold, None if all do."""
+    role = "primary" if server.primary else str(server.role)
+    if filters.get("role") and filters["role"] != role:
+        return f"role is {role}, not {filters['role']}"
+    if filters.get("postgres_version"):
+        wanted = version_number(str(filters["postgres_version"]))
+        if wanted is None or server.server_version >= wanted:
+            return f"version {server.server_version} is not below {filters['postgres_version']}"
+    if "restart_pending" in filters and not server.pending_restart:
+        return "no restart is pending"
+    return None
+
+
+def version_number(text: str) -> int | None:
+    """`X.Y` (10 and later) or `X.Y.Z` as PostgreSQL's integer version; None if it is neither. `16.4.0` is 16.4."""
+    parts = text.split(".")
+    if not all(p.isdigit() for p in parts):
+        return None
+    numbers = [int(p) for p in parts]
+    if len(numbers) in (2, 3) and numbers[0] >= 10:
+        return numbers[0] * 10000 + numbers[1]
+    if len(numbers) == 3:
+        return numbers[0] * 10000 + numbers[1] * 100 + numbers[2]
+    return None
+
+
+def scheduled_restart(obs: Observation) -> Decision | None:
+    """A due scheduled restart, when the leader is known and nothing else runs."""
+    scheduled = obs.scheduled_restart
+    if scheduled is None or obs.pause:
+        return None
+    if scheduled.postmaster_start_time != obs.server.postmaster_start_time and obs.server.postmaster_start_time:
+        text = "PostgreSQL has been restarted since the restart was scheduled, dropping the schedule"
+        return Decision((Log(text), DropScheduledRestart()))
+    state, seconds = due(scheduled.at, obs.wall, obs.dynamic.timing.loop_wait)
+    if state == "early":
+        return None
+    if state == "stale":
+        text = f"Found a stale restart value, cleaning up: {scheduled.at.isoformat()}"
+        return Decision((Log(text, "warning"), DropScheduledRestart()))
+    return None if seconds > 0 else done("restart initiated", RunScheduledRestart())

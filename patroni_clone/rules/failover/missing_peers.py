@@ -1,0 +1,88 @@
+"""For whom a candidate waits although nobody is ahead of it: members that may have more WAL, and cannot say so yet."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ...domain.cluster import Member
+from ...domain.model import PeerAnswer, Role
+from ...domain.values import format_lsn
+from ..model import Observation
+from ..remote_cluster import remote
+from ..steps import Reason
+from . import clean_stop, history
+from .precedence import patience
+
+_LEASES_OF_A_RECOVERY = 3.0  # in times of ttl
+
+
+def awaited(obs: Observation, polled: Iterable[Member]) -> Reason | None:
+    """Why this member waits although nobody is ahead of it; None if it does not. It knows that WAL is missing here, and
+    members that may have that WAL do not answer yet, or are still replaying. After a power cut they may start a moment
+    later, so they get ttl seconds, as a lost leader does. So does a standby that has published more WAL and cannot be
+    asked, as with an expired certificate: if it lives, it takes over at once. A standby that has followed nobody since
+    its start does not know what it lacks: the former leader may have lost its power, too, and start later."""
+    left, since = patience(obs), obs.memory.unlocked_since
+    if obs.sync_active or remote.configured(obs) or since is None:
+        return None
+    alone = _followed_nobody(obs)
+    for member in polled if alone else ():
+        recovery = since + _recovery_seconds(obs, member) - obs.now
+        if recovery > 0:
+            text = f"{member.name} may have more WAL and is still recovering: waiting for up to {recovery:.0f} seconds"
+            return Reason("position", text, member.name)
+    if left <= 0:
+        return None
+    answers, position, published = obs.answers.peers, obs.server.position, obs.cluster.status.optime
+    silent = [m.name for m in polled if m.name not in answers or comes_back(answers[m.name])]
+    replaying = [m.name for m in polled if m.name in answers and answers[m.name].replaying]
+    ahead = [m for m in map(obs.cluster.member, silent) if m is not None and _published_more(obs, m)]
+    if alone:
+        text = "This server was a standby, and has not followed a leader since its start: waiting for up to"
+        return Reason("position", f"{text} {left:.0f} seconds for members that may have more WAL")
+    if ahead:
+        most = max(m.lsn or 0 for m in ahead)
+        who, value, limit = [m.name for m in ahead], format_lsn(position), format_lsn(most)
+        test, text = "position", f"My wal position {value} is behind {limit}, which another member has published"
+    elif silent and 0 < obs.server.timeline < obs.cluster.timeline:
+        who, value, limit = silent, str(obs.server.timeline), str(obs.cluster.timeline)
+        test, text = "timeline", f"My timeline {value} is behind last known cluster timeline {limit}"
+    elif replaying and position < published:
+        who, value, limit = replaying, format_lsn(position), format_lsn(published)
+        test, text = "position", f"My wal position {value} is behind {limit}, the last published position of the leader"
+    else:
+        return None
+    text = f"{text}, and {' and '.join(who)} may have it: waiting for up to {left:.0f} seconds"
+    return Reason(test, text, who[0], value, limit)
+
+
+def _followed_nobody(obs: Observation) -> bool:
+    """Whether this server was a standby when it was started, and has not followed a leader since. Not if the store says
+    who has all WAL: this member led last, or the last leader has stopped cleanly."""
+    led = obs.cluster.leaders[-1:] == [obs.name] and obs.server.timeline >= history.newest(obs.cluster)
+    if not obs.memory.was_standby or led or clean_stop.last(obs) is not None:
+        return False
+    return obs.memory.former is None or not obs.tags.nostream
+
+
+def _recovery_seconds(obs: Observation, member: Member) -> float:
+    """How long the member may take to recover, before it can say how much WAL it has. One that replays its own WAL gets
+    as much time as a crashed leader that keeps the lock. A former leader whose server is not up may never start."""
+    answer = obs.answers.peers.get(member.name)
+    if answer is None or obs.cluster.member(member.name) is None:
+        return 0.0
+    if answer.replaying:
+        return float(obs.dynamic.primary_start_timeout)
+    down = member.role == Role.DEMOTED and not member.trouble and comes_back(answer)
+    return _LEASES_OF_A_RECOVERY * obs.dynamic.timing.ttl if down else 0.0
+
+
+def _published_more(obs: Observation, member: Member) -> bool:
+    """Whether the key of a standby, which lives as long as its daemon, tells of more WAL on the same timeline."""
+    standby = member.running and member.role == Role.REPLICA and not member.tags.nofailover
+    return standby and member.timeline == obs.server.timeline and (member.lsn or 0) > obs.server.position
+
+
+def comes_back(answer: PeerAnswer) -> bool:
+    """Whether a member without a position may have one soon. One without data or with a failed start will not."""
+    return answer.error is not None and not (answer.uninitialized or answer.start_failed)

@@ -1,0 +1,135 @@
+"""Quorum mode: a vote is a promise not to confirm any further commit of the former primary.
+
+A frozen primary can wake up after its lock has expired. It accepts writes until its daemon or its watchdog stops it,
+and any standby that still streams from it confirms them. With `synchronous_mode: true` such a commit needs the new
+primary as well. In quorum mode it does not, so the positions that decided the election are not final.
+
+The winner of the election therefore collects the votes a second time, before it changes `/sync`. A voter first detaches
+its walreceiver from the former primary, and then reports its final position. With `quorum` such votes, too few standbys
+remain attached to confirm a commit, and the winner has every commit that was confirmed before.
+
+`awaited` is the winner's side, and `vote` is the voter's.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Member
+from ...domain.model import PeerAnswer, Role
+from ..model import Observation
+from ..replication.following import whom
+from ..replication.sync import next_standbys
+from ..replication.sync_memory import SyncMemory
+from ..startup import divergence
+from ..steps import Decision, Detach, ReadHistory, Reason, ReleaseLock, RequestVotes, Step, ask, done, remember
+from . import clean_stop, election
+from .candidates import left_behind
+
+PATIENCE_SECONDS = 3.0
+"""How long the winner waits for a voter that cannot promise, such as a Patroni member, to stream from it."""
+_REQUEST_SECONDS = 5.0  # the winner repeats its request for as long as it waits
+
+
+def elected(obs: Observation, *, unproven: bool) -> SyncMemory:
+    """Return what the winner of an election remembers for its promotion."""
+    return replace(
+        obs.memory.sync, raced=obs.cluster.sync.revision, unproven=unproven, next_standbys=next_standbys(obs)
+    )
+
+
+# ------------------------------------------------------------------------------------------ the winner
+
+
+def awaited(obs: Observation) -> Decision | None:
+    """Postpone the promotion until enough voters have promised. Return None if it may go ahead."""
+    needed = _votes_needed(obs)
+    if needed <= 0:
+        return None
+    sync, answers = obs.cluster.sync, obs.answers.votes
+    names = [name for name in (*sync.voters, sync.leader or "") if name.lower() != obs.name.lower()]
+    if answers is None:
+        members = tuple(filter(None, (_member(obs, name) for name in names)))
+        # The first answers normally suffice. If they did not, wait for the slower members too.
+        return ask(RequestVotes(members, needed if obs.memory.postponed_since is None else len(members)))
+    final = [answer for answer in answers.values() if _is_final(obs, answer)]
+    if obs.answers.history is None and any(left_behind(obs, answer) for answer in final):
+        return ask(ReadHistory())
+    granted = {answer.name for answer in final if election.votes_for_this_member(obs, answer)}
+    if len(granted) >= needed:
+        return None
+    for answer in final:
+        ahead = answer.timeline == obs.server.timeline and answer.position > obs.server.position
+        if ahead and answer.name != sync.leader:
+            text = f"{answer.name} has received WAL of the former leader since the election: releasing the lock"
+            reason = Reason("position", text, answer.name, answer.position, obs.server.position)
+            return done("Postponing promotion: another member has more WAL", ReleaseLock(True), reasons=(reason,))
+    missing = [name for name in names if name not in granted]
+    text = (
+        f"{len(granted)} of {needed} required voters have detached from {sync.leader}, so it could still get a commit "
+        f"confirmed; waiting for {' or '.join(missing)}"
+    )
+    reason = Reason("quorum", text, missing[0] if missing else "", len(granted), needed)
+    return done("Postponing promotion until enough voters have detached from the former primary", reasons=(reason,))
+
+
+def _votes_needed(obs: Observation) -> int:
+    """Return how many other members must promise. None must if the former primary has shut down, if `/sync` already
+    names this member, or if the operator has accepted a loss."""
+    sync, memory = obs.cluster.sync, obs.memory.sync
+    if not obs.quorum_active or sync.leader == obs.name or memory.unproven or clean_stop.of_sync_leader(obs):
+        return 0
+    if memory.raced != sync.revision:
+        return 0  # `sync.before_promotion` releases the lock
+    return sync.quorum + (not sync.lists(obs.name))
+
+
+def _member(obs: Observation, name: str) -> Member | None:
+    """Find a voter, also if its member key has expired because it cannot reach the DCS."""
+    url = obs.memory.voter_addresses.get(name)
+    former = obs.memory.former.member(name) if obs.memory.former else None
+    return obs.cluster.member(name) or former or (Member(name, {"api_url": url}) if url else None)
+
+
+def _is_final(obs: Observation, answer: PeerAnswer) -> bool:
+    """Return True if the position in the answer counts as final.
+
+    A member that cannot promise counts once it streams from this server, or else after `PATIENCE_SECONDS`. Patroni
+    itself does not wait at all."""
+    if answer.error or not answer.in_recovery or answer.replaying:
+        return False
+    since = obs.memory.postponed_since
+    here = (s.application_name.lower() for s in obs.server.walsenders if s.state in ("catchup", "streaming"))
+    return answer.detached or answer.name.lower() in here or (since is not None and obs.now >= since + PATIENCE_SECONDS)
+
+
+# ------------------------------------------------------------------------------------------ the voter
+
+
+def vote(obs: Observation) -> Decision | None:
+    """Detach from the former primary if the winner of an election has asked for this member's vote.
+
+    A voter that can read the DCS votes only for the lock holder, and follows it. Otherwise it has to believe the
+    request, and follows no server."""
+    request, given, server = obs.memory.vote_request, obs.memory.vote, obs.server
+    if request is None or obs.now >= request.at + _REQUEST_SECONDS:
+        return None
+    if obs.answers.detached is not None or (given is not None and given.candidate == request.candidate):
+        return None
+    standby = server.running and server.in_recovery and server.role not in (Role.PRIMARY, Role.PROMOTED)
+    if not standby or server.replaying or obs.action is not None:
+        return None
+    if obs.dcs_error is None and obs.cluster.leader_name != request.candidate:
+        return None
+    upstream = whom(obs) if obs.dcs_error is None else None
+    return ask(divergence.armed(obs), Detach(request.candidate, upstream, may_stop=not obs.pause))
+
+
+def expired(obs: Observation) -> tuple[Step, ...]:
+    """Forget a vote as soon as this member may follow a server other than the candidate, the election is over, or
+    this member has won it after all."""
+    given = obs.memory.vote
+    if given is None or (obs.now < given.binding_until and not obs.owner):
+        return ()
+    over = obs.cluster.leader_name != given.candidate or obs.cluster.sync.leader == given.candidate
+    return (remember(vote=None, vote_request=None),) if over else ()

@@ -1,0 +1,463 @@
+"""A leader that cannot serve gives way to a member that can.
+
+The lock says who may write, not who can. `ability` judges the server; this decides what follows from it. Only the
+holder of a lock that was renewed in this cycle decides, never in pause. It moves only if another member is better: in
+the synchronous modes one of `/sync`, and for want of room one that has some. If nobody is, it stays, reports why, and
+asks again in each cycle.
+
+| the server | way |
+|---|---|
+| runs, and has no room or crashes again and again | `clean`: as in a switchover |
+| is down, and has no room or crashes again and again | `read-only`: a standby lets the others receive the rest |
+| hangs, or its disk is broken | `fence`: no stop is tried |
+| is down, and does not even start read-only | `abandon`: the lock is released |
+| leads a standby cluster | the lock is released: nobody writes here |
+
+Each change of leader doubles the patience of the next one, and a member that gave way leads again only if nobody else
+can, or after 600 seconds. So a trouble that follows the clients, as a statement that crashes any server, does not move
+the lead around without end.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ...domain.health import DISKS, PLACES, SCARCE, Ability, Health, Outlook, Proof, Trouble
+from ...domain.model import DataDir, Role, ServerSnapshot
+from ...domain.node import NodeStatus
+from ..failover import manual
+from ..failover.candidates import Verdict, candidates, failover_possible, requested
+from ..leading import NO_ROOM, renewal
+from ..model import Observation, RunningAction
+from ..remote_cluster import remote
+from ..replication import sync
+from ..steps import (
+    Begin,
+    CancelAction,
+    Decision,
+    DemoteCluster,
+    Fence,
+    GiveWay,
+    GracefulDemote,
+    Note,
+    Reason,
+    RecoverCrash,
+    ReleaseLock,
+    RestartServer,
+    ResumeServer,
+    RewindFrom,
+    SetRole,
+    StartPrimary,
+    StartStandby,
+    Step,
+    UpgradeServer,
+    ask,
+    done,
+    remember,
+)
+from . import assessment
+
+CLEAN, READ_ONLY, FENCE, ABANDON, RELEASE = "clean", "read-only", "fence", "abandon", "release"
+WAYS = {
+    CLEAN: "the server stops in order",
+    READ_ONLY: "the server starts read-only until another member has all WAL",
+    FENCE: "the server is killed as soon as another member has all WAL that was flushed",
+    ABANDON: "the lock is released, as the server is down and cannot start",
+    RELEASE: "the standby leader releases the lock",
+}
+LOSSES = {
+    CLEAN: "nothing: a member takes over only if it has all WAL",
+    READ_ONLY: "nothing: a member takes over only if it has all WAL",
+    FENCE: "what was acknowledged with synchronous_commit=off and not flushed yet",
+    ABANDON: "commits that no other member had received when the server ended",
+    RELEASE: "nothing",
+}
+HEALING = Outlook("its probes succeed again, so it stays")
+_LATER_SECONDS = 60.0  # each change is written to the member key, which wakes the other members
+SETTLE_SECONDS = 5.0  # after a failed start the disks are tried anew: a full one explains it
+
+
+# ------------------------------------------------------------------------------------------ in every cycle
+
+
+def noticed(obs: Observation) -> tuple[Step, ...]:
+    """Remember the verdict on this server, and report when a trouble begins, becomes another one, or ends."""
+    if obs.pause and assessment.crashes(obs):
+        return (remember(forgiven=obs.wall.timestamp()),)
+    now, before = assessment.health(obs), obs.memory.health
+    steps: list[Step] = []
+    if now != before:
+        steps.append(remember(health=now))
+    if now.ability is Ability.ABLE and obs.memory.outlook != Outlook():
+        steps.append(remember(outlook=Outlook(), called_off=None))
+    if obs.memory.read_only and not now.no_room:
+        steps.append(remember(read_only=False))
+    if now.unable and 0 < obs.memory.gave_way <= obs.wall.timestamp() - _LATER_SECONDS:
+        steps.append(remember(gave_way=obs.wall.timestamp()))  # the time counts from when it is able again
+    if (now.ability, now.proof, now.trouble) != (before.ability, before.proof, before.trouble):
+        steps.append(_report(obs, now, before))
+    return (*steps, *_resumed(obs, now))
+
+
+def _resumed(obs: Observation, now: Health) -> tuple[Step, ...]:
+    """SIGCONT, once in each episode, to a server that somebody has stopped by a signal. Not to a primary without the
+    lock: it would take writes beside the new leader until it is demoted."""
+    if now.trouble is not Trouble.STOPPED:
+        return (remember(resumed=False),) if obs.memory.resumed else ()
+    gives_way = obs.action is not None and obs.action.gives_way
+    if obs.memory.resumed or gives_way or obs.pause or obs.dynamic.unable_mode != "on":
+        return ()
+    if obs.server.primary and not obs.owner:
+        return ()
+    return remember(resumed=True), ResumeServer()
+
+
+def _report(obs: Observation, now: Health, before: Health) -> Note:
+    if now.ability is Ability.ABLE:
+        seconds = round(obs.now - before.since) if before.since is not None else None
+        text = f"this server can serve again; before: {before.why}"
+        return Note("able again", (Reason("able", text, value=seconds),))
+    error = f" ({now.error})" if now.error else ""
+    seconds = round(obs.now - now.since) if now.since is not None else None
+    what = "cannot serve" if now.unable else "may be unable to serve"
+    return Note(
+        str(now.ability), (Reason("able", f"this server {what}: {now.why}{error}", value=seconds, warning=True),)
+    )
+
+
+# ------------------------------------------------------------------------------------------ the decision
+
+
+def decide(obs: Observation) -> Decision | None:
+    """The row of the decision table. None: there is no trouble, or nothing follows from it."""
+    now = obs.memory.health
+    if now.ability is Ability.ABLE or not _may_decide(obs):
+        return None
+    way = way_for(obs.server, now, standby_cluster=remote.configured(obs))
+    passes_on = way == READ_ONLY and now.no_room and not _forced(obs)  # no orderly stop: others may lack WAL
+    if _asked(obs) and not (now.failing and way in (FENCE, ABANDON)) and not passes_on:
+        return None  # an orderly stop, for a person, is as good; one that hangs would not end
+    if obs.answers.renewed is None:
+        return ask(renewal(obs))
+    if not obs.answers.renewed:
+        return None
+    if now.healing:
+        return None if obs.memory.outlook == HEALING else Decision((remember(outlook=HEALING),))
+    possible = _possible(obs, now, way)
+    if isinstance(possible, Decision):
+        return possible
+    outlook = _outlook(obs, possible)
+    if outlook != obs.memory.outlook:
+        return Decision((remember(outlook=outlook),))
+    if obs.dynamic.unable_mode != "on":
+        return None
+    request = requested(obs.cluster)
+    if passes_on and request is not None and not possible.ok:
+        cleared = manual.cleared(request, "switchover: no healthy members found, switchover is not possible")
+        return Decision(cleared.steps, reasons=possible.reasons)
+    # also after a restart of the daemon, which does not remember why the server runs read-only
+    waits = now.no_room and way == READ_ONLY and obs.server.in_recovery is True and obs.server.role is not Role.PROMOTED
+    if waits and not obs.memory.read_only:
+        return Decision((remember(read_only=True, postponed_since=None),))
+    if (now.failing or waits) and possible.ok and not _called_off(obs):
+        return _go(obs, now, way, possible)
+    return done(NO_ROOM) if waits else None
+
+
+def _asked(obs: Observation) -> bool:
+    """Whether a person wants another leader now."""
+    return requested(obs.cluster) is not None
+
+
+def _forced(obs: Observation) -> bool:
+    """Whether that person accepts the loss of WAL that only this member has. A switchover, which names the leader, must
+    lose nothing."""
+    request = requested(obs.cluster)
+    return request is not None and request.leader is None
+
+
+def _may_decide(obs: Observation) -> bool:
+    known = obs.cluster.initialize in (None, "", obs.server.system_identifier)
+    found = obs.server.data_dir
+    # a file system that has shut itself down refuses every look, and the server goes on without it for a while
+    there = known and (found is DataDir.PRESENT or (found is DataDir.UNREADABLE and obs.server.postmaster_alive))
+    # a standby cluster's leader may still be the primary that it was: releasing the lock would leave that writing
+    turning = remote.configured(obs) and not _standby_leader(obs)
+    return obs.owner and there and not (obs.pause or obs.memory.bootstrapping or turning)
+
+
+def _standby_leader(obs: Observation) -> bool:
+    """Return True in a standby cluster, unless this server is still the primary that it was before the demotion."""
+    return remote.configured(obs) and obs.server.role not in (Role.PRIMARY, Role.PROMOTED)
+
+
+def way_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) -> str:
+    if standby_cluster:
+        return RELEASE
+    if not health.no_room and health.proof is not Proof.SERVER:
+        return FENCE if server.postmaster_alive else ABANDON
+    return CLEAN if server.running and server.postmaster_alive and server.in_recovery is not True else READ_ONLY
+
+
+def _possible(obs: Observation, health: Health, way: str) -> Verdict | Decision:
+    """Return whether a better member exists."""
+    judge = partial(
+        failover_possible,
+        obs,
+        # a member with little disk space still does more than a server that is down
+        for_room=health.no_room and way != ABANDON and not _asked(obs),
+        again=health.unable_at is not None and obs.now >= health.unable_at + obs.dynamic.timing.ttl,
+    )
+    must_stream = way == CLEAN or (way == FENCE and not _may_lag(obs, health))
+    possible = judge(planned=must_stream, at_least=_needed(obs, health, way))
+    if isinstance(possible, Decision) or possible.ok or not must_stream or health.trouble is Trouble.CRASHES:
+        return possible
+    complete = judge(at_least=max(obs.server.flush_lsn, obs.cluster.status.optime))  # it has nothing left to stream
+    return complete if isinstance(complete, Decision) or complete.ok else possible
+
+
+def _needed(obs: Observation, health: Health, way: str) -> int | None:
+    """Return the position that a candidate must have reached, or None if maximum_lag_on_failover applies.
+
+    A candidate can still receive what it lacks from a server that will run read-only. It receives nothing from a server
+    that is down, so the operator gets a second `after` to repair that server if WAL is known to be missing. A server
+    that crashes now and then can serve meanwhile, and does not wait for a candidate that lacks much."""
+    if way == ABANDON and not _waited_twice(obs, health) and not sync.covered(obs):
+        return obs.cluster.status.optime
+    return 0 if way == READ_ONLY and health.trouble is not Trouble.CRASHES else None
+
+
+def _patience(obs: Observation) -> float:
+    """Return the seconds of a second wait. Recent leader changes prolong it only while the primary is running."""
+    return assessment.patience(obs) if obs.server.primary else obs.dynamic.unable_after
+
+
+def _waited_twice(obs: Observation, health: Health) -> bool:
+    """Return True if a second `after` is over."""
+    return health.unable_at is not None and obs.now >= health.unable_at + _patience(obs)
+
+
+def _may_lag(obs: Observation, health: Health) -> bool:
+    """Return True if a candidate may lack some WAL of the running server: a synchronous standby has every acknowledged
+    commit, or `may_lose` is set and its wait is over."""
+    return sync.covered(obs) or (obs.dynamic.unable_may_lose and _waited_twice(obs, health))
+
+
+def _called_off(obs: Observation) -> bool:
+    """The last attempt has found nobody with all WAL: the server is not disturbed again so soon."""
+    at = obs.memory.called_off
+    return at is not None and obs.now < at + _patience(obs)
+
+
+def _outlook(obs: Observation, possible: Verdict) -> Outlook:
+    against = {r.about: r.text for r in possible.reasons if r.about}
+    if possible.ok:
+        names = [m.name for m in candidates(obs) if m.name not in against]
+        if _called_off(obs):
+            return Outlook(f"{assessment.listed(names)} could take over: the last attempt has failed, and is repeated")
+        would = "takes over" if obs.dynamic.unable_mode == "on" else "could take over, but unable_primary.mode is watch"
+        return Outlook(f"{assessment.listed(names)} {would}", True)
+    others = [r.text for r in possible.reasons if r.test != "candidates"] or ["there is no other member that may lead"]
+    texts = [text.removeprefix("Member ") for text in against.values()] or others
+    return Outlook(f"nobody is better: {', '.join(texts)}")
+
+
+def _go(obs: Observation, health: Health, way: str, possible: Verdict) -> Decision:
+    for_seconds = round(obs.now - health.since) if health.since is not None else None
+    text = f"{health.why}: {WAYS[way]}, and {obs.memory.outlook.text}"
+    reasons = (Reason("able", text, value=for_seconds, warning=True), *possible.reasons)
+    if way == RELEASE:
+        # the others have their time, also if this member has just taken a lock that nobody wanted
+        step = remember(gave_way=obs.wall.timestamp(), stood_back_at=obs.now)
+        return done(
+            "released the lock because this member cannot serve", step, ReleaseLock(voluntary=True), reasons=reasons
+        )
+    return _begin(obs, health, way, reasons)
+
+
+def _begin(obs: Observation, health: Health, way: str, reasons: tuple[Reason, ...]) -> Decision:
+    procedure = _procedure(obs, health, way, may_lag=_may_lag(obs, health))
+    return done("giving way to a member that can serve", Begin("giving way", procedure), reasons=reasons)
+
+
+def _procedure(obs: Observation, health: Health, way: str, *, may_lag: bool) -> GiveWay:
+    separate = Proof.WAL in obs.vitals.tried
+    hangs = health.trouble is Trouble.SILENT
+    still = hangs and (health.proof in (Proof.COMMIT, Proof.WAL) or (health.proof is Proof.DATA and not separate))
+    return GiveWay(way, health.why, health.no_room, may_lag, still)
+
+
+# ------------------------------------------------------------------------------------------ during another long action
+
+
+def end_action(obs: Observation, running: RunningAction) -> Decision | None:
+    """A long action of this leader waits for a server that cannot serve. If another member is better, a start is
+    cancelled, and a server that does not stop is fenced: the lock would be renewed as long as its disk hangs. None: the
+    action goes on."""
+    health = obs.memory.health
+    lossy = isinstance(running.procedure, GracefulDemote) and running.procedure.may_lose  # a person has said so
+    if obs.dynamic.unable_mode != "on" or obs.pause or not (health.failing or _ordered_in_vain(obs, running)):
+        return None
+    if _called_off(obs) and not lossy:
+        return None
+    way = way_for(obs.server, health, standby_cluster=_standby_leader(obs))
+    if way == RELEASE and running.kind in (RestartServer, RewindFrom, RecoverCrash, StartStandby):
+        possible = _possible(obs, health, way)  # a standby takes no writes, so the action need not end first
+        return possible if isinstance(possible, Decision) else _go(obs, health, way, possible) if possible.ok else None
+    upgrades = running.kind is UpgradeServer and way in (FENCE, ABANDON)  # to undo it, that disk is needed, too
+    own = isinstance(running.procedure, GiveWay) and running.procedure.way == CLEAN
+    stuck = upgrades or (way == FENCE and (own or running.kind in (GracefulDemote, RestartServer, DemoteCluster)))
+    # its files cannot be written, and nothing ends the thread that waits for that
+    stuck = stuck or (way == ABANDON and health.trouble is not Trouble.CRASHES and _vain(health, running))
+    if not stuck and not _vain(health, running):
+        return None
+    possible = failover_possible(obs, again=True) if stuck and lossy else _possible(obs, health, way)
+    if isinstance(possible, Decision):
+        return possible
+    if not possible.ok:
+        return None
+    if not stuck:
+        return done(f"cancelled {running.name} because the server cannot serve", CancelAction())
+    text = f"{health.why}: {running.name} waits for it, so {WAYS[way]}"
+    procedure = _procedure(obs, health, way, may_lag=lossy or _may_lag(obs, health))
+    reasons = (Reason("able", text, warning=True), *possible.reasons)
+    return done(f"giving way during {running.name}", Fence(procedure), reasons=reasons)
+
+
+def _ordered_in_vain(obs: Observation, running: RunningAction) -> bool:
+    """Whether a stop that a person has ordered hangs. Its clients are out already, so patience with a leader that has
+    given way often helps nobody."""
+    health = obs.memory.health
+    if running.kind not in (GracefulDemote, RestartServer) or health.since is None or health.healing:
+        return False
+    return health.ability is not Ability.ABLE and obs.now >= health.since + obs.dynamic.unable_after
+
+
+def _vain(health: Health, running: RunningAction) -> bool:
+    """Whether a server is being started that will not serve. On a full disk it may start read-only; and what a person
+    has ordered may be the remedy for crashes."""
+    if health.trouble is Trouble.CRASHES:
+        return running.kind is StartPrimary
+    reads = running.kind is StartStandby and (health.no_room or health.proof not in DISKS)
+    return (running.starts_primary or running.kind is StartStandby) and not reads
+
+
+# ------------------------------------------------------------------------------------------ a server that is down
+
+
+def start_failed(obs: Observation) -> Decision | None:
+    """The leader's server could not be started. If its disk is full, no start as a primary will succeed, and the others
+    may lack WAL that only this member has. None: the lock is released as after any failed start."""
+    if obs.dynamic.unable_mode != "on" or not _may_decide(obs) or _forced(obs):
+        return None
+    if remote.configured(obs) or not obs.vitals.tried:
+        return None
+    if not assessment.full(obs.vitals):
+        return _wait_for_repair(obs) if assessment.disk_fails(obs) else _settling(obs)
+    if obs.answers.renewed is None:
+        return ask(renewal(obs))
+    if not obs.answers.renewed:
+        return None
+    before = obs.memory.health
+    unable_at = min(obs.now, before.unable_at) if before.no_room and before.unable_at else obs.now
+    now = Health(Ability.UNABLE, *_full_disk(obs), obs.server.state_since, unable_at)
+    way = ABANDON if obs.memory.read_only else READ_ONLY  # it has just tried that
+    possible = _possible(obs, now, way)
+    if isinstance(possible, Decision):
+        return possible
+    ended = remember(recovering=False, start_timeout=None, failed_starts=obs.memory.failed_starts + 1)
+    if possible.ok and (way == ABANDON or not _called_off(obs)):
+        reason = Reason("able", f"{now.why}: {WAYS[way]}", warning=True)
+        decision = _begin(obs, now, way, (reason, *possible.reasons))
+        return Decision((ended, remember(health=now), *decision.steps), decision.message, decision.reasons)
+    text = "the disk is full and no other member is better: the server starts read-only, and this member keeps the lock"
+    found = remember(health=now, outlook=_outlook(obs, possible), read_only=True, crash_recovery_done=True)
+    steps = (ended, found, SetRole(Role.DEMOTED))
+    return done("failed to start postgres", *steps, reasons=(Reason("able", text, warning=True), *possible.reasons))
+
+
+def _wait_for_repair(obs: Observation) -> Decision | None:
+    """Keep the lock after a failed start on a read-only or broken disk while every candidate is known to lack WAL.
+
+    The wait ends one `after` later than the server became unable. None: the lock is released."""
+    health = assessment.health(obs)
+    needed = _needed(obs, health, ABANDON) if health.proof in DISKS else None
+    if needed is None or not candidates(obs):
+        return None
+    if obs.answers.renewed is None:
+        return ask(renewal(obs))
+    possible = failover_possible(obs, at_least=needed) if obs.answers.renewed else Verdict(True)
+    if isinstance(possible, Decision) or possible.ok:
+        return possible if isinstance(possible, Decision) else None
+    left = (health.unable_at or obs.now) + _patience(obs) - obs.now
+    text = (
+        f"{health.why}, and no other member has all WAL: the leader lock is kept for {left:.0f} more seconds. Repair "
+        "the disk, or accept the loss with patronictl failover"
+    )
+    ended = remember(recovering=False, start_timeout=None, failed_starts=obs.memory.failed_starts + 1)
+    reasons = (Reason("able", text, warning=True), *possible.reasons)
+    return done("failed to start postgres", ended, SetRole(Role.DEMOTED), reasons=reasons)
+
+
+def replay_timed_out(obs: Observation) -> bool:
+    """Return True if `primary_start_timeout` may end the replay of a server that starts read-only.
+
+    It may unless every other member is known to lack WAL that this server is about to pass on."""
+    published = obs.cluster.status.optime
+    return sync.covered(obs) or any((member.lsn or 0) >= published > 0 for member in candidates(obs))
+
+
+def _settling(obs: Observation) -> Decision | None:
+    """Wait a moment for what the disks say after the failed start."""
+    since = obs.server.state_since
+    disks = [tried for proof, tried in obs.vitals.tried.items() if proof in DISKS]
+    settled = all(tried.succeeded_at is not None and tried.succeeded_at >= since for tried in disks)
+    if settled or obs.now - since >= SETTLE_SECONDS or any(tried.trouble is not None for tried in disks):
+        return None
+    return ask(renewal(obs)) if obs.answers.renewed is None else done("failed to start postgres, looking at its disks")
+
+
+def _full_disk(obs: Observation) -> tuple[Proof, Trouble]:
+    disks = [proof for proof in DISKS if proof in obs.vitals.tried]
+    proof = next((p for p in disks if obs.vitals.tried[p].trouble is Trouble.NO_ROOM), Proof.DATA)
+    return proof, Trouble.NO_ROOM
+
+
+def kept_down(obs: Observation) -> Decision | None:
+    """No standby is started on a disk that hangs or is broken: the start would hang, too. The leader tries it."""
+    if obs.dynamic.unable_mode != "on" or obs.owner or not assessment.disk_fails(obs):
+        return None
+    return done(f"PostgreSQL is not started while its disk fails ({assessment.disk_fails(obs)})")
+
+
+# ------------------------------------------------------------------------------------------ for people
+
+
+def described(status: NodeStatus, now: float) -> tuple[str, ...]:
+    """What `explain` tells of this member's trouble; nothing while it can serve and each tablespace has room."""
+    health, dynamic = status.health, status.dynamic
+    rooms = {where: room for where, room in status.vitals.rooms.items() if where not in PLACES}
+    spaces = [
+        f"{where} of {status.name} is full, which moves no leader" for where, r in rooms.items() if r.free < SCARCE
+    ]
+    if health.ability is Ability.ABLE:
+        return tuple(spaces)
+    for_seconds = f" for {now - health.since:.0f} s" if health.since is not None else ""
+    error = f" ({health.error})" if health.error else ""
+    verb = "is" if health.unable else "may be"
+    lines = [*spaces, f"{status.name} {verb} unable to serve: {health.why}{for_seconds}{error}"]
+    for proof, tried in status.vitals.tried.items():
+        good = "never succeeded" if tried.succeeded_at is None else f"succeeded {now - tried.succeeded_at:.0f} s ago"
+        bad = f", last error: {tried.error or tried.trouble}" if tried.trouble is not None else ""
+        lines.append(f"probe {proof}: {good}{bad}")
+    if not status.is_leader(now):
+        return tuple(lines)
+    way = way_for(status.server, health, standby_cluster=dynamic.standby_cluster is not None)
+    if dynamic.pause:
+        return (*lines, "what follows: nothing, as in pause only people act")
+    lines.append(f"what follows: {status.outlook.text or 'the members are being asked'}")
+    if status.outlook.better:
+        lag = way == FENCE and dynamic.unable_may_lose
+        more = f"; unable_primary.may_lose allows up to {dynamic.maximum_lag_on_failover} bytes of WAL more"
+        lines += [f"how: {WAYS[way]}", f"what could be lost: {LOSSES[way]}{more if lag else ''}"]
+    return tuple(lines)

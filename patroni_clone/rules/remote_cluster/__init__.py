@@ -1,0 +1,1 @@
+"""The rules of a standby cluster, which follows a server outside the cluster."""

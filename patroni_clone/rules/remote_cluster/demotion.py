@@ -1,0 +1,84 @@
+"""Keep the commits of a demoted cluster until the remote server has them, or the operator gives them up.
+
+When a primary cluster becomes a standby cluster, its leader records in `/status` where the primary stopped. The standby
+leader then compares that position with the remote server's in every cycle, until the remote server is a primary.
+`patronictl demote-cluster` reports the result.
+
+No member is rewound to a remote primary that lacks some of those commits if the operation was planned. It was if the
+remote server was seen in recovery after the stop, or if `demote-cluster` was used and the remote server has branched
+off the primary's timeline. Members are rewound as configured in the other cases:
+
+* The operator has edited the configuration to follow a server that was a primary already, as Patroni documents it.
+* The primary did not stop cleanly, because its site failed. There is no record then.
+* The demoted primary was promoted after the two histories had parted. Its site had returned from a failure and elected
+  a new primary, or it was a standby cluster that was promoted for a test.
+* The operator has set `standby_cluster.discard_commits`.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...domain.cluster import primary_role
+from ...domain.demotion import DISCARD_KEY, Demotion
+from ...domain.model import RemotePosition, Role
+from ...domain.values import is_true
+from ..model import Observation
+from . import remote
+
+
+def current(obs: Observation) -> Demotion | None:
+    """Return the demotion of this standby cluster, or None if its last primary did not stop in a planned way.
+
+    A clean stop counts even if the configuration was changed afterwards, while the daemons were stopped."""
+    known, stop, server = obs.cluster.status.demotion, obs.cluster.status.clean_stop, obs.server
+    if known is not None and known.phase != "stopping":
+        return known
+    if stop is not None and stop.timeline:
+        own = server.timeline_begun if server.timeline == stop.timeline else 0
+        begun = stop.begun or (known.begun if known else own)
+        return Demotion(stop.timeline, stop.needed, begun, planned=known is not None and known.planned)
+    if known is not None and server.in_recovery and server.timeline == known.timeline:
+        # The shutdown was interrupted, so any WAL that this member has may hold commits.
+        phase = "stopped" if obs.owner and not server.replaying else known.phase
+        return replace(known, position=max(known.position, server.replay_lsn), phase=phase)
+    return known
+
+
+def publishable(obs: Observation) -> Demotion | None:
+    """Return the record that the leader writes to `/status`, or None to leave it unchanged."""
+    server, primary = obs.server, obs.server.in_recovery is False
+    if not remote.configured(obs):
+        return Demotion() if primary and obs.cluster.status.demotion is not None else None
+    if not primary:
+        return current(obs)
+    planned = obs.memory.planned_demotion
+    return Demotion(server.timeline, server.position, server.timeline_begun, "stopping", planned=planned)
+
+
+def compare(obs: Observation, demotion: Demotion, theirs: RemotePosition) -> Demotion:
+    """Return the record, updated with the remote server's answer."""
+    ends = {line.timeline: line.lsn for line in theirs.history} | {theirs.timeline: theirs.position}
+    begun = max((lsn for timeline, lsn in ends.items() if timeline < demotion.timeline), default=0)
+    # Two sites can give the same number to different timelines.
+    followed = demotion.timeline in ends and demotion.begun in (0, begun)
+    received = ends[demotion.timeline] if followed else min(begun, demotion.begun or begun)
+    found = replace(demotion, received=min(max(received, 1), demotion.position))
+    if theirs.in_recovery:
+        return replace(found, phase="stopped", was_standby=True)
+    discard = is_true((obs.dynamic.standby_cluster or {}).get(DISCARD_KEY))
+    lacks = bool(found.missing) or demotion.phase == "stopping"
+    planned = found.was_standby or (followed and found.planned)
+    return replace(found, phase="blocked" if lacks and planned and not discard else "closed")
+
+
+def forbids_rewind(obs: Observation, theirs: RemotePosition | None) -> bool:
+    """Return True if a rewind to the remote server could remove commits that must be kept."""
+    if not remote.configured(obs) or theirs is None:
+        return False
+    demotion, leader = current(obs), obs.cluster.leader_member
+    if demotion is None:
+        # A standby can see the new configuration before the primary has recorded anything.
+        role = leader.role if leader is not None and not obs.owner else None
+        return primary_role(role or "") or role == Role.PROMOTED
+    return demotion.phase != "closed" and compare(obs, demotion, theirs).phase != "closed"

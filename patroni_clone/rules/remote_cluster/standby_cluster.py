@@ -1,0 +1,105 @@
+"""What the holder of the lock does in a standby cluster: follow the remote server, and never become a primary."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...domain.model import PgState, Role
+from ..model import Observation, PostBootstrap
+from ..replication.following import follow
+from ..reporting import status
+from ..steps import (
+    Begin,
+    BootstrapStandbyLeader,
+    CheckDivergence,
+    Decision,
+    DeleteSync,
+    Reason,
+    Renew,
+    SetState,
+    UpdateHistory,
+    WatchdogOff,
+    WinInitialize,
+    ask,
+    done,
+    remember,
+)
+from . import demotion, remote
+
+NO_PRIMARY = "cannot be a real primary in standby cluster"
+
+
+def lead(obs: Observation, message: str, *, idle: bool = False) -> Decision:
+    """I hold the lock of a standby cluster. `message`: for when nothing is to be done; `idle`: it says so."""
+    server = obs.server
+    if server.primary and obs.pause:
+        return done(NO_PRIMARY)  # it is demoted when the pause ends
+    if server.role is Role.PROMOTED and not server.primary:
+        return done("waiting for the end of the promotion before demoting to a standby cluster")
+    decision = follow(obs, NO_PRIMARY, message, idle=idle)
+    if decision.message == message:
+        decision = _compare_with_remote(obs, decision)
+    if obs.watchdog_running and not server.primary:
+        return replace(decision, steps=(WatchdogOff(), *decision.steps))
+    return decision
+
+
+def _compare_with_remote(obs: Observation, decision: Decision) -> Decision:
+    """After a demotion, add to the decision that `/status` reports how much WAL the remote server has received."""
+    known, source, published = demotion.current(obs), remote.member(obs), status.publishable(obs)
+    if known is None or known.phase in ("stopping", "closed") or not source.conn_kwargs or published is None:
+        return decision
+    facts = obs.answers.divergence
+    if facts is None:
+        return ask(CheckDivergence(source))
+    found = known if facts.remote is None else demotion.compare(obs, known, facts.remote)
+    steps = () if found == obs.cluster.status.demotion else (Renew(replace(published, demotion=found)),)
+    reasons: tuple[Reason, ...] = ()
+    if found.phase == "blocked":
+        reasons = (Reason("demotion", found.blocked_message, warning=True),)
+    elif found.missing:
+        remedy = "It is not kept" if found.phase == "closed" else "Do not promote the remote server"
+        text = f"The remote server lacks {found.shortfall} that this cluster wrote before it was demoted. {remedy}"
+        reasons = (Reason("demotion", text, warning=True),)
+    return replace(decision, steps=(*decision.steps, *steps), reasons=(*decision.reasons, *reasons))
+
+
+def lead_again(obs: Observation) -> Decision:
+    """I held the lock before, and hold it now."""
+    sync = obs.cluster.sync
+    if sync.active and obs.server.in_recovery and not obs.answers.sync_done:
+        # it names those that could replace the last primary; after a promotion of this cluster nobody else might lead
+        return ask(DeleteSync(sync.revision))
+    if obs.server.role is Role.STANDBY_LEADER:
+        decision = lead(obs, f"no action. I am ({obs.name}), the standby leader with the lock", idle=True)
+        rows = obs.cluster.history
+        drilled = rows is not None and rows.timeline > obs.server.timeline > 0 and obs.server.receiving
+        # it was a primary cluster for a while: by that history no member could lead the next time
+        return replace(decision, steps=(UpdateHistory(), *decision.steps)) if drilled and decision.message else decision
+    return lead(obs, "promoted self to a standby leader because i had the session lock")
+
+
+def keeps_lock_in_pause(obs: Observation) -> bool:
+    """Whether this member takes back in pause the lock that it has lost, as after the store was wiped or unreachable
+    for longer than ttl. That promotes no server."""
+    server = obs.server
+    return (
+        remote.configured(obs)
+        and server.role is Role.STANDBY_LEADER
+        and server.state is PgState.RUNNING
+        and obs.cluster.initialize in (None, "", server.system_identifier)
+    )
+
+
+def create(obs: Observation) -> Decision:
+    """Win the right to create the first member of a standby cluster, and create it from the remote server."""
+    if obs.answers.acquired is None:
+        return ask(WinInitialize())
+    if not obs.answers.acquired:
+        return done("failed to acquire initialize lock")
+    return done(
+        "trying to bootstrap a new standby leader",
+        SetState(PgState.CREATING_REPLICA),
+        remember(bootstrapping=True, post_bootstrap=PostBootstrap.RUNNING),
+        Begin("bootstrap_standby_leader", BootstrapStandbyLeader(remote.member(obs))),
+    )

@@ -1,0 +1,1 @@
+"""The rules for streaming replication: upstream servers, synchronous standbys and replication slots."""

@@ -1,0 +1,36 @@
+"""Who streams from whom by the tag `replicatefrom`."""
+
+from __future__ import annotations
+
+from ...domain.cluster import Cluster, Member
+from ...domain.model import Role
+from ...domain.tags import Tags
+
+
+def source(cluster: Cluster, name: str, tags: Tags) -> Member | None:
+    """The member that this one streams from; None: from the leader. Members that name each other in a circle would get
+    no WAL at all, so each of them streams from the leader."""
+    found = _named(cluster, name, tags) if tags.replicatefrom else None
+    return None if found is None or in_circle(cluster, name, tags) else found
+
+
+def _named(cluster: Cluster, name: str, tags: Tags) -> Member | None:
+    """Return the member that the tag names, if it is a standby that can send WAL.
+
+    A primary without the leader lock is no source, because this member would confirm its commits."""
+    found = cluster.member(tags.replicatefrom)
+    if found is None or found.name in (name, cluster.leader_name) or not found.conn_kwargs:
+        return None
+    return None if found.feeds_nobody or found.role in (Role.PRIMARY, Role.PROMOTED) else found
+
+
+def in_circle(cluster: Cluster, name: str, tags: Tags) -> bool:
+    """Whether the WAL of this member would come from itself."""
+    seen = set[str]()
+    found = _named(cluster, name, tags)
+    while found is not None and found.name not in seen:
+        if found.name == name:
+            return True
+        seen.add(found.name)
+        found = _named(cluster, found.name, found.tags)
+    return False

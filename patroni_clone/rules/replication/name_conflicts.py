@@ -1,0 +1,95 @@
+"""Detect replication connections that use a member's name but come from another server.
+
+PostgreSQL accepts a confirmation from any walsender whose application_name is in synchronous_standby_names. If the
+leader of a standby cluster has the name of a member of this cluster, it can therefore confirm commits that the member
+lacks. Ignoring the foreign walsender would not help, so a name in conflict is not used for a synchronous standby.
+
+Addresses are not compared, because NAT and proxies change them. A conflict is recognized in two ways:
+
+* A member streams through its replication slot, and only one walsender can use a slot.
+* Two walsenders of one name both confirm WAL that was written after they had connected. A connection that the member
+  has left behind confirms nothing, so it does not count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Member
+from ...domain.model import WalSender
+from ...domain.syncnames import standby_name
+from ...domain.values import slot_name
+from ..model import Observation
+from ..steps import Log
+from .sync_memory import NameConflict
+
+_SETTLE_SECONDS = 0.5  # slots and walsenders are not read atomically, so a single observation proves nothing
+
+
+def update(obs: Observation) -> Mapping[str, NameConflict]:
+    """Return the suspected and the confirmed conflicts, by member name."""
+    found = {}
+    for name in (obs.cluster.by_name.keys() | obs.cluster.sync.voters) - {obs.name}:
+        conflict = _examine(obs, name, _walsenders(obs, name))
+        if conflict is not None:
+            found[name] = conflict
+    return found
+
+
+def _walsenders(obs: Observation, name: str) -> list[WalSender]:
+    wanted = standby_name(name).lower()
+    return [row for row in obs.server.walsenders if row.state == "streaming" and row.application_name.lower() == wanted]
+
+
+def _examine(obs: Observation, name: str, rows: Sequence[WalSender]) -> NameConflict | None:
+    before, member = obs.memory.sync.conflicts.get(name), obs.cluster.member(name)
+    slot = obs.server.slots.get(slot_name(name)) if obs.options.use_slots else None
+    # A member's slot is dropped some time after the member has left.
+    by_slot = slot is not None or (obs.options.use_slots and member is None)
+    expected = int(slot is not None and slot.active) if by_slot else 1
+    suspicious, pids = len(rows) > expected, tuple(sorted(row.pid for row in rows))
+    if not suspicious and (by_slot or not rows or before is None or not before.confirmed):
+        return None
+    if before is None or before.pids != pids:
+        confirmed = before is not None and before.confirmed
+        return NameConflict(pids, obs.now, obs.server.flush_lsn, confirmed)
+    if not suspicious:
+        return None if _streams(member) and obs.now >= before.since + obs.dynamic.timing.ttl else before
+    alive = sum((row.flush_lsn or 0) > before.position for row in rows)
+    proved = alive > 1 or (by_slot and obs.now >= before.since + _SETTLE_SECONDS)
+    return replace(before, confirmed=True) if proved else before
+
+
+def _streams(member: Member | None) -> bool:
+    """Return True if the member's key says that it streams. The key of a dead member says so for up to ttl seconds."""
+    return member is not None and member.replication_state == "streaming"
+
+
+def confirmed(obs: Observation) -> frozenset[str]:
+    """Return the names that must not be used for a synchronous standby."""
+    return frozenset(name for name, conflict in obs.memory.sync.conflicts.items() if conflict.confirmed)
+
+
+def stand_ins(obs: Observation) -> frozenset[str]:
+    """Return the names in conflict under which a member streams beside the foreign server.
+
+    Strict mode may wait for them if there is no other standby, so that writes continue and reach a second server. They
+    are not listed in `/sync`, because it is unknown which of the two servers has confirmed a commit."""
+    members = (obs.cluster.member(name) for name in confirmed(obs) if len(_walsenders(obs, name)) > 1)
+    return frozenset(member.name for member in members if member is not None and not member.tags.nosync)
+
+
+def warnings(obs: Observation) -> tuple[Log, ...]:
+    """Return a log message for each confirmed conflict."""
+    found = []
+    for name in sorted(confirmed(obs)):
+        addresses = ", ".join(sorted({row.client_addr or "a local socket" for row in _walsenders(obs, name)}))
+        text = (
+            f"A server outside this cluster streams with the application_name of member {name} (connections from "
+            f"{addresses}). PostgreSQL cannot tell their confirmations apart, so {name} is not a synchronous standby "
+            "for now. Give the other server, such as the leader of a standby cluster, another name"
+        )
+        found.append(Log(text, "warning"))
+    return tuple(found)

@@ -1,0 +1,462 @@
+"""Synchronous replication: which standbys must confirm a commit, and which may take over.
+
+`/sync` names the members that may take over. In synchronous mode each of them has every acknowledged commit. So a name
+is added to synchronous_standby_names before it is added to `/sync`, and removed from `/sync` first. Quorum mode
+weakens "each" to "enough of them"; its steps stand in `quorum`. One step at a time is decided here, from what is
+observed, so that nothing depends on how far an earlier leader or an earlier cycle got.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from datetime import datetime
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member
+from ...domain.model import PgState, Role
+from ...domain.syncnames import parse_standby_names, standby_name, standby_names
+from ..model import Observation
+from ..steps import (
+    AskPeers,
+    Decision,
+    DeleteSync,
+    Demote,
+    Log,
+    Reason,
+    ReleaseLock,
+    ReloadView,
+    SetSyncNames,
+    Step,
+    WriteSync,
+    ask,
+    done,
+    remember,
+)
+from . import cascade, name_conflicts, quorum, sync_standbys
+from .quorum import BLOCKING, Move, Published, Required, Wait
+from .sync_memory import SyncMemory
+
+WATCH_SECONDS = 1.0  # between two looks at the standbys: for so long a lost one may hold up commits unnoticed
+HURRY_SECONDS = 0.15  # the same while a change of the standbys is in progress: commits may be waiting for its end
+RETRY_SECONDS = 5.0  # until the server is given a setting again that it has not applied
+UPGRADED_SECONDS = 60.0  # see `_just_upgraded`
+_CHECKPOINT_SECONDS = 300.0  # the loop waits for this shutdown, so it must end even if the checkpointer hangs
+_STANDBY = ("shut down in recovery", "in archive recovery")
+POSTPONED = "Postponing promotion because synchronous replication state was updated by somebody else"
+DEAF = "Postponing promotion until the running checkpoint has ended: commits would not wait for a standby before that"
+DELAYED = (
+    "No active replication connections from Patroni members and synchronous_mode_strict is requested. "
+    "Commits will be delayed."
+)
+
+
+class Plan(Struct, frozen=True):
+    """What one look gives: the memory, what to do now (None: nothing), and whether something is being waited for."""
+
+    memory: SyncMemory
+    step: Step | None = None
+    waiting: bool = False
+    log: Log | None = None
+
+
+# ------------------------------------------------------------------------------------------- a primary
+
+
+def keep(obs: Observation) -> Decision | tuple[Step, ...]:
+    """What a primary that holds the lock is to do next, or, when that is nothing, what it is to note."""
+    if obs.server.in_recovery is not False or obs.answers.sync_done:
+        return ()
+    if obs.dynamic.synchronous_mode == "off":
+        left_over = obs.cluster.sync.active or obs.server.standbys_required
+        return ask(DeleteSync(obs.cluster.sync.revision)) if left_over else ()
+    plan = look(obs)
+    steps: list[Step] = []
+    if plan.memory is not obs.memory.sync:
+        steps.append(remember(sync=plan.memory))
+    if plan.log:
+        steps.append(plan.log)
+    return ask(*steps, plan.step) if plan.step else (*steps, *name_conflicts.warnings(obs))
+
+
+def watched(obs: Observation) -> bool:
+    """Whether this node is to look at its standbys between two cycles."""
+    leads = obs.owner and obs.dcs_error is None and obs.server.in_recovery is False
+    return leads and obs.action is None and obs.dynamic.synchronous_mode != "off"
+
+
+def look(obs: Observation) -> Plan:
+    """The same, for looking between two cycles too."""
+    sync, me = obs.cluster.sync, obs.name
+    if obs.now < obs.memory.sync.retry_at:
+        return Plan(obs.memory.sync, waiting=True)
+    if not sync.active or sync.leader != me:
+        return Plan(obs.memory.sync, WriteSync(me, (), 0, sync.revision))
+    published = Published(sync_standbys.canonical(obs, sync.voters), sync.quorum)
+    required = in_force(obs)
+    counting = (published.voters | (required.names if required else frozenset())) - BLOCKING.names
+    conflicts = name_conflicts.update(obs)
+    if conflicts != obs.memory.sync.conflicts:
+        obs = replace(obs, memory=replace(obs.memory, sync=replace(obs.memory.sync, conflicts=conflicts)))
+    senders = sync_standbys.Senders(obs)
+    memory = sync_standbys.noticed(obs, senders, counting)
+    probe = sync_standbys.to_probe(obs, memory, counting)
+    if probe:
+        return Plan(memory, AskPeers(probe))
+    wanted = _wanted(obs, senders, memory, counting)
+    log = None
+    strict = not wanted.names and obs.dynamic.synchronous_mode_strict
+    if strict and not memory.warned:
+        log = Log(DELAYED, "warning")
+    if memory.warned is not strict:
+        memory = replace(memory, warned=strict)
+    move = _move(obs, senders, memory, published, required, wanted)
+    return _planned(obs, memory, published, move, log)
+
+
+def covered(obs: Observation) -> bool:
+    """Whether other members have every commit that this leader has acknowledged, and one of them may take over."""
+    published = obs.cluster.sync
+    mine = published.active and published.leader == obs.name
+    return mine and obs.dynamic.synchronous_mode != "off" and any(name != obs.name for name in published.voters)
+
+
+def in_force(obs: Observation) -> Required | None:
+    """The requirement of the running server; None when it cannot be relied on."""
+    names = parse_standby_names(obs.server.synchronous_standby_names)
+    if names is None or names.star:
+        return None
+    return Required(sync_standbys.canonical(obs, names.names), names.count) if names.names else Required()
+
+
+def _wanted(obs: Observation, senders: sync_standbys.Senders, memory: SyncMemory, counting: Set[str]) -> Required:
+    """The standbys that ought to be required now."""
+    count, by_quorum = obs.dynamic.synchronous_node_count, obs.dynamic.synchronous_mode == "quorum"
+    if count <= 0:
+        return Required()
+    found = sync_standbys.candidates(obs, senders, memory, counting)
+    if not by_quorum:
+        chosen = [s.name for s in found[:count]]
+    else:
+        chosen = []
+        for standby in found:
+            if not standby.nofailover or len(chosen) < count:
+                chosen.append(standby.name)
+    return Required(frozenset(chosen), min(count, len(chosen))) if chosen else Required()
+
+
+def _move(
+    obs: Observation,
+    senders: sync_standbys.Senders,
+    memory: SyncMemory,
+    published: Published,
+    required: Required | None,
+    wanted: Required,
+) -> Move:
+    by_quorum = obs.dynamic.synchronous_mode == "quorum" or published.quorum > 0
+    voters = frozenset([name for name in published.voters if not _without_data(obs.cluster.member(name))])
+    voters -= name_conflicts.confirmed(obs)
+    if voters != published.voters:
+        return Published(voters, published.quorum if voters else 0)  # the others need as many votes as before
+    if not wanted.names and (obs.dynamic.synchronous_mode_strict or _just_upgraded(obs)):
+        stand_ins = Required(name_conflicts.stand_ins(obs), 1)
+        if stand_ins.names:
+            return Published() if voters else None if required == stand_ins else stand_ins
+        return _hold(published, required, by_quorum)
+    if not by_quorum:
+        wanted = _with_predecessors(obs, senders, memory, published, wanted)
+    have = sync_standbys.confirmed(senders, memory, wanted.names)
+    move = (quorum.next_move if by_quorum else one_by_one)(published, required, wanted, have)
+    if move is None and obs.server.synchronous_standby_names != (_text(obs, wanted) or ""):
+        return wanted  # the same, in other words
+    return move
+
+
+def _without_data(member: Member | None) -> bool:
+    """Whether its data have gone, or are being replaced: a backup may lack commits that the former ones had."""
+    return member is not None and (member.state == PgState.CREATING_REPLICA or member.role == Role.UNINITIALIZED)
+
+
+def _with_predecessors(
+    obs: Observation, senders: sync_standbys.Senders, memory: SyncMemory, published: Published, wanted: Required
+) -> Required:
+    """Standbys that are to be replaced stay until `/sync` names their successors: if the leader died in between, nobody
+    could take over. One that does not confirm goes at once, because commits wait for it."""
+    if wanted.names <= published.voters:
+        return wanted
+    confirm = [n for n in published.voters if sync_standbys.confirms(senders, memory, n, obs.now)]
+    names = wanted.names.union(confirm)
+    return Required(names, len(names))
+
+
+def _just_upgraded(obs: Observation) -> bool:
+    """After an upgrade to another major version this leader is alone for some seconds: whatever it acknowledged then
+    would be lost with it. So commits wait for the first member that gets the new version, a minute at most."""
+    key, began = obs.cluster.upgrade, obs.server.postmaster_start_time
+    if key is None or not key.committed or not began or obs.dynamic.synchronous_node_count <= 0:
+        return False
+    others = [m for m in obs.cluster.members if m.name not in (obs.name, key.reserve)]
+    coming = [m for m in others if not (m.tags.nosync or m.tags.nostream)]
+    if not (coming and key.phase == "follow") and not any(m.upgrade for m in coming):
+        return False
+    try:
+        age = (obs.wall - datetime.fromisoformat(began)).total_seconds()
+        return 0 <= age < UPGRADED_SECONDS  # a clock that was set back must not hold up commits
+    except (ValueError, TypeError):
+        return False
+
+
+def one_by_one(published: Published, required: Required | None, wanted: Required, confirmed: Set[str]) -> Move:
+    """Synchronous mode, `published.quorum` being 0: the next step towards everybody in `wanted` being required, and
+    published as soon as it is known to have all commits."""
+    voters = published.voters
+    sure = _all_required(published, required)
+    if not voters <= sure:
+        return Published(
+            voters & sure
+        )  # the server's setting was changed by hand: trust only standbys that were required all the time
+    if not voters <= wanted.names:
+        return Published(voters & wanted.names)
+    if required != wanted:
+        return wanted
+    if confirmed - voters:
+        return Published(voters | confirmed)
+    return None if voters == wanted.names else Wait()
+
+
+def _all_required(published: Published, required: Required | None) -> frozenset[str]:
+    """Those without whom no commit is acknowledged."""
+    if required is None:
+        return frozenset()
+    if required.blocking:
+        return published.voters
+    return required.names if required.count >= len(required.names) else frozenset()
+
+
+def _hold(published: Published, required: Required | None, by_quorum: bool) -> Move:
+    """Strict mode without a standby: commits wait for the members in `/sync`, which stays as it is."""
+    if by_quorum and not quorum.counts(published, required):
+        return Published()
+    sure = _all_required(published, required)
+    if not by_quorum and not published.voters <= sure:
+        return Published(published.voters & sure)
+    count = max(1, len(published.voters) - published.quorum)
+    wanted = Required(published.voters, count) if published.voters else BLOCKING
+    return None if required == wanted else wanted
+
+
+def _planned(obs: Observation, memory: SyncMemory, published: Published, move: Move, log: Log | None) -> Plan:
+    """A move as a step of the loop."""
+    sync = obs.cluster.sync
+    if move is None:
+        return Plan(memory, log=log)
+    if isinstance(move, Wait):
+        return Plan(memory, waiting=True, log=log)
+    if isinstance(move, Published):
+        return Plan(memory, WriteSync(obs.name, tuple(sorted(move.voters)), move.quorum, sync.revision), log=log)
+    if sync.revision is None or sync.revision != memory.proven:
+        # what the server requires may change only for a `/sync` that surely is what the view shows
+        same = tuple(sorted(published.voters))
+        return Plan(memory, WriteSync(obs.name, same, published.quorum, sync.revision), log=log)
+    text = _text(obs, move)
+    if memory.asked is not None and memory.asked[0] == text and obs.now < memory.asked[1] + RETRY_SECONDS:
+        return Plan(memory, waiting=True, log=log)  # the server has been told, and has not taken it (yet)
+    return Plan(memory, SetSyncNames(text), log=log)
+
+
+def _text(obs: Observation, required: Required) -> str | None:
+    """synchronous_standby_names for a requirement in the current mode."""
+    if not required.names:
+        return None
+    by_quorum = obs.dynamic.synchronous_mode == "quorum"
+    names = map(standby_name, required.names)
+    return standby_names(names, count=required.count, quorum=by_quorum, major=obs.server.server_version)
+
+
+# ------------------------------------------------------------------------------------------- before promotion
+
+
+def before_promotion(obs: Observation) -> Decision | None:
+    """What must stand in `/sync` and in the server before it is promoted. None: promote."""
+    if obs.dynamic.synchronous_mode == "off":
+        if not obs.cluster.sync.active:
+            return None
+        # if the mode is switched on again at once, `/sync` must not name standbys that commits do not wait for
+        return done(POSTPONED) if obs.answers.sync_done else ask(DeleteSync(obs.cluster.sync.revision), ReloadView())
+    if obs.answers.sync_done:
+        return done(POSTPONED)
+    sync, memory = obs.cluster.sync, obs.memory.sync
+    mine = sync.active and sync.leader == obs.name
+    if sync.active and not mine and memory.unproven:
+        return _forced(obs)
+    published, required = _taking_over(obs)
+    settled = (
+        mine
+        and sync.revision == memory.proven
+        and (frozenset(sync.voters), sync.quorum)
+        == (
+            published.voters,
+            published.quorum,
+        )
+    )
+    if not settled:
+        if sync.active and not mine and memory.raced != sync.revision:
+            # whom the former leader relied on in the end is not whom the election was about
+            return done(
+                POSTPONED,
+                released(obs),
+                reasons=(Reason("sync", "The /sync key has changed since the election, releasing the lock"),),
+            )
+        return ask(WriteSync(obs.name, tuple(sorted(published.voters)), published.quorum, sync.revision))
+    return _require(obs, required)
+
+
+def released(obs: Observation) -> Step:
+    """The release of the lock by a standby. If a timeline beyond its own was announced, the daemon before this one may
+    have told the server to promote: it is stopped first, as it would become a primary behind our back."""
+    told = (obs.cluster.status.announced or 0) > obs.server.timeline and not obs.memory.promoting_timeline
+    return Demote(release=True) if told else ReleaseLock(voluntary=True)
+
+
+def give_back(obs: Observation) -> tuple[Step, ...]:
+    """Before a member releases the lock because it could not be promoted: those who could lead before may lead again.
+    Only while its server is still the standby that it was then: a primary may have acknowledged commits."""
+    sync, memory, server = obs.cluster.sync, obs.memory.sync, obs.server
+    former = memory.former
+    if former is None or not former.sync.leader or sync.revision is None or sync.revision != memory.proven:
+        return ()
+    ordered = server.role in (Role.PRIMARY, Role.PROMOTED)
+    if ordered or server.in_recovery is not True or server.postmaster_start_time != former.server:
+        return ()
+    return (WriteSync(former.sync.leader, former.sync.voters, former.sync.quorum, sync.revision),)
+
+
+def never_led(obs: Observation) -> tuple[Step, ...]:
+    """The server has ended. If that was before it had become a primary, it has acknowledged nothing, and those who
+    could lead before may lead again: the former leader has every commit, and perhaps no promotion here can succeed.
+    Else what this member has replaced in `/sync` is of no interest any more."""
+    sync, memory, control = obs.cluster.sync, obs.memory.sync, obs.server.control
+    former = memory.former
+    if former is None or control is None or not control.state or obs.answers.sync_done:
+        return ()
+    if control.state not in _STANDBY:
+        return (remember(sync=replace(memory, former=None)),)
+    if not former.sync.leader or sync.revision is None or sync.revision != memory.proven:
+        return ()
+    return (WriteSync(former.sync.leader, former.sync.voters, former.sync.quorum, sync.revision),)
+
+
+def _forced(obs: Observation) -> Decision | None:
+    """A failover on request to a node that may lack acknowledged commits. They are lost when it is promoted, not
+    before: until then `/sync` names those who have them, and who take over if this promotion does not complete. The
+    server acknowledges nothing before `/sync` names this node as the leader, which `keep` sees to."""
+    return _require(obs, BLOCKING)
+
+
+def _require(obs: Observation, required: Required) -> Decision | None:
+    """The last thing before a promotion: the server, still a standby, knows whom its commits will wait for."""
+    text, memory = _text(obs, required), obs.memory.sync
+    if obs.server.synchronous_standby_names == (text or ""):
+        if text and sync_standbys.unread(obs) and not _waited_for_checkpointer(obs):
+            return done(DEAF)
+        if not (memory.mark or memory.absent):
+            return None
+        fresh = replace(memory, mark=None, absent={}, owing={}, silent_since={}, warned=False, asked=None, retry_at=0.0)
+        return ask(remember(sync=fresh))  # what was noticed of standbys belongs to an earlier time as the primary
+    if obs.answers.sync_set:
+        return done("Postponing promotion because PostgreSQL does not apply synchronous_standby_names")
+    return ask(SetSyncNames(text))
+
+
+def _postponed_for(obs: Observation) -> float:
+    return 0.0 if obs.memory.postponed_since is None else obs.now - obs.memory.postponed_since
+
+
+def _waited_for_checkpointer(obs: Observation) -> bool:
+    return _postponed_for(obs) >= obs.dynamic.timing.ttl / 2
+
+
+def next_standbys(obs: Observation) -> frozenset[str]:
+    """Return the running standbys that the first commits after a promotion wait for. One that does not connect is
+    given up after `sync_standbys.ABSENT_SECONDS`."""
+    running = [
+        m
+        for m in obs.cluster.members
+        if m.name != obs.name and m.running and m.role == Role.REPLICA and not m.diverged
+        if not (m.tags.nosync or m.tags.nostream or cascade.source(obs.cluster, m.name, m.tags))
+    ]
+    running.sort(key=lambda m: (m.tags.nofailover, m.collation_mismatch, -m.tags.sync_priority, m.name))
+    return frozenset(m.name for m in running[: obs.dynamic.synchronous_node_count])
+
+
+def _taking_over(obs: Observation) -> tuple[Published, Required]:
+    """Return what `/sync` must say and whom commits must wait for when this server is promoted."""
+    sync, dynamic = obs.cluster.sync, obs.dynamic
+    strict = dynamic.synchronous_mode_strict
+    if sync_standbys.unread(obs) and (not strict or _waited_for_checkpointer(obs)):
+        return Published(), BLOCKING if strict else Required()  # no standby is certain to get the first commits
+    if not strict and dynamic.synchronous_mode == "on" and not sync.quorum:
+        # Nothing depends on this requirement, so a server that does not apply it is promoted without.
+        names = obs.memory.sync.next_standbys if _postponed_for(obs) < WATCH_SECONDS else frozenset()
+        return Published(), Required(names, len(names))
+    me = next((v for v in (*sync.voters, sync.leader or "") if v.lower() == obs.name.lower()), obs.name)
+    former = sync.leader if sync.active and sync.leader != me else None
+    published, required = quorum.taken_over(Published(frozenset(sync.voters), sync.quorum), former, me)
+    return published, required if required.names or not strict else BLOCKING
+
+
+# ------------------------------------------------------------------------------------------- other moments
+
+
+def at_birth(obs: Observation) -> SetSyncNames | None:
+    """What a new cluster's server must require before it is published."""
+    if obs.dynamic.synchronous_mode == "off":
+        return None
+    text = _text(obs, BLOCKING) if obs.dynamic.synchronous_mode_strict else None
+    return None if obs.server.synchronous_standby_names == (text or "") else SetSyncNames(text)
+
+
+def names_on_standby(obs: Observation) -> str | None:
+    """Return the synchronous_standby_names of a standby. In strict mode it is never empty, so that commits wait from
+    the moment of a promotion, even if the checkpointer is too busy to read the configuration then."""
+    strict = obs.dynamic.synchronous_mode != "off" and obs.dynamic.synchronous_mode_strict
+    return _text(obs, BLOCKING) if strict else None
+
+
+def keep_on_standby(obs: Observation) -> tuple[Step, ...]:
+    """Set or remove that value on a running standby when the mode changes."""
+    server, wanted = obs.server, names_on_standby(obs)
+    if not server.in_recovery or obs.owner or obs.cluster.unlocked or obs.pause or obs.action is not None:
+        return ()
+    if wanted is not None:
+        return () if server.standbys_required else (SetSyncNames(wanted),)
+    obsolete = server.standbys_required and STRICT_SYNC_PLACEHOLDER in server.synchronous_standby_names
+    return (SetSyncNames(None),) if obsolete else ()
+
+
+def note_checkpointer(obs: Observation) -> tuple[Step, ...]:
+    """Remember that the checkpointer has read a non-empty synchronous_standby_names; see `sync_standbys.unread`."""
+    server = obs.server
+    if server.in_recovery is None or server.deaf:
+        return ()
+    read_by = server.postmaster_start_time if server.synchronous_standby_names else None
+    return () if read_by == obs.memory.names_read_by else (remember(names_read_by=read_by),)
+
+
+def must_leave(obs: Observation, view: Cluster) -> bool:
+    """Whether another node leads and counts on this one: it is to be asked for release before the server stops."""
+    other = view.leader_name not in (None, obs.name)
+    return obs.dynamic.synchronous_mode != "off" and other and view.sync.lists(obs.name)
+
+
+def stop_timeout(obs: Observation | None) -> float | None:
+    """Seconds that a fast stop may take before an immediate one follows; only where the standbys have all commits."""
+    if obs is None or obs.dynamic.synchronous_mode == "off" or obs.dynamic.primary_stop_timeout <= 0:
+        return None
+    return float(obs.dynamic.primary_stop_timeout)
+
+
+def checkpoint_timeout(obs: Observation | None) -> float:
+    """Return how long a demoted primary without clients may take for its shutdown checkpoint."""
+    return stop_timeout(obs) or _CHECKPOINT_SECONDS

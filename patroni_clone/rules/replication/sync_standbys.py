@@ -1,0 +1,257 @@
+"""Which standbys may acknowledge commits, in order of preference, and which of them have to be given up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Set
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.cluster import Member
+from ...domain.syncnames import parse_standby_names, standby_name
+from ...domain.tags import Tags
+from ..model import Observation
+from . import cascade, name_conflicts
+from .sync_memory import Mark, Owing, SyncMemory
+
+SETTLE_SECONDS = 0.1  # all processes of the server have read a new configuration by then
+ABSENT_SECONDS = 2.0  # a standby that counts may be gone for this long: a lost connection is often back at once
+SILENT_SECONDS = 1.0  # without a reply to WAL that it owes a confirmation for, a standby is asked by other means
+_FAR = 2**64
+_UNTAGGED = Tags()
+_COLUMNS = {"remote_apply": "replay_lsn", "remote_write": "write_lsn"}
+
+
+class Standby(Struct, frozen=True):
+    """A member that may acknowledge. `lsn` None: it counted until now and is away for a moment."""
+
+    name: str
+    lsn: int | None
+    state: str
+    priority: int
+    nofailover: bool
+    collation_mismatch: bool = False
+
+
+class Sender(Struct, frozen=True):
+    """A streaming standby: the position it has confirmed (None: none), its sync_state, seconds since its reply."""
+
+    lsn: int | None
+    state: str
+    age: float | None
+
+    def joined(self, other: Sender) -> Sender:
+        """Two connections of one name, of which the worse one counts."""
+        lsn = None if self.lsn is None or other.lsn is None else min(self.lsn, other.lsn)
+        ages = [age for age in (self.age, other.age) if age is not None]
+        return Sender(lsn, min(self.state, other.state), max(ages, default=None))
+
+
+_NOBODY = Sender(None, "", None)
+
+
+class Senders:
+    """pg_stat_replication by member: names compare as PostgreSQL compares them, without regard to case.
+
+    `kind`: sync_state of a standby that is required at the moment."""
+
+    def __init__(self, obs: Observation) -> None:
+        required = parse_standby_names(obs.server.synchronous_standby_names)
+        self.kind = "quorum" if required is not None and required.type == "quorum" else "sync"
+        column = _COLUMNS.get(obs.server.synchronous_commit, "flush_lsn")
+        self._rows: dict[str, Sender] = {}
+        ambiguous = {standby_name(name).lower() for name in name_conflicts.confirmed(obs)}
+        for row in obs.server.walsenders:
+            if row.state == "streaming" and row.application_name.lower() not in ambiguous:
+                name, lsn = row.application_name.lower(), getattr(row, column)
+                known, sender = self._rows.get(name), Sender(lsn, row.sync_state, row.reply_age_seconds)
+                self._rows[name] = sender if known is None else sender.joined(known)
+
+    def __contains__(self, name: str) -> bool:
+        return standby_name(name).lower() in self._rows
+
+    def __getitem__(self, name: str) -> Sender:
+        """An empty one for who does not stream."""
+        return self._rows.get(standby_name(name).lower(), _NOBODY)
+
+
+def canonical(obs: Observation, names: Iterable[str]) -> frozenset[str]:
+    """The names as the members spell them."""
+    spelled = obs.cluster.spelled
+    return frozenset([spelled.get(name.lower(), name) for name in names])
+
+
+def noticed(obs: Observation, senders: Senders, counting: Iterable[str]) -> SyncMemory:
+    """The memory with what this look adds. `counting`: names that are voters or required."""
+    memory = obs.memory.sync
+    absent = {n: memory.absent.get(n, obs.now) for n in sorted(counting) if not _present(obs, senders, n)}
+    mark, owing = _mark(obs), _owing(obs, senders)
+    if mark.flushed is not None and memory.absent.keys() - absent.keys():
+        mark = replace(mark, flushed=obs.server.flush_lsn)  # a standby that is back may have older data than before
+    silent = _silent_since(obs, owing, absent.keys())
+    if mark is memory.mark and (absent, owing, silent) == (memory.absent, memory.owing, memory.silent_since):
+        return memory
+    return replace(memory, mark=mark, absent=absent, owing=owing, silent_since=silent)
+
+
+def _silent_since(obs: Observation, owing: Mapping[str, Owing], absent: Set[str]) -> dict[str, float]:
+    """Return since when each silent standby has not replied. It stays silent if its connection ends meanwhile, because
+    the primary closes such a connection itself."""
+    silent = {name: since for name, since in obs.memory.sync.silent_since.items() if name in absent}
+    for name, debt in owing.items():
+        if debt.unanswered_since is not None or doubtful(debt, obs.now):
+            silent[name] = debt.since if debt.unanswered_since is None else debt.unanswered_since
+    return silent
+
+
+def _present(obs: Observation, senders: Senders, name: str) -> bool:
+    return senders[name].lsn is not None and name in obs.cluster.by_name
+
+
+def _mark(obs: Observation) -> Mark:
+    mark, server = obs.memory.sync.mark, obs.server
+    text, incarnation = server.synchronous_standby_names, server.postmaster_start_time or ""
+    if mark is None or (mark.text, mark.server) != (text, incarnation):
+        bound = mark is not None and mark.server == incarnation and bool(mark.text) and mark.flushed is not None
+        return Mark(text, incarnation, obs.now, bound=bound)
+    if mark.flushed is None and obs.now >= mark.since + SETTLE_SECONDS and (mark.bound or not unread(obs)):
+        return replace(mark, flushed=obs.server.flush_lsn)
+    return mark
+
+
+def unread(obs: Observation) -> bool:
+    """Return True if commits may not wait for a standby yet, because the checkpointer has not read the setting.
+
+    Only the change from an empty synchronous_standby_names to a non-empty one needs the checkpointer."""
+    return obs.server.deaf and obs.memory.names_read_by != obs.server.postmaster_start_time
+
+
+def _owing(obs: Observation, senders: Senders) -> Mapping[str, Owing]:
+    """Standbys that have not confirmed all WAL, since when, and whether they are silent."""
+    result: dict[str, Owing] = {}
+    for member in obs.cluster.members:
+        sender = senders[member.name]
+        lsn, age = sender.lsn, sender.age
+        if lsn is None or lsn >= obs.server.flush_lsn:
+            continue
+        before = obs.memory.sync.owing.get(member.name)
+        if before is None or before.lsn != lsn or _replied(before, age, obs.now):
+            result[member.name] = Owing(obs.now, lsn, age)
+            continue
+        answer = obs.answers.peers.get(member.name)
+        if answer is None or not doubtful(before, obs.now):
+            result[member.name] = before
+        elif answer.error:
+            result[member.name] = replace(before, silent=True)
+        else:
+            since = before.since if before.unanswered_since is None else before.unanswered_since
+            result[member.name] = Owing(obs.now, lsn, age, unanswered_since=since)
+    return result
+
+
+def _replied(before: Owing, age: float | None, now: float) -> bool:
+    """Whether there was a reply meanwhile: else its age would have grown by the time that has passed."""
+    return age is not None and before.age is not None and age - before.age < (now - before.since) / 2
+
+
+def doubtful(owing: Owing | None, now: float) -> bool:
+    """Whether the standby has said nothing for so long that something else has to be asked."""
+    return owing is not None and (owing.silent or now >= owing.since + SILENT_SECONDS)
+
+
+def to_probe(obs: Observation, memory: SyncMemory, counting: Iterable[str]) -> tuple[Member, ...]:
+    """Members whose daemons are to be asked because their servers are silent."""
+    return (
+        ()
+        if not memory.owing
+        else tuple(
+            m
+            for m in obs.cluster.members
+            if m.name in counting and m.api_url and m.name not in obs.answers.peers
+            if doubtful(memory.owing.get(m.name), obs.now) and not memory.owing[m.name].silent
+        )
+    )
+
+
+def candidates(obs: Observation, senders: Senders, memory: SyncMemory, counted: Set[str]) -> list[Standby]:
+    """Return the standbys that may confirm commits, best first. `counted` has the names in `/sync` or required.
+
+    A silent standby stays for `synchronous_standby_timeout` if no other one can replace it. It may be the primary that
+    is cut off, and what the primary acknowledged alone would prevent a failover."""
+    found: list[Standby] = []
+    silent: list[Standby] = []
+    for name in sorted(obs.cluster.by_name.keys() | counted):
+        if name in memory.absent:
+            lsn, state = None, senders.kind
+            away = obs.now >= memory.absent[name] + ABSENT_SECONDS
+        else:
+            sender = senders[name]
+            lsn, state = sender.lsn, sender.state
+            away = lsn is None or _hopeless(memory.owing.get(name), name in counted, obs.now)
+        if (away and not _still_awaited(obs, memory, name)) or name.lower() == obs.name.lower():
+            continue
+        member = obs.cluster.by_name.get(name)
+        if member is None or _willing(obs, member, senders):
+            tags = _UNTAGGED if member is None else member.tags
+            mismatch = member is not None and member.collation_mismatch
+            standby = Standby(name, lsn, state, tags.sync_priority, tags.nofailover, mismatch)
+            (silent if away else found).append(standby)
+    found = _near(obs, sorted(found, key=_worth, reverse=True))
+    return found if len(found) >= obs.dynamic.synchronous_node_count else found + silent
+
+
+def _still_awaited(obs: Observation, memory: SyncMemory, name: str) -> bool:
+    since, timeout = memory.silent_since.get(name), obs.dynamic.seconds(obs.dynamic.synchronous_standby_timeout)
+    return since is not None and obs.cluster.sync.lists(name) and obs.now < since + timeout
+
+
+def _worth(standby: Standby) -> tuple[bool, bool, int, str, int]:
+    lsn = _FAR if standby.lsn is None else standby.lsn
+    return not standby.nofailover, not standby.collation_mismatch, standby.priority, standby.state, lsn
+
+
+def _hopeless(owing: Owing | None, counts: bool, now: float) -> bool:
+    """Silent; one that does not count yet is not worth a probe."""
+    return owing is not None and (owing.silent or (not counts and doubtful(owing, now)))
+
+
+def _willing(obs: Observation, member: Member, senders: Senders) -> bool:
+    """Running, allowed to be synchronous, and meant to stream from me rather than from another standby of mine."""
+    if not member.running or member.tags.nosync or member.tags.nostream:
+        return False
+    if cascade.in_circle(obs.cluster, member.name, member.tags):
+        return True
+    seen, source = {member.name}, member.tags.replicatefrom
+    while source and source not in seen:
+        upstream = obs.cluster.member(source)
+        if upstream is None or upstream.name == obs.name:
+            return True
+        if upstream.name in senders:
+            return False
+        seen.add(source)
+        source = upstream.tags.replicatefrom
+    return True
+
+
+def _near(obs: Observation, found: list[Standby]) -> list[Standby]:
+    """Without those that lag more than maximum_lag_on_syncnode behind the best one (a single one: behind me)."""
+    limit = obs.dynamic.maximum_lag_on_syncnode
+    if limit <= 0:
+        return found
+    known = [s.lsn for s in found if s.lsn is not None]
+    best = max(known, default=0) if len(found) > 1 else obs.server.flush_lsn
+    return [s for s in found if s.lsn is None or best - s.lsn <= limit]
+
+
+def confirms(senders: Senders, memory: SyncMemory, name: str, now: float) -> bool:
+    """Whether commits can count on this standby at the moment."""
+    return senders[name].lsn is not None and not doubtful(memory.owing.get(name), now)
+
+
+def confirmed(senders: Senders, memory: SyncMemory, names: Iterable[str]) -> frozenset[str]:
+    """Those that are required, and have all WAL from before the requirement in force came into force."""
+    flushed = memory.mark.flushed if memory.mark else None
+    if flushed is None:
+        return frozenset()
+    have = [(name, senders[name]) for name in names]
+    return frozenset([n for n, s in have if s.state == senders.kind and s.lsn is not None and s.lsn >= flushed])

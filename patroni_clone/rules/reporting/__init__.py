@@ -1,0 +1,1 @@
+"""The functions that derive what a member publishes and logs."""

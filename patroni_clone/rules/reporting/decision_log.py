@@ -1,0 +1,121 @@
+"""What a decision changes and what led to it, in sentences for the journal and for replay.
+
+The reasons of a decision are lines of the log, too. These are not: the log tells such things when they are done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from ...domain.model import DataDir
+from .. import steps as s
+from ..model import Observation
+
+
+def account(obs: Observation, decision: s.Decision) -> tuple[s.Reason, ...]:
+    """Extra reasons for the journal: what the steps of the decision change, and what keeps the member from its work."""
+    found = [_SENTENCES[type(step)](step, obs) for step in decision.steps if type(step) in _SENTENCES]
+    if decision.message is not None:
+        found.append(_trouble(obs))
+    return tuple(dict.fromkeys(reason for reason in found if reason is not None))
+
+
+def _trouble(obs: Observation) -> s.Reason | None:
+    """What keeps this member from its work."""
+    if obs.dcs_error is not None:
+        return s.Reason("store", f"DCS does not answer: {obs.dcs_error}")
+    return None if obs.server.running or obs.action is not None else _server(obs)
+
+
+def _server(obs: Observation) -> s.Reason:
+    if obs.server.data_dir is not DataDir.PRESENT:
+        return s.Reason("data directory", f"the data directory is {obs.server.data_dir.value}")
+    return s.Reason("server", f"PostgreSQL is {obs.server.state}, its role {obs.server.role}")
+
+
+def _logged(step: s.Log, _: Observation) -> s.Reason:
+    return s.Reason("log", step.text)
+
+
+def _fatal(step: s.Fatal, _: Observation) -> s.Reason:
+    return s.Reason("fatal", step.text)
+
+
+def _requested(_: s.Step, obs: Observation) -> s.Reason | None:
+    """Who was to take over from whom."""
+    request = obs.cluster.failover
+    if request is None or request.empty:
+        return None
+    source = f" from {request.leader}" if request.leader else ""
+    at = f" for {request.scheduled_at.isoformat()}" if request.scheduled_at else ""
+    kind, target = "switchover" if request.leader else "failover", request.candidate or "any member"
+    return s.Reason("request", f"a {kind}{source} to {target} was requested{at}", request.candidate or "")
+
+
+def _begun(step: s.Begin, obs: Observation) -> s.Reason | None:
+    """What was found that calls for a long action."""
+    if isinstance(step.procedure, s.GiveWay):
+        return None  # the decision itself says why
+    return _requested(step, obs) if isinstance(step.procedure, s.GracefulDemote) else _server(obs)
+
+
+def _demoted(_: s.Demote, obs: Observation) -> s.Reason:
+    leader = obs.cluster.leader_name
+    return s.Reason("lock", f"the leader key names {leader or 'nobody'}", leader or "")
+
+
+def _announced(step: s.AnnouncePromotion, _: Observation) -> s.Reason:
+    return s.Reason("timeline", f"the promotion will start timeline {step.timeline}", value=step.timeline)
+
+
+def _followed(step: s.FollowInPlace, obs: Observation) -> s.Reason:
+    name, leader = step.upstream.name if step.upstream else "nobody", obs.cluster.leader_name
+    return s.Reason("upstream", f"this member will stream from {name}{', the leader' if name == leader else ''}", name)
+
+
+def _published(step: s.WriteSync, obs: Observation) -> s.Reason:
+    before, voters = obs.cluster.sync, _listed(step.voters)
+    votes = f" with {step.quorum} votes of others" if step.quorum else ""
+    text = f"{voters} can take over{votes} without losing a commit"
+    if before.active and _listed(before.voters) != voters:
+        text += f", instead of {_listed(before.voters)}"
+    return s.Reason("sync", f"{text} ({_streaming(obs)})", ", ".join(step.voters))
+
+
+def _required(step: s.SetSyncNames, obs: Observation) -> s.Reason:
+    now, before = step.value or "no standby", obs.server.synchronous_standby_names or "none"
+    return s.Reason("sync", f"commits will wait for {now}, instead of {before} ({_streaming(obs)})")
+
+
+def _streaming(obs: Observation) -> str:
+    return f"streaming: {_listed(w.application_name for w in obs.server.walsenders if w.state == 'streaming')}"
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(sorted(names)) or "nobody"
+
+
+def _because(test: str, text: str) -> Callable[[s.Step, Observation], s.Reason]:
+    return lambda step, obs: s.Reason(test, text)
+
+
+_SENTENCES: Mapping[type[s.Step], Callable[[Any, Observation], s.Reason | None]] = {
+    s.Log: _logged,
+    s.Fatal: _fatal,
+    s.ClearFailover: _requested,
+    s.Begin: _begun,
+    s.Demote: _demoted,
+    s.AnnouncePromotion: _announced,
+    s.FollowInPlace: _followed,
+    s.WriteSync: _published,
+    s.SetSyncNames: _required,
+    s.Detach: _because("quorum", "the winner of the election has asked this standby to leave the former primary"),
+    s.DeleteSync: _because("sync", "synchronous_mode is off"),
+    s.StartCheckpoint: _because(
+        "checkpoint", "promoted just now: a standby that must rewind waits for this checkpoint"
+    ),
+    s.FinishBootstrap: _because("bootstrap", "the new server is ready for clients"),
+    s.ResumeServer: _because("able", "the postmaster was stopped by a signal: its processes get SIGCONT"),
+    s.ResumeReplay: _because("replay", "replay is paused, and a standby must keep up"),
+}

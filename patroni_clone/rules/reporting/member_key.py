@@ -1,0 +1,117 @@
+"""The member key: what this member publishes about itself."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import Struct
+
+from ... import __version__
+from ...domain.health import Trouble
+from ...domain.model import PendingChange, PgState, Role
+from .. import upgrade
+from ..health import assessment
+from ..model import Checkpoint, Observation
+from ..startup import divergence
+
+_WITH_POSITION = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
+
+
+class Identity(Struct, frozen=True):
+    """Addresses of this node as others reach it, and what its daemon has to report."""
+
+    conn_url: str
+    api_url: str
+    proxy_url: str | None = None
+    remarks: tuple[str, ...] = ()
+    """What the daemon has refused or failed to do."""
+
+
+def pending_restart(changes: dict[str, PendingChange] | Any) -> dict[str, dict[str, str]]:
+    """Parameters waiting for a restart as they are published."""
+    return {name: {"old_value": c.old_value, "new_value": c.new_value} for name, c in changes.items()}
+
+
+def record(obs: Observation, identity: Identity) -> dict[str, Any]:
+    """Content of the member key."""
+    server = obs.server
+    data: dict[str, Any] = {
+        "conn_url": identity.conn_url,
+        "api_url": identity.api_url,
+        "state": str(server.state),
+        "role": str(server.role),
+        "version": __version__,
+    }
+    if identity.proxy_url:
+        data["proxy_url"] = identity.proxy_url
+    if identity.remarks:
+        data["remarks"] = list(identity.remarks)
+    # also without the lock: in the moment in which it takes that, others see the key from before
+    if server.role in (Role.PRIMARY, Role.PROMOTED) and obs.memory.checkpoint is not Checkpoint.DONE:
+        data["checkpoint_after_promote"] = False
+    if obs.memory.leaving:
+        data["leaving"] = True
+    if divergence.departed(obs):
+        data["diverged"] = True
+    if server.collation_mismatch:
+        data["collation_mismatch"] = True
+    tags = obs.tags.published()
+    if obs.memory.leaving_sync:
+        tags = {**tags, "nosync": True, "sync_priority": 0}
+    if tags:
+        data["tags"] = tags
+    if server.pending_restart:
+        data["pending_restart"] = True
+        data["pending_restart_reason"] = pending_restart(server.pending_restart)
+    if server.outdated:
+        data["server_version"], data["installed_version"] = server.server_version, server.installed_version
+    if outdated := upgrade.step(obs):
+        data["upgrade"] = outdated
+    if obs.scheduled_restart:
+        data["scheduled_restart"] = obs.scheduled_restart.published(with_start_time=True)
+    idle = obs.action is None or obs.action.is_promote
+    if idle and server.state in _WITH_POSITION and server.in_recovery is not None:
+        _add_position(data, obs)
+    if server.progress:
+        data["progress"] = server.progress.published()
+    if obs.pause:
+        data["pause"] = True
+    _add_trouble(data, obs)
+    return data
+
+
+def _add_trouble(data: dict[str, Any], obs: Observation) -> None:
+    """Nothing while the server can serve and has not crashed. `unable_at` and the like are times of this machine's
+    clock; a later daemon of this member reads `crashes` and `gave_way`."""
+    health, wall = obs.memory.health, obs.wall.timestamp()
+    if health.proof is not None and health.since is not None:
+        trouble: dict[str, Any] = {"why": health.why, "since": round(wall - (obs.now - health.since))}
+        if not health.unable and health.unable_at is not None:
+            trouble["unable_at"] = round(wall - (obs.now - health.unable_at))
+            if health.trouble is Trouble.SILENT:
+                trouble["late"] = True  # perhaps only slow
+        if health.no_room:
+            trouble["room"] = True
+        if obs.owner and obs.memory.outlook.text:
+            trouble["outlook"] = obs.memory.outlook.text
+        data["unable" if health.unable else "doubtful"] = trouble
+    seen = assessment.crashes(obs)
+    if seen:
+        data["crashes"] = list(seen)
+    gave_way = assessment.gave_way(obs)
+    if 0 <= wall - gave_way < assessment.STAND_BACK_SECONDS:
+        data["gave_way"] = int(gave_way)  # rounded up, it would be in the future for a moment, and not count
+
+
+def _add_position(data: dict[str, Any], obs: Observation) -> None:
+    server = obs.server
+    data["xlog_location"] = server.position
+    if server.in_recovery:
+        if server.receive_lsn:
+            data["receive_lsn"] = server.receive_lsn
+        if server.replay_lsn:
+            data["replay_lsn"] = server.replay_lsn
+        if server.replication_state:
+            data["replication_state"] = server.replication_state
+    if server.timeline:
+        data["timeline"] = server.timeline

@@ -1,0 +1,95 @@
+"""What the leader publishes in `/status`, and which slots it keeps for absent members."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from ...domain.cluster import CleanStop, Followed, Status
+from ...domain.model import Role
+from ...domain.values import slot_name
+from ..model import Observation
+from ..remote_cluster import demotion, remote
+
+
+def slots_seen(obs: Observation) -> Mapping[str, float]:
+    """When the slot of each member was last wanted: by a living member key, or on a standby by the leader, which tells
+    whose it retains, and whose no longer. So a new leader gives everybody the whole time again. Where nothing tells,
+    perhaps because the store was emptied, the slots that are here were wanted when the daemon started.
+    """
+    ttl = obs.dynamic.member_slots_ttl
+    if not ttl:
+        return {}
+    known, retained = obs.memory.slots_seen, obs.cluster.status.retain_slots
+    away = obs.now - known.get(slot_name(obs.name), obs.now)
+    if away > obs.dynamic.timing.ttl:  # the store was, and not the members
+        known = {name: at + away for name, at in known.items()}
+    if retained is None:
+        found = [slot.name for slot in obs.server.slots.values() if slot.type == "physical"]
+        known = {**dict.fromkeys(found, obs.memory.started_at), **known}
+    elif obs.owner and known:
+        retained = None  # it is what this node has written
+    elif not obs.cluster.unlocked:
+        known = {name: at for name, at in known.items() if name in retained}  # the leader has given up the others
+    seen = {name: at for name, at in known.items() if obs.now - at < ttl}
+    names = [slot_name(m.name) for m in obs.cluster.members if not m.tags.nostream]
+    seen.update(dict.fromkeys([*names, *(retained or ()), slot_name(obs.name)], obs.now))
+    for name in obs.dynamic.slots:
+        seen.pop(name, None)
+    return seen
+
+
+def expired(obs: Observation, seen: Mapping[str, float]) -> list[str]:
+    """Slots of absent members that are not kept any longer, `seen` being the present `slots_seen`."""
+    return sorted(obs.memory.slots_seen.keys() - seen.keys() - obs.dynamic.slots.keys())
+
+
+def publishable(obs: Observation) -> Status | None:
+    """Position and slots of this server; None when the position is not known."""
+    server = obs.server
+    position = server.position
+    if not position or server.in_recovery is None:
+        return None
+    keep_all = obs.dynamic.member_slots_ttl > 0
+    positions: dict[str, int] = {}
+    for slot in server.slots.values():
+        lsn = slot.confirmed_flush_lsn if slot.type == "logical" else slot.restart_lsn
+        if lsn is not None and (keep_all or slot.name in obs.dynamic.slots):
+            positions[slot.name] = lsn
+    if positions or keep_all:
+        positions[slot_name(obs.name)] = position
+    retained, stop = tuple(sorted(slots_seen(obs))), _clean_stop(obs)
+    followed, demoted = _followed(obs), demotion.publishable(obs)
+    return Status(_optime(obs), positions, retained, clean_stop=stop, followed=followed, demotion=demoted)
+
+
+def _optime(obs: Observation) -> int:
+    """The position that a successor is measured by. A standby on a timeline that has ended does not raise it: if it is
+    lost before its promotion, the member with the newest timeline would lag, and all others would wait for that one."""
+    server = obs.server
+    ended = server.in_recovery and not remote.configured(obs) and 0 < server.timeline < obs.cluster.timeline
+    return min(server.position, obs.cluster.status.optime or server.position) if ended else server.position
+
+
+def _followed(obs: Observation) -> Followed | None:
+    """How far this member has followed the remote server, if it certainly does; None: what is known stays."""
+    server, last = obs.server, obs.cluster.status.followed
+    if server.in_recovery is False and last is not None and 0 < server.timeline_begun < last.position:
+        return replace(last, position=server.timeline_begun)  # it was promoted by hand, and has not announced that
+    if not (remote.configured(obs) and server.in_recovery and server.receiving and server.timeline):
+        return None
+    if server.role is not Role.STANDBY_LEADER:
+        return None  # it has just taken the lock, and may still stream this site's own WAL from another member
+    return Followed(server.timeline, server.replay_lsn, server.timeline_begun)
+
+
+def _clean_stop(obs: Observation) -> CleanStop | None:
+    """Where the last leader stopped counts until this one is a primary, or has followed a remote server to another
+    timeline: should it be gone before, its successor needs the same WAL. One from a time when this standby cluster was
+    a primary one does not count: its members may be gone."""
+    if remote.configured(obs) and obs.server.receiving:
+        return None
+    stop = obs.cluster.status.clean_stop
+    over = stop is None or obs.server.in_recovery is False or obs.server.timeline > stop.timeline
+    return None if over else stop

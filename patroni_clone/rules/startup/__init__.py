@@ -1,0 +1,1 @@
+"""The rules that create, recover, rewind and start a server."""

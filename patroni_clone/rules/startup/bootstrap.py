@@ -1,0 +1,279 @@
+"""From nothing: winning the right to create the cluster, finishing it, and joining an existing one."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Member, primary_role, valid_system_identifier
+from ...domain.model import DataDir, PgState, Role, Unfinished
+from .. import upgrade
+from ..failover import clean_stop
+from ..model import Checkpoint, Observation, PostBootstrap, upstream_of
+from ..remote_cluster import remote, standby_cluster
+from ..replication import sync
+from ..steps import (
+    AbandonBootstrap,
+    ActivateWatchdog,
+    AfterBootstrap,
+    Begin,
+    Bootstrap,
+    Clone,
+    Decision,
+    DropInitialize,
+    FailBootstrap,
+    FinishBootstrap,
+    Log,
+    Reason,
+    ReleaseLock,
+    SetRole,
+    SetState,
+    Step,
+    StopNow,
+    WatchdogOff,
+    WinInitialize,
+    ask,
+    done,
+    remember,
+)
+
+_IDLE = (PgState.STOPPED, "unknown")
+_CREATING = (PgState.INITDB, PgState.CUSTOM_BOOTSTRAP, PgState.BOOTSTRAP_STARTING)
+
+
+def _trusted(obs: Observation) -> bool:
+    """Whether this member may take over because `/sync` says that it has what was acknowledged."""
+    return obs.dynamic.synchronous_mode != "off" and obs.cluster.sync.lists(obs.name, with_leader=True)
+
+
+def clone_sources(obs: Observation) -> list[Member]:
+    """Members tagged `clonefrom` that can serve a base backup instead of the leader. None while `/sync` lists this
+    member: it may take over, so it must have every acknowledged commit, and only the leader certainly has. Nor one that
+    does not have the cluster's major version yet, or gets no WAL: a copy of it might never catch up."""
+    if _trusted(obs):
+        return []
+    return [
+        m
+        for m in obs.cluster.members
+        if m.tags.clonefrom and m.conn_kwargs and m.running and not m.upgrade and _gets_wal(m)
+        if m.name not in (obs.name, obs.cluster.leader_name)
+    ]
+
+
+def _gets_wal(member: Member) -> bool:
+    """As far as it tells, which Patroni before 3.0.4 does not. With an archive at hand a standby always recovers
+    from that, also if it lacks the next segment; with the tag `nostream` there is nothing else."""
+    old = member.version is not None and member.version < (3, 0, 4)
+    return old or member.replication_state == "streaming" or (member.tags.nostream and bool(member.replication_state))
+
+
+def missing_data(obs: Observation) -> Decision:
+    """The data directory is empty or cannot be read."""
+    server = obs.server
+    steps: list[Step] = []
+    empty = server.data_dir is DataDir.EMPTY
+    role = Role.UNINITIALIZED if empty else Role.DEMOTED  # the others wait for data that cannot be read just now
+    if server.role is not role:
+        steps.append(SetRole(role))
+    if server.postmaster_alive:
+        if obs.answers.stopped is None:
+            return ask(*steps, StopNow())
+        if not obs.answers.stopped:
+            return done("the data directory is gone, but its PostgreSQL still runs: not replacing the directory yet")
+        steps.append(WatchdogOff())
+    if obs.owner:
+        what = "data dir empty" if empty else "data dir not accessible"
+        return done(
+            f"released leader key voluntarily as {what} and currently leader", *steps, ReleaseLock(voluntary=True)
+        )
+    if not empty:
+        return done(f"data directory is not accessible: {server.data_dir_error}", *steps)
+    if obs.pause:
+        return done("running with empty data directory", *steps)
+    decision = create(obs)
+    return replace(decision, steps=(*steps, *decision.steps))
+
+
+def create(obs: Observation) -> Decision:
+    """Fill the empty data directory in the way that fits the cluster."""
+    leader = obs.cluster.leader_member
+    if leader is not None:
+        sources = clone_sources(obs)
+        if sources:
+            # members start in any order: spread the load by name instead of by chance, so that a replay is a replay
+            source = sources[sum(obs.name.encode()) % len(sources)]
+            label = f"replica '{source.name}'"
+        elif leader.conn_kwargs:
+            source, label = leader, f"leader '{leader.name}'"
+        else:
+            return done(_waiting(obs))
+        return done(
+            f"trying to bootstrap from {label}",
+            Begin(f"bootstrap from {label}", _clone(obs, source, f"from {label}")),
+        )
+    if _all_lost(obs):
+        name, copy = "bootstrap from the remote member", Clone(remote.member(obs), "from the remote member")
+        return done(f"trying to {name}", Begin(name, copy))
+    if left_by_us(obs) and obs.memory.orphan:
+        return _begin_anew(obs, *obs.memory.orphan)
+    if obs.cluster.initialize is None and not obs.tags.nofailover and obs.options.has_bootstrap_section:
+        if lost := _keys_lost(obs):
+            return done(_waiting(obs), reasons=(lost,))
+        if remote.configured(obs):
+            return standby_cluster.create(obs)
+        if obs.answers.acquired is None:
+            return ask(WinInitialize())
+        if not obs.answers.acquired:
+            return done("failed to acquire initialize lock")
+        return done(
+            "trying to bootstrap a new cluster",
+            SetState(PgState.INITDB),
+            remember(bootstrapping=True, post_bootstrap=PostBootstrap.NOT_BEGUN),
+            Begin("bootstrap", Bootstrap()),
+        )
+    without = obs.options.can_create_replica_without_leader and not upgrade.only_by_basebackup(obs)
+    if without and obs.cluster.initialize != "":
+        if _trusted(obs):
+            text = (
+                "Not created from the archive, which may lack acknowledged commits: /sync lists this member, so it "
+                "would take over. If nobody has them any more, switch synchronous_mode off until there is a leader"
+            )
+            return done(_waiting(obs), reasons=(Reason("sync", text, warning=True),))
+        message = "trying to bootstrap (without leader)"
+        return done(message, Begin("bootstrap (without leader)", Clone(None, "(without leader)")))
+    return done(_waiting(obs))
+
+
+def _all_lost(obs: Observation) -> bool:
+    """Whether nobody in this standby cluster has led for some minutes, as where no member has data that can follow the
+    remote server. That has them all. After a boot the volumes may only be mounted late."""
+    follows = remote.configured(obs) and bool(remote.member(obs).conn_kwargs)
+    return clean_stop.volumes_awaited(obs) and follows and obs.cluster.initialized and not obs.tags.nofailover
+
+
+def _clone(obs: Observation, source: Member, label: str) -> Clone:
+    return Clone(remote.clone_source(obs, upstream_of(source)), label, upgrade.only_by_basebackup(obs))
+
+
+def _keys_lost(obs: Observation) -> Reason | None:
+    """The cluster has existed, and the store has no trace of it: members with its data come first."""
+    ttl, since = obs.dynamic.timing.ttl, obs.memory.unlocked_since
+    existed = obs.memory.identified or bool(obs.memory.fellows) or obs.server.unfinished is Unfinished.COPY
+    if not existed or since is None or obs.now >= since + ttl:
+        return None
+    text = f"the store has lost the keys of this cluster: creating a new one only if no member leads within {ttl} s"
+    return Reason("initialize key", text, value=round(obs.now - since), limit=ttl)
+
+
+def _begin_anew(obs: Observation, revision: int, since: float) -> Decision:
+    """The empty initialize key is left over from this member. That is certain of the first one that is found beside
+    half a bootstrap; the creator of any other may be back in a moment, or say only now that it is one."""
+    ttl = obs.dynamic.timing.ttl
+    certain = obs.server.unfinished is Unfinished.BOOTSTRAP and not obs.memory.begun_anew
+    if not certain and obs.now < since + ttl:
+        text = f"the initialize key may be left over from this member: removing it after {ttl} s without a bootstrap"
+        return done(_waiting(obs), reasons=(Reason("initialize key", text, limit=ttl),))
+    text = "this member left the initialize key behind when its bootstrap was interrupted: removing the key"
+    begun = remember(begun_anew=True)
+    return done("starting the interrupted bootstrap again", Log(text, "warning"), begun, DropInitialize(revision))
+
+
+def left_by_us(obs: Observation) -> bool:
+    """Whether the empty initialize key may be what this member has left (its daemon was killed, or was never told that
+    it had won), while no other member is seen to be creating the cluster."""
+    if obs.cluster.initialize != "" or obs.server.unfinished not in (Unfinished.BOOTSTRAP, Unfinished.KEY):
+        return False
+    others = [m for m in obs.cluster.members if m.name != obs.name]
+    return all(m.role in (None, Role.UNINITIALIZED) and m.state in _IDLE for m in others)
+
+
+def founded_here(obs: Observation) -> bool:
+    """Whether this standby has the data with which this member has created the cluster, and the store knows nothing of
+    them: the daemon was killed before, or the store did not take the initialize key."""
+    return left_by_us(obs)
+
+
+def awaited(obs: Observation) -> Decision | None:
+    """A stopped server with data of its own, while another member creates the cluster. A running primary does not wait:
+    it takes the lock, and what is being created is given up."""
+    others = [m for m in obs.cluster.members if m.name != obs.name]
+    creating = [m.name for m in others if m.state in _CREATING or (m.running and primary_role(m.role or ""))]
+    if obs.cluster.initialize != "" or obs.server.postmaster_alive or not creating:
+        return None
+    return done(
+        f"{' and '.join(creating)} creates the cluster: waiting to see whether the data directory belongs to it"
+    )
+
+
+def _waiting(obs: Observation) -> str:
+    return f"waiting for {'standby_leader' if remote.configured(obs) else 'leader'} to bootstrap"
+
+
+def finish(obs: Observation) -> Decision:
+    """The data directory I created: end the bootstrap or give it up."""
+    server, state = obs.server, obs.memory.post_bootstrap
+    if _in_the_store(obs):
+        return ask(remember(bootstrapping=False, post_bootstrap=PostBootstrap.NOT_BEGUN, identified=True))
+    if _outrun(obs):
+        who = obs.cluster.leader_name or "somebody else"
+        text = f"{who} already leads with data of this cluster: moving the new data directory aside"
+        return done(
+            "cancelled the bootstrap because the cluster exists already", Log(text, "error"), AbandonBootstrap()
+        )
+    if not server.postmaster_alive or state in (PostBootstrap.FAILED, PostBootstrap.RUNNING):
+        # what still is `RUNNING` although no action is in progress has met something unexpected
+        log = Log("removing initialize key after failed attempt to bootstrap the cluster", "error")
+        return done("failed to bootstrap the cluster", log, FailBootstrap())
+    if state is PostBootstrap.NOT_BEGUN:
+        if server.in_recovery is not False:
+            return done("waiting for end of recovery after bootstrap", reasons=_why_in_recovery(obs))
+        message = "running post_bootstrap"
+        return done(
+            message,
+            SetRole(Role.PRIMARY),
+            remember(post_bootstrap=PostBootstrap.RUNNING),
+            Begin("post_bootstrap", AfterBootstrap()),
+        )
+    if obs.answers.watchdog is None and not obs.pause and server.role is not Role.STANDBY_LEADER:
+        return ask(ActivateWatchdog())
+    if obs.answers.watchdog is False:
+        log = Log("Cancelling bootstrap because watchdog activation failed", "error")
+        return done("failed to bootstrap the cluster", log, FailBootstrap())
+    born = sync.at_birth(obs)
+    if born is not None:
+        if obs.answers.sync_set or obs.answers.sync_done:  # done is also said of a step that has failed
+            return done("PostgreSQL does not apply synchronous_standby_names yet: the new cluster is not published")
+        return ask(born)
+    if obs.answers.acquired is None:
+        return ask(FinishBootstrap())
+    if not obs.answers.acquired:
+        return done("could not take the lock of the new cluster, trying again in the next cycle")
+    return done(
+        "initialized a new cluster",
+        remember(bootstrapping=False, post_bootstrap=PostBootstrap.NOT_BEGUN, checkpoint=Checkpoint.UNKNOWN),
+    )
+
+
+def _why_in_recovery(obs: Observation) -> tuple[Reason, ...]:
+    if obs.server.replay_paused:
+        text = "recovery is paused: SELECT pg_wal_replay_resume() continues it, or promotes the server at its target"
+    elif obs.server.error:
+        text = f"the daemon cannot query PostgreSQL: {obs.server.error}"
+    else:
+        return ()
+    return (Reason("bootstrap", text),)
+
+
+def _in_the_store(obs: Observation) -> bool:
+    """Whether the server has gone, or may not lead, when others know of the cluster already, because the answer to the
+    taking of its lock was lost: its data may hold commits, and are treated like those of any member."""
+    mine = obs.server.system_identifier
+    known = obs.owner or (valid_system_identifier(mine) and obs.cluster.initialize == mine)
+    ended = not obs.server.postmaster_alive or obs.answers.watchdog is False
+    return known and ended and obs.memory.post_bootstrap is PostBootstrap.DONE
+
+
+def _outrun(obs: Observation) -> bool:
+    """Whether another member that has data of this cluster took the lock first, as after the store was wiped."""
+    theirs, mine = obs.cluster.initialize, obs.server.system_identifier
+    other = obs.cluster.initialized and valid_system_identifier(mine) and theirs != mine
+    return other or obs.cluster.leader_name not in (None, obs.name)

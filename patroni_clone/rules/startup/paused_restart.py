@@ -1,0 +1,67 @@
+"""The role in which `patronictl restart` starts a stopped primary while the cluster is paused.
+
+No member is promoted or demoted while paused. A primary that starts as a standby therefore leaves the cluster without a
+primary, and one that starts as a primary after it was replaced causes a split brain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, primary_role
+from ...domain.model import PeerAnswer, Role
+from ...domain.syncnames import standby_name, standby_names
+from ...domain.values import parse_int
+from ..failover import history
+from ..model import Observation, Rewind
+
+_PRIMARY_STATES = ("shut down", "shutting down", "in production", "in crash recovery")
+_TIMELINE_LABELS = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
+"""Until the first checkpoint after a promotion, only the second one shows the new timeline."""
+
+
+def applies(obs: Observation) -> bool:
+    """Return True if the cluster is paused and this member's server is stopped and last ran as a primary."""
+    server = obs.server
+    was_primary = server.control is not None and server.control.state in _PRIMARY_STATES
+    return obs.pause and not server.postmaster_alive and was_primary and server.role in (Role.PRIMARY, Role.DEMOTED)
+
+
+def reason_for_standby(obs: Observation, answers: Iterable[PeerAnswer]) -> str:
+    """Return why the server must start as a standby, or '' if it may start as the primary.
+
+    `answers` are those of the other members.
+    """
+    cluster, labels = obs.cluster, obs.server.control.labels if obs.server.control else {}
+    timeline = max(parse_int(labels.get(label, "")) or 0 for label in _TIMELINE_LABELS)
+    if obs.dynamic.standby_cluster is not None:
+        return "this is a standby cluster"
+    if cluster.leader_name not in (None, obs.name):
+        return f"{cluster.leader_name} holds the leader lock"
+    if obs.memory.rewind is Rewind.FOREIGN:
+        return "its WAL has diverged from the cluster's"
+    request = cluster.failover
+    if request is not None and request.scheduled_at is None and request.candidate not in (None, obs.name):
+        return f"a failover to {request.candidate} is in progress"
+    if obs.sync_active and cluster.sync.leader != obs.name:
+        return f"{cluster.sync.leader} was the last primary"
+    newest = history.newest(cluster)
+    for answer in answers:
+        member = cluster.member(answer.name)
+        published = member is not None and member.running and primary_role(member.role or "")
+        if published if answer.error else not answer.in_recovery:
+            return f"{answer.name} is running as a primary"
+        newest = max(newest, 0 if answer.error else answer.timeline)
+    return f"it is on timeline {timeline}, and the cluster is on timeline {newest}" if timeline < newest else ""
+
+
+def synchronous_standby_names(obs: Observation) -> str | None:
+    """Return the setting that keeps the guarantee of `/sync` from the first commit on, or None if none is needed."""
+    dynamic, sync = obs.dynamic, obs.cluster.sync
+    if dynamic.synchronous_mode == "off":
+        return None
+    if not sync.voters:
+        return standby_names([STRICT_SYNC_PLACEHOLDER]) if dynamic.synchronous_mode_strict else None
+    quorum = dynamic.synchronous_mode == "quorum"
+    count = max(len(sync.voters) - sync.quorum, 1)
+    return standby_names(map(standby_name, sync.voters), count=count, quorum=quorum, major=100000)

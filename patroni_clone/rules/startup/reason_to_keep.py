@@ -1,0 +1,42 @@
+"""Whether a data directory that is to be replaced may be the only good copy of something."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...domain.model import ControlData, ServerSnapshot
+from ...domain.values import format_lsn
+from ..model import DivergenceFacts, Rewind
+from . import divergence
+
+_STANDBY = ("shut down in recovery", "in archive recovery")
+
+
+def reason_to_keep(
+    control: ControlData, facts: DivergenceFacts, *, standby_cluster: bool, before: ServerSnapshot | None = None
+) -> str:
+    """Why it must not simply be removed; '' for the directory of a stopped standby if its leader, asked just now, has
+    the same cluster and everything that is in it. `before`: the server before its stop; after an immediate one
+    pg_control may tell of much less than it had."""
+    local, remote = facts.local, facts.remote
+    if not control.labels:
+        return "its pg_control cannot be read"
+    if local is not None and local.damaged:
+        return "a pg_rewind of it was interrupted"
+    if control.state not in _STANDBY:
+        return f"it was a primary's (pg_control says '{control.state}')"
+    if remote is None:
+        return "no healthy leader could confirm that it has the same data"
+    if remote.system_identifier and remote.system_identifier != control.system_identifier:
+        return f"the leader has another system identifier ({remote.system_identifier})"
+    if standby_cluster:
+        remote = replace(remote, in_recovery=False)  # whoever leads it is a standby itself
+    if local and before and before.in_recovery and before.timeline == local.timeline:
+        local = replace(local, lsn=max(local.lsn, before.position))
+    found, why = divergence.verdict(DivergenceFacts(local, remote))
+    if found is not Rewind.NOT_NEED:
+        return f"it has diverged or may have diverged: {why}"
+    if local and local.timeline == remote.timeline and 0 < remote.position < local.lsn:
+        # as in a standby cluster that has changed its leader while its source was lost
+        return f"it has WAL up to {format_lsn(local.lsn)}, and the leader only up to {format_lsn(remote.position)}"
+    return ""

@@ -1,0 +1,176 @@
+"""The server is down although it should not be: what to start it as, and what comes first."""
+
+from __future__ import annotations
+
+from ...domain.model import PgState, Role
+from ..failover.candidates import failover_possible
+from ..health import step_down
+from ..leading import renewal
+from ..model import CRASH_RECOVERY, Observation, Rewind
+from ..remote_cluster import remote
+from ..replication import sync
+from ..replication.following import role_for, whom
+from ..steps import (
+    Begin,
+    Decision,
+    Demote,
+    Log,
+    Reason,
+    RecoverCrash,
+    ReleaseLock,
+    ReloadView,
+    SetRole,
+    SetState,
+    StartPrimary,
+    StartStandby,
+    Step,
+    WatchdogOff,
+    ask,
+    done,
+    remember,
+)
+from . import divergence
+
+_PAUSES = (10.0, 20.0, 40.0, 60.0)
+"""Seconds between failed starts in a row, after the first retry."""
+_CRASHED_PRIMARY = ("in production", "in crash recovery", "shutting down", "shut down", "")
+"""The last one: pg_control cannot be read now, as on a disk that is slow to answer."""
+_STANDBY = ("shut down in recovery", "in archive recovery")
+_UNCLEAN = ("in production", "shutting down", "in crash recovery")
+
+
+def attempt_ended(obs: Observation) -> Decision | None:
+    """A start begun by a recovery has ended. None: it came up (or a rewind is due), go on."""
+    if obs.server.postmaster_alive:
+        steps: list[Step] = [remember(recovering=False, crash_recovery_done=False, start_timeout=None, failed_starts=0)]
+        if obs.memory.rewind is Rewind.SUCCESS:
+            steps.append(remember(rewind=Rewind.INITIAL))
+        if obs.quorum_store and obs.cluster.unlocked:
+            # the store has just started too: let its quorum settle before anybody races
+            return done("started as a secondary", *steps)
+        return ask(*steps)
+    if obs.memory.rewind is Rewind.NEED and divergence.pending(obs) and divergence.compared_with(obs) is not None:
+        return ask(remember(recovering=False))
+    no_room = step_down.start_failed(obs)
+    if no_room is not None:
+        return no_room
+    failed = obs.memory.failed_starts + 1
+    steps = [remember(recovering=False, start_timeout=None, failed_starts=failed), WatchdogOff()]
+    if obs.owner:
+        if obs.server.role in (Role.PRIMARY, Role.PROMOTED, Role.STANDBY_LEADER):
+            steps.append(SetRole(Role.DEMOTED))
+        return done("removed leader key after trying and failing to start postgres", *steps, ReleaseLock())
+    text = f"PostgreSQL did not start: next try in {_pause(obs, failed):.0f} s, or at once after `patronictl reload`"
+    return done("failed to start postgres", *steps, reasons=(Reason("start", text, value=failed),))
+
+
+def recover(obs: Observation) -> Decision:
+    """No postmaster, not in pause."""
+    if obs.server.state in (PgState.RUNNING, PgState.STARTING):
+        return ask(SetState(PgState.CRASHED))
+    returned = sync.never_led(obs)
+    if returned:
+        return ask(*returned)
+    kept_down = step_down.kept_down(obs)
+    if kept_down is not None:
+        return kept_down
+    if obs.memory.rewind is Rewind.FOREIGN and not obs.owner:
+        request = obs.cluster.failover
+        if obs.cluster.unlocked and request and not request.leader and request.candidate == obs.name:
+            return ask(remember(rewind=Rewind.INITIAL))  # a person wants these data: no others may be left
+        return done(f"not started: {divergence.WAITS}")
+    if obs.owner and obs.answers.renewed is None:
+        return ask(renewal(obs))
+    leads = obs.owner and bool(obs.answers.renewed)
+    timeout = obs.dynamic.primary_start_timeout if leads else None
+    reasons: tuple[Reason, ...] = ()
+    if timeout == 0:
+        possible = failover_possible(obs)
+        if isinstance(possible, Decision):
+            return possible
+        if possible.ok:
+            return done(
+                "stopped PostgreSQL to fail over after a crash",
+                WatchdogOff(),
+                Log("Primary crashed. Failing over.", "warning"),
+                Demote(release=True),
+                reasons=possible.reasons,
+            )
+        # no member can take over: the fastest way back is to start the server again
+        timeout, reasons = 300, possible.reasons
+    control = obs.server.control
+    state = control.state if control else ""
+    crashed = obs.server.state is PgState.CRASHED and obs.server.role is Role.PRIMARY
+    if timeout and crashed and state in _CRASHED_PRIMARY and not remote.configured(obs):
+        name = "starting primary after failure"
+        return done(name, remember(recovering=True), Begin(name, StartPrimary(timeout)), reasons=reasons)
+    recoverable = obs.cluster.unlocked or obs.rewind_support.usable
+    # a recovery would end a snapshot of the leader's disk with a record of its own and the next segment: this member
+    # could not stream any more, and would pass for the one with the most WAL when the leader is lost
+    copied = divergence.beside_its_leader(obs)
+    if state in _UNCLEAN and not obs.memory.crash_recovery_done and recoverable and not copied:
+        return done(
+            CRASH_RECOVERY,
+            WatchdogOff(),
+            remember(crash_recovery_done=True),
+            Begin(CRASH_RECOVERY, RecoverCrash()),
+        )
+    return _start_as_standby(obs, timeout, leads)
+
+
+def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> Decision:
+    if not obs.answers.reloaded:
+        return ask(WatchdogOff(), ReloadView())
+    if obs.owner and leads and not remote.configured(obs):
+        if _pausing(obs):
+            return done("failed to start postgres")
+        message, target = "starting as readonly because i had the session lock", None
+        first: Step = remember(rewind=Rewind.INITIAL)
+    else:
+        if obs.memory.rewind is Rewind.INITIAL:
+            return ask(divergence.armed(obs))
+        diverged = divergence.resolve(obs)
+        if diverged is not None:
+            return diverged
+        if _pausing(obs):
+            return done("failed to start postgres")
+        message, target = _as_whom(obs, leads), whom(obs)
+        first = remember(recovering=True)
+    name, control = "restarting after failure", obs.server.control
+    return done(
+        message,
+        first,
+        remember(recovering=True, was_standby=control is not None and control.state in _STANDBY),
+        Begin(name, StartStandby(target, role_for(obs, target) if leads else Role.REPLICA, timeout)),
+    )
+
+
+def retry_at(obs: Observation) -> float | None:
+    """When a server that did not start is started again, in monotonic seconds. None: at once, as it has not failed, or
+    the reason may have gone since: see `Memory.failed_starts`."""
+    failed = obs.memory.failed_starts
+    if obs.server.state is not PgState.START_FAILED or not failed:
+        return None
+    return obs.server.state_since + _pause(obs, failed)
+
+
+def _pause(obs: Observation, failed: int) -> float:
+    """Seconds after so many failures in a row. The first retry is fast, and a leader starts read-only at once; but a
+    failure wakes the loop, and the next start would fail the same way. Pauses grow only while another member leads:
+    else people wait for this server."""
+    if failed == 1:
+        return 0.0 if obs.owner else obs.dynamic.timing.loop_wait / 2
+    return _PAUSES[0] if obs.owner or obs.cluster.unlocked else _PAUSES[min(failed - 2, len(_PAUSES) - 1)]
+
+
+def _pausing(obs: Observation) -> bool:
+    at = retry_at(obs)
+    return at is not None and obs.now < at
+
+
+def _as_whom(obs: Observation, leads: bool) -> str:
+    if remote.configured(obs) and obs.owner and leads:
+        return "starting as a standby leader because i had the session lock"
+    if remote.configured(obs) and obs.cluster.unlocked:
+        return "trying to follow a remote member because standby cluster is unhealthy"
+    return "starting as a secondary"
