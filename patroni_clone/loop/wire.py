@@ -1,31 +1,27 @@
-"""The program's values (`msgspec.Struct`) as JSON and back, without secrets.
+"""Converts Structs and the values in them to JSON and back, with secrets removed.
 
-One is `{"$": its name, field: value, ...}` without the fields that have their default; an enum
-`{"$e": its name, "v": the member}`; tuples, sets, times and mappings with other keys than texts are tagged likewise.
-Only types of this package are ever made: nothing in a file can name another one.
+A Struct becomes `{"$": class name, field: value, ...}`, without the fields that have their default value. An enum
+member becomes `{"$e": class name, "v": member name}`. Tuples, sets, times and mappings whose keys are not strings have
+similar tags. A file can name only the classes that are registered in `recorded_types`.
 """
 
 from __future__ import annotations
 
-import importlib
-import pkgutil
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from enum import Enum
 from functools import cache, lru_cache
-from types import GenericAlias
 from typing import Any
 
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import astuple, fields
 
-from .. import domain, rules
 from ..config.redact import without_secrets
 from ..domain.cluster import ClusterConfig
 from ..domain.dynamic import Dynamic
+from .recorded_types import registry
 
-_MODULES = ("model", "cluster", "dynamic", "tags", "node", "timing", "health", "upgrading")
 HIDDEN = "***"
 _SECRET_KEY = re.compile(
     r"passw|secret|token|passphrase|private|credential|command$|^old_value$|^new_value$|pg_hba|pg_ident|"
@@ -33,65 +29,53 @@ _SECRET_KEY = re.compile(
     re.IGNORECASE,
 )
 _USER = re.compile(r"//[^/@\s]*@")
-_CONFIGURATION = ("parameters",)  # of PostgreSQL: no rule reads them, and they may hold anything
-_READ_OF_SERVER = ("use_slots",)  # all that rules read of the section `postgresql`; a replica method has any keys
+_CONFIGURATION = ("parameters",)  # PostgreSQL's parameters may contain secrets, and no rule reads them
+# The rules read only these keys of the section `postgresql`. The rest is hidden, because a replica method has any keys.
+_READ_BY_RULES = ("use_slots",)
 _HIDEABLE = (str, list, tuple, dict)
 _PLAIN = (int, bool, float, type(None))
 _SHORT = 200
 
 
 class WireError(ValueError):
-    """The text is not what `encode` makes."""
-
-
-@cache
-def _types() -> dict[str, type[Any]]:
-    names = [f"{domain.__name__}.{name}" for name in _MODULES]
-    names += [module.name for module in pkgutil.walk_packages(rules.__path__, f"{rules.__name__}.")]
-    found: dict[str, type[Any]] = {}
-    for name in names:
-        for value in vars(importlib.import_module(name)).values():
-            # Python 3.10 takes `list[str]` for a class, too
-            if isinstance(value, type) and not isinstance(value, GenericAlias) and issubclass(value, Struct | Enum):
-                found[value.__name__] = value
-    return found
+    """A value cannot be encoded, or a document was not produced by `encode`."""
 
 
 def clean(text: str) -> str:
-    """Without users and passwords in URLs, and without secrets in connection strings and commands."""
-    return _clean_again(text) if len(text) < _SHORT else without_secrets(_USER.sub("//***@", text))
+    """Remove users and passwords from URLs, and secrets from connection strings and commands."""
+    return _clean_cached(text) if len(text) < _SHORT else without_secrets(_USER.sub("//***@", text))
 
 
 @lru_cache(maxsize=512)
-def _clean_again(text: str) -> str:
-    """Most texts of an observation were in the one before."""
+def _clean_cached(text: str) -> str:
+    """Clean a short string. The result is cached, because consecutive observations share most of their strings."""
     return without_secrets(_USER.sub("//***@", text))
 
 
 @lru_cache(maxsize=1024)
-def _hidden(key: object) -> bool:
+def _is_secret(key: object) -> bool:
     return isinstance(key, str) and (key in _CONFIGURATION or _SECRET_KEY.search(key) is not None)
 
 
-def _without_server(data: Mapping[str, Any]) -> Mapping[str, Any]:
-    """A dynamic configuration of whose section `postgresql` only the names are left, but for what rules read."""
+def _hide_server_section(data: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a dynamic configuration with the values under `postgresql` hidden, except those that the rules read."""
     section = data.get("postgresql")
     if not isinstance(section, Mapping):
         return data
-    return {**data, "postgresql": {k: v if k in _READ_OF_SERVER else HIDDEN for k, v in section.items()}}
+    return {**data, "postgresql": {k: v if k in _READ_BY_RULES else HIDDEN for k, v in section.items()}}
 
 
 @cache
 def _defaults(kind: type[Struct]) -> tuple[tuple[str, Any], ...]:
-    """The fields and what they are if nothing is said."""
+    """Return the name and the default value of each field."""
     return tuple((f.name, f.default if f.default_factory is NODEFAULT else f.default_factory()) for f in fields(kind))
 
 
 def encode(value: Any, known: dict[int, Any] | None = None) -> Any:
-    """What `json.dumps` takes. Secrets are replaced by `***`.
+    """Convert `value` to what `json.dumps` accepts, and replace secrets by `***`.
 
-    `known` has, by their `id`, the structs that were encoded before. Consecutive observations share most of theirs. All
-    of them must live as long as it does."""
+    `known` caches the encoded Structs by their `id`, because consecutive observations share most of them. The caller
+    must keep those Structs alive for as long as it uses `known`."""
     kind = type(value)
     if kind in _PLAIN:
         return value
@@ -131,44 +115,58 @@ def _encode_struct(value: Struct, known: dict[int, Any]) -> dict[str, Any]:
             result[name] = content
             continue
         if name == "data" and isinstance(value, Dynamic | ClusterConfig):
-            content = _without_server(content)
-        result[name] = HIDDEN if isinstance(content, str) and _hidden(name) else encode(content, known)
+            content = _hide_server_section(content)
+        result[name] = HIDDEN if isinstance(content, str) and _is_secret(name) else encode(content, known)
     return result
 
 
 def _encode_mapping(value: Mapping[Any, Any], known: dict[int, Any]) -> Any:
     if all(isinstance(key, str) and not key.startswith("$") for key in value):
         return {
-            k: HIDDEN if _hidden(k) and v and isinstance(v, _HIDEABLE) else encode(v, known) for k, v in value.items()
+            k: HIDDEN if _is_secret(k) and v and isinstance(v, _HIDEABLE) else encode(v, known)
+            for k, v in value.items()
         }
     return {"$m": [[encode(k, known), encode(v, known)] for k, v in value.items()]}
 
 
-def decode(value: Any) -> Any:
-    """What `encode` was given, but for the secrets. Raises WireError."""
+def decode(value: Any, unknown: Callable[[str], None] | None = None) -> Any:
+    """Return the value that was passed to `encode`, without its secrets. Raises WireError.
+
+    A later version may have recorded fields that this one lacks. They are skipped, and `unknown` is called with the
+    name of each."""
     try:
-        return _decode(value)
+        return _decode(value, unknown)
     except (KeyError, TypeError, AttributeError, ValueError, RecursionError) as error:
         raise WireError(f"not a recorded value: {error!r}") from error
 
 
-def _decode(value: Any) -> Any:
+def _decode(value: Any, unknown: Callable[[str], None] | None) -> Any:
     if isinstance(value, list):
-        return [_decode(item) for item in value]
+        return [_decode(item, unknown) for item in value]
     if not isinstance(value, dict):
         return value
     if "$" in value:
-        made = _types()[value["$"]]
-        known = made.__struct_fields__  # another version may have written fields that this one does not have
-        return made(**{k: _decode(v) for k, v in value.items() if k in known})
+        return _decode_struct(value, unknown)
     if "$e" in value:
-        return _types()[value["$e"]][value["v"]]
+        return registry().member(value["$e"], value["v"])
     if "$d" in value:
         return datetime.fromisoformat(value["$d"])
     if "$t" in value:
-        return tuple(_decode(item) for item in value["$t"])
+        return tuple(_decode(item, unknown) for item in value["$t"])
     if "$s" in value:
-        return frozenset(_decode(item) for item in value["$s"])
+        return frozenset(_decode(item, unknown) for item in value["$s"])
     if "$m" in value:
-        return {_decode(k): _decode(v) for k, v in value["$m"]}
-    return {k: _decode(v) for k, v in value.items()}
+        return {_decode(k, unknown): _decode(v, unknown) for k, v in value["$m"]}
+    return {k: _decode(v, unknown) for k, v in value.items()}
+
+
+def _decode_struct(recorded: dict[str, Any], unknown: Callable[[str], None] | None) -> Any:
+    types = registry()
+    kind = types.find(recorded["$"])
+    values = {}
+    for name, content in recorded.items():
+        if types.path(kind, name) is not None:  # checked first, because an unknown field may hold an unknown class
+            values[name] = _decode(content, unknown)
+        elif name != "$" and unknown is not None:
+            unknown(f"{recorded['$']}.{name}")
+    return types.build(kind, values)

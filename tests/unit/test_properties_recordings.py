@@ -12,7 +12,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from patroni_clone.loop.wire import WireError, _types, decode, encode
+from patroni_clone.loop.recorded_types import registry
+from patroni_clone.loop.wire import WireError, decode, encode
 from patroni_clone.replay import replay
 from patroni_clone.rules.model import Observation, Role
 from tests.support.effort import LONG, in_proportion
@@ -33,7 +34,7 @@ VALUES = st.recursive(
     max_leaves=8,
 )
 ANY_JSON = st.recursive(
-    st.none() | st.booleans() | st.integers() | TEXTS | st.sampled_from(sorted(_types())),
+    st.none() | st.booleans() | st.integers() | TEXTS | st.sampled_from(sorted(registry().types)),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(KEYS, inner, max_size=4),
     max_leaves=8,
 )

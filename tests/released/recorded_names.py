@@ -1,0 +1,34 @@
+"""Prints the names that a commit can store in a recording: `PYTHONPATH=TREE python recorded_names.py`."""
+
+from __future__ import annotations
+
+import json
+from enum import Enum
+from typing import Any, get_args, get_origin
+
+from msgspec import Struct
+from msgspec.structs import fields
+
+from patroni_clone.rules.model import Observation
+from patroni_clone.rules.steps import Decision
+
+
+def collect(kind: Any, found: dict[str, list[str]]) -> None:
+    """Add the fields or members of each class that a value of the type `kind` can contain."""
+    if get_origin(kind) is not None:
+        related = get_args(kind)
+    elif not isinstance(kind, type) or not issubclass(kind, Struct | Enum) or kind.__name__ in found:
+        return
+    elif issubclass(kind, Enum):
+        found[kind.__name__], related = list(kind.__members__), ()
+    else:
+        found[kind.__name__] = list(kind.__struct_fields__)
+        related = (*kind.__subclasses__(), *(field.type for field in fields(kind)))
+    for other in related:
+        collect(other, found)
+
+
+if __name__ == "__main__":
+    names: dict[str, list[str]] = {}
+    collect(Observation | Decision, names)
+    print("{\n" + ",\n".join(f' "{name}": {json.dumps(names[name])}' for name in sorted(names)) + "\n}")
