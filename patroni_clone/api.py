@@ -27,7 +27,7 @@ from .rest.server import Deferred, HttpServer
 from .rest.settings import RestConfigError, Settings, advertised_url, read_settings
 from .rest.status import LogLoad
 from .rules.steps import Decision, Reason, done
-from .system.worker_pool import Lane
+from .system.worker_pool import WorkerPool
 
 __all__ = ["RestApi", "RestConfigError", "advertised_url"]
 
@@ -67,10 +67,10 @@ class RestApi:
         self._forwarder = Forwarder(node, config)
         store_threads = self._settings.threads - STATUS_THREADS - 1
         self._lanes = {
-            STATUS: Lane("api-status", STATUS_THREADS),
-            STORE: Lane("api-store", store_threads),
-            OPERATION: Lane("api-operation", OPERATION_THREADS, limit=8),
-            FORWARD: Lane("api-forward", FORWARD_THREADS, limit=16, rare=True),
+            STATUS: WorkerPool("api-status", STATUS_THREADS),
+            STORE: WorkerPool("api-store", store_threads),
+            OPERATION: WorkerPool("api-operation", OPERATION_THREADS, limit=8),
+            FORWARD: WorkerPool("api-forward", FORWARD_THREADS, limit=16, rare=True),
         }
         self._server: HttpServer | None = None
         self._place = ""

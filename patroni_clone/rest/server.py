@@ -21,7 +21,7 @@ from enum import Enum
 from msgspec import Struct
 
 from ..system.threads import Thread
-from ..system.worker_pool import Lane
+from ..system.worker_pool import WorkerPool
 from .chunked import ChunkedBody
 from .http import (
     ERROR_PAGE,
@@ -69,7 +69,7 @@ class Deferred(Struct, frozen=True):
     next response. None gets one whose making had begun before the request was there.
     """
 
-    lane: Lane
+    lane: WorkerPool
     call: Callable[[], Response]
     shared: str | None = None
 

@@ -19,7 +19,7 @@ from ..domain.upgrading import Examination, read_examination, unexamined
 from ..domain.values import is_true, parse_int
 from .httpclient import ApiClient, ApiUnreachable, endpoint_url
 from .threads import Thread
-from .worker_pool import Lane
+from .worker_pool import WorkerPool
 
 logger = logging.getLogger(__name__)
 
@@ -55,7 +55,7 @@ class Peers:
     def __init__(self, config: Mapping[str, Any]) -> None:
         self._client = ApiClient(config)
         self._scope: str | None = config.get("scope")
-        self._lane = Lane("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
+        self._lane = WorkerPool("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
         self._lock = threading.Lock()
         self._told: dict[str, tuple[str, float]] = {}
         self._lane.start()

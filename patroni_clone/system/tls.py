@@ -1,15 +1,46 @@
-"""TLS settings that hold for every connection, whatever the version of Python."""
+"""TLS contexts that behave alike in all supported versions of Python."""
 
 from __future__ import annotations
 
 import ssl
 
 
-def trusting(cafile: str | None = None, purpose: ssl.Purpose = ssl.Purpose.SERVER_AUTH) -> ssl.SSLContext:
-    """A context that trusts these authorities, the system's if None. Raises OSError, ValueError.
+def client_context(
+    cafile: str | None = None,
+    certfile: str | None = None,
+    keyfile: str | None = None,
+    password: str | None = None,
+    *,
+    verify: bool = True,
+    check_hostname: bool = True,
+) -> ssl.SSLContext:
+    """Return a context for outgoing connections. Raises OSError or ValueError if a file cannot be used.
 
-    From Python 3.13 on, the default refuses certificates without the extension "Authority Key Identifier", which many
-    private authorities leave out: the members would lose each other and the store by an upgrade of the system."""
+    The context trusts only the CAs in `cafile`, or those of the system if there is no file. With `verify=False`, it
+    accepts any server certificate. With `check_hostname=False`, it accepts a trusted certificate for any name.
+    """
+    context = trusting(cafile)
+    context.check_hostname = verify and check_hostname
+    if not verify:
+        context.verify_mode = ssl.CERT_NONE
+    if certfile:
+        load_certificate(context, certfile, keyfile, password)
+    return context
+
+
+def load_certificate(context: ssl.SSLContext, certfile: str, keyfile: str | None, password: str | None) -> None:
+    """Make the context present this certificate. Raises OSError or ValueError if a file cannot be used."""
+    # Without a password, OpenSSL would prompt on the terminal for an encrypted key, and the daemon would hang.
+    context.load_cert_chain(certfile, keyfile or None, password or "")
+
+
+def trusting(cafile: str | None = None, purpose: ssl.Purpose = ssl.Purpose.SERVER_AUTH) -> ssl.SSLContext:
+    """Return a context that trusts the CAs in `cafile`, or those of the system. Raises OSError or ValueError.
+
+    From Python 3.13 on, the default context rejects certificates without the extension "Authority Key Identifier",
+    which many private CAs omit. This context accepts them, because an upgrade of the operating system would otherwise
+    cut the members off from each other and from the DCS.
+    """
     context = ssl.create_default_context(purpose, cafile=cafile)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

@@ -1,4 +1,8 @@
-"""Bounded sets of worker threads, so that one kind of work cannot starve another."""
+"""Bounded sets of worker threads.
+
+A `WorkerPool` lives as long as the daemon and keeps one kind of work from starving another. `map_in_parallel` does one
+batch of work and returns its results.
+"""
 
 from __future__ import annotations
 
@@ -6,31 +10,73 @@ import logging
 import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
-from .threads import Thread
+from .threads import Thread, start_thread, try_start_thread
 
 logger = logging.getLogger(__name__)
 
 IDLE_SECONDS = 30.0
-"""An idle thread ends after this time, unless it is one of those that are kept."""
+"""An idle thread exits after this time, unless it is one of the permanent threads."""
 
 RETRY_SECONDS = 10.0
-"""After this time another thread is tried again: the caller waits for it, and may be the loop."""
+"""After a thread has failed to start, the pool starts none for this long. Each attempt can block the HA loop."""
 
 Job = Callable[[], None]
+A = TypeVar("A")
+B = TypeVar("B")
 
 
-class Lane:
-    """Up to `threads` daemon threads that work on at most `limit` waiting jobs.
+def map_in_parallel(
+    function: Callable[[A], B], values: Iterable[A], *, threads: int = 16, name: str = "map"
+) -> list[B]:
+    """Call `function` for each value, on up to `threads` threads, and return the results in the order of the values.
 
-    `kept` threads run from the start and never end, none if the work is `rare`. Others are added when all are busy.
+    If a call raises an exception, no further call begins, and the exception is raised here when the running calls have
+    returned. Of several exceptions, that of the earliest value is raised. If the system cannot start a single thread,
+    the calling thread does the work.
+    """
+    pending: queue.SimpleQueue[tuple[int, A]] = queue.SimpleQueue()
+    for item in enumerate(values):
+        pending.put(item)
+    count = pending.qsize()
+    results: dict[int, B] = {}
+    errors: dict[int, BaseException] = {}
+
+    def work() -> None:
+        while not errors:
+            try:
+                index, value = pending.get_nowait()
+            except queue.Empty:
+                return
+            try:
+                results[index] = function(value)
+            except BaseException as error:
+                errors[index] = error
+
+    workers: list[Thread] = []
+    while len(workers) < min(threads, count) and (worker := try_start_thread(f"{name}-{len(workers)}", work)):
+        workers.append(worker)
+    for worker in workers:
+        worker.join()
+    work()  # Values remain only if no thread could be started, or if the threads have died for lack of memory.
+    if errors:
+        raise errors[min(errors)]
+    return [results[index] for index in range(count)]
+
+
+class WorkerPool:
+    """Up to `threads` daemon threads, with a queue of at most `limit` waiting jobs.
+
+    `kept` threads are permanent and run from `start` on; a pool for `rare` work has none. The pool adds a thread when
+    all its threads are busy.
     """
 
     def __init__(self, name: str, threads: int, limit: int = 64, *, rare: bool = False, kept: int = 1) -> None:
         self._jobs: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
-        self._name, self._most, self._limit = name, threads, limit
-        self._least = 0 if rare else kept
+        self._name, self._max_threads, self._limit = name, threads, limit
+        self._min_threads = 0 if rare else kept
         self._lock = threading.Lock()
         self._threads = self._unfinished = 0
         self._closed = False
@@ -38,15 +84,15 @@ class Lane:
 
     def start(self) -> None:
         with self._lock:
-            for _ in range(self._least):
+            for _ in range(self._min_threads):
                 self._add_thread()
 
     def submit(self, job: Job) -> bool:
-        """False if too many jobs are waiting, or no thread can be started."""
+        """Queue a job. Return False if the queue is full, or if the pool has no thread and cannot start one."""
         if self._jobs.qsize() >= self._limit:
             return False
         with self._lock:
-            if self._unfinished >= self._threads and self._threads < self._most and not self._closed:
+            if self._unfinished >= self._threads and self._threads < self._max_threads and not self._closed:
                 self._add_thread()
             if self._threads:
                 self._unfinished += 1
@@ -54,7 +100,7 @@ class Lane:
             return self._threads > 0
 
     def close(self) -> None:
-        """Let the threads end after what they are doing; what still waits is done first."""
+        """Make the threads exit when they have finished the running and the queued jobs. Does not wait."""
         with self._lock:
             self._closed = True
             for _ in range(self._threads):
@@ -64,7 +110,7 @@ class Lane:
         if time.monotonic() < self._retry_at:
             return
         try:
-            Thread(target=self._work, name=f"{self._name}-{self._threads}").start()
+            start_thread(f"{self._name}-{self._threads}", self._work)
         except RuntimeError as error:
             logger.warning("Could not start another thread %s: %s", self._name, error)
             self._retry_at = time.monotonic() + RETRY_SECONDS
@@ -72,7 +118,7 @@ class Lane:
             self._threads += 1
 
     def _work(self) -> None:
-        while (job := self._next()) is not None:
+        while (job := self._next_job()) is not None:
             try:
                 job()
             except Exception:
@@ -81,15 +127,15 @@ class Lane:
                 with self._lock:
                     self._unfinished -= 1
 
-    def _next(self) -> Job | None:
-        """The next job; None: end this thread."""
+    def _next_job(self) -> Job | None:
+        """Wait for the next job. Return None if this thread should exit."""
         while True:
             with self._lock:
-                kept = self._threads <= self._least
+                kept = self._threads <= self._min_threads
             try:
                 return self._jobs.get(timeout=None if kept else IDLE_SECONDS)
             except queue.Empty:
                 with self._lock:
-                    if self._threads > self._least and self._unfinished < self._threads:
+                    if self._threads > self._min_threads and self._unfinished < self._threads:
                         self._threads -= 1
                         return None

@@ -1,0 +1,54 @@
+"""Atomic replacement of files: a reader sees either the old content or all of the new content."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import BinaryIO
+
+
+@contextmanager
+def replacing(path: str, *, mode: int = 0o600, sync: bool = True, temporary: str | None = None) -> Iterator[BinaryIO]:
+    """Yield a temporary file that is renamed to `path` when the block ends. Raises OSError.
+
+    If the block or the rename fails, the temporary file is removed and the old file stays. A symbolic link at `path` is
+    replaced itself; pass its `os.path.realpath` to replace the target.
+
+    With `sync`, the file and its directory are flushed to disk, so the replacement survives a power failure.
+    The temporary file normally has a hidden, unique name. A fixed `temporary` path suits large files, because the next
+    attempt overwrites what a crash has left behind.
+    """
+    directory, name = os.path.split(path)
+    flags = os.O_TRUNC if temporary else os.O_EXCL
+    temporary = temporary or os.path.join(directory, f".{name}.{os.urandom(4).hex()}")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | flags, 0o600)
+    try:
+        with os.fdopen(descriptor, "wb") as stream:
+            yield stream
+            stream.flush()
+            os.fchmod(descriptor, mode)
+            if sync:
+                os.fsync(descriptor)
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            os.unlink(temporary)
+        raise
+    if sync:
+        fsync_directory(directory or ".")
+
+
+def replace_file(path: str, content: str | bytes, *, mode: int = 0o600, sync: bool = True) -> None:
+    """Replace or create a file atomically, as `replacing` does. A string is written as UTF-8. Raises OSError."""
+    with replacing(path, mode=mode, sync=sync) as stream:
+        stream.write(content.encode() if isinstance(content, str) else content)
+
+
+def fsync_directory(path: str) -> None:
+    """Flush a directory to disk, so that new and renamed entries survive a power failure. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
