@@ -25,3 +25,8 @@ def test_the_command_writes_them(tmp_path: Path, capsys: pytest.CaptureFixture[s
     (tmp_path / "file").touch()
     assert main(["--stories", str(tmp_path / "file")]) == 2
     assert "cannot write to --stories" in capsys.readouterr().err
+
+
+def test_the_manual_links_each_history() -> None:
+    page = (KEPT.parent / "histories.md").read_text(encoding="utf-8")
+    assert [name for name in STORIES if f"(histories/{name}.txt)" not in page] == []
