@@ -53,10 +53,12 @@ nav:
       - Environment variables: reference/environment.md
       - REST endpoints: reference/rest.md
       - Commands: reference/commands.md
+      - Python interface: python-api.md
   - Known limits: limits.md
   - Performance: performance.md
   - Inside:
       - Architecture: architecture.md
+      - Scripted histories: histories.md
       - How to add: adding.md
       - Testing and contributing: testing.md
       - Tested versions and stores: tested.md

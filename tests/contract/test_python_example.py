@@ -1,0 +1,22 @@
+"""The example in docs/python-api.md reads a real DCS."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+from tests.support.batman import written_cluster
+from tests.support.book import TOP
+from tests.support.etcd import EtcdStore
+
+
+def test_the_example_prints_the_members(tmp_path: Path) -> None:
+    example = (TOP / "docs" / "python-api.md").read_text(encoding="utf-8").split("```")[1].removeprefix("python")
+    (tmp_path / "etcd").mkdir()
+    with closing(EtcdStore(tmp_path / "etcd")) as etcd, written_cluster(etcd, tmp_path, "batman") as cluster:
+        code = example.replace("/etc/patroni/patroni.yml", str(cluster.config))
+        done = subprocess.run([sys.executable, "-c", code], cwd=TOP, capture_output=True, text=True, timeout=60)
+    assert done.stderr == ""
+    assert done.stdout.splitlines() == ["leader: n0", "n0 primary running", "n1 replica running", "n2 replica running"]
