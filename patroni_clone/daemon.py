@@ -27,8 +27,8 @@ from .domain.parameter import Catalogue
 from .domain.upgrading import Upgrade
 from .domain.values import format_version, parse_int
 from .ha import HaLoop
-from .loop.known_peers import Fellows
-from .loop.loopstate import Parts
+from .loop.known_peers import KnownPeers
+from .loop.parts import Parts
 from .loop.recorder import Recorder
 from .loop.upgrade import settled
 from .rest.listener import wait_for_name_server
@@ -313,7 +313,7 @@ class _Daemon:
         self._fitness = Fitness(
             self._server.runtime, self._watchdog.execute, self._server_streams, self._watchdog.ready
         )
-        self._fellows = Fellows(config.effective["name"], Note(settings.data_dir, "members"), self._peers.ask)
+        self._known_peers = KnownPeers(config.effective["name"], Note(settings.data_dir, "members"), self._peers.ask)
         parts = Parts(
             name=config.effective["name"],
             scope=config.effective["scope"],
@@ -332,7 +332,7 @@ class _Daemon:
                 self._hold_wal,
             ),
             fitness=self._fitness,
-            fellows=self._fellows,
+            fellows=self._known_peers,
             verdict=NotedVerdict(lambda: self._server.settings.data_dir),
         )
         self._loop = HaLoop(
@@ -379,7 +379,7 @@ class _Daemon:
         data_dir = str(self._config.effective["postgresql"]["data_dir"])
         self._claims.append(Claim(data_dir))
         self._guard.move_to(data_dir)
-        self._fellows.move_to(Note(data_dir, "members"))
+        self._known_peers.move_to(Note(data_dir, "members"))
         self._reload(local=True)
 
     def _guardian_killed(self, text: str) -> None:
@@ -464,7 +464,7 @@ class _Daemon:
         if settled and ours and not self._server.runtime.disk_silent():  # the loop would wait for the disk
             self._config.save_cache(server.postmaster_start_time)
             if status.cluster and not status.cluster.unlocked:
-                self._fellows.seen(status.cluster)
+                self._known_peers.seen(status.cluster)
         if settled:
             self._config.version_proved = True  # when these data are removed, those of another version do not count
         elif status.action is None and server.data_dir is DataDir.EMPTY and (late := self._config.late_version()):

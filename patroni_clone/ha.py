@@ -24,12 +24,15 @@ from .domain.upgrading import Examination
 from .domain.values import slot_name
 from .loop import standby_upgrade
 from .loop.error_policy import FailedCycles
-from .loop.executor import Actor
-from .loop.lease_enforcer import MAY_WRITE, Fence
-from .loop.loopstate import DEFECT, LongAction, LoopState, Parts, logged, logger
-from .loop.requests import Desk
-from .loop.scheduler import Pace
-from .loop.shutdown import Leaving
+from .loop.executor import Executor
+from .loop.lease_enforcer import MAY_WRITE, LeaseEnforcer
+from .loop.log import DEFECT, logged, logger
+from .loop.long_action import LongAction
+from .loop.parts import Parts
+from .loop.requests import RequestQueue
+from .loop.scheduler import Scheduler
+from .loop.shutdown import Shutdown
+from .loop.state import LoopState
 from .rules import cycle
 from .rules.failover import failsafe
 from .rules.health import assessment
@@ -82,18 +85,18 @@ class HaLoop:
             note=lambda decision: self.on_event(decision),
             wake=self.wake,
         )
-        self._fence = Fence(self._state)
+        self._enforcer = LeaseEnforcer(self._state)
         self._action = LongAction(parts, self._mutex, self.wake)
-        self._pace = Pace(self._state, self._action, self._alarm)
-        self._actor = Actor(self._state, self._action)
-        self._failed_cycles = FailedCycles(self._state, self._action, self._actor.carry_out)
+        self._scheduler = Scheduler(self._state, self._action, self._alarm)
+        self._executor = Executor(self._state, self._action)
+        self._failed_cycles = FailedCycles(self._state, self._action, self._executor.carry_out)
         self._blind = False  # the server could not be looked at in this cycle
-        self._desk = Desk(self._state, self._action, self.wake)
+        self._requests = RequestQueue(self._state, self._action, self.wake)
         known = parts.verdict.read() if parts.verdict is not None else ""
         found = Rewind(known) if known else Rewind.INITIAL
         self._state.remember(started_at=parts.runtime.monotonic(), rewind=found, rewind_again=bool(known))
         self._state.remember(fellows=parts.fellows.names if parts.fellows is not None else frozenset())
-        self._published = NodeStatus(parts.name, parts.scope, next_run_at=self._pace.next_run)
+        self._published = NodeStatus(parts.name, parts.scope, next_run_at=self._scheduler.next_run)
         self._nothing_seen = Observation(parts.name, 0.0, parts.runtime.wall(), Cluster(), ServerSnapshot())
         self._changed = threading.Condition()
         self._awaiting_change = 0  # threads
@@ -119,7 +122,7 @@ class HaLoop:
 
     def request_reload(self) -> None:
         """Read the local configuration again; from a signal handler."""
-        self._desk.reload_requested = True
+        self._requests.reload_requested = True
         self._alarm.set()
 
     @property
@@ -195,7 +198,7 @@ class HaLoop:
         )
 
     def submit(self, request: Request) -> Future[Answer]:
-        return self._desk.submit(request)
+        return self._requests.submit(request)
 
     def wait_for_change(self, serial: int, timeout: float) -> NodeStatus:
         with self._changed:
@@ -233,7 +236,7 @@ class HaLoop:
         """State or role of the server changed: publish it at once. Any thread may call this."""
         if self._parts.server.current()[0] is not PgState.STOPPING:
             self._state.drained = False
-        self._fence.look_again()
+        self._enforcer.look_again()
         self.publish()
 
     def _lease_changed(self) -> None:
@@ -243,7 +246,7 @@ class HaLoop:
                 now = self._parts.runtime.monotonic()
                 self._published = replace(self._published, published_at=now, lease_until=lease.until)
             return
-        self._fence.look_again()
+        self._enforcer.look_again()
         self.publish()
 
     def server_exited(self) -> None:
@@ -256,16 +259,16 @@ class HaLoop:
     def run(self) -> int:
         """Until `stop` or a fatal decision. Gives the daemon's exit code."""
         while not self._stop and self._state.fatal is None:
-            self._fence.start()
+            self._enforcer.start()
             self.run_cycle()
             self._on_cycle()
             if not self._stop and self._state.fatal is None:
-                self._pace.sleep()
+                self._scheduler.sleep()
         if self._state.fatal is not None:
             logger.critical("%s", self._state.fatal)
-        Leaving(self._state, self._action, self._touch, self.on_silence).leave(pause=self._dynamic.pause)
-        self._fence.end()
-        self._desk.close()
+        Shutdown(self._state, self._action, self._touch, self.on_silence).leave(pause=self._dynamic.pause)
+        self._enforcer.end()
+        self._requests.close()
         return 0 if self._state.fatal is None else 1
 
     def run_cycle(self) -> str:
@@ -285,11 +288,11 @@ class HaLoop:
         needed = max(self._parts.dcs.renewed_at - began, self._parts.dcs.renewal_seconds)
         self._parts.dcs.answer_by = self._answer_by() - _MORE_THAN_LAST * needed
         with logged:
-            self._desk.work()
+            self._requests.work()
         with logged:
             self._apply_configuration()
         if not self._stop and self._state.fatal is None:
-            self._pace.schedule()
+            self._scheduler.schedule()
         self.publish()
         return message
 
@@ -303,24 +306,24 @@ class HaLoop:
         """When the loop of a primary must have the answer of the store: later it has to demote."""
         lease, last = self._state.lease, self._state.last
         leads = self._parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED) and lease.left > 0
-        if not leads or last is None or self._fence.exempt():
+        if not leads or last is None or self._enforcer.exempt():
             return float("inf")
         asking = 2 * failsafe.try_seconds(last) if self._dynamic.failsafe_mode else 0.0  # the members, after the store
         return lease.stop_at - asking
 
     def _enforce_lease(self) -> None:
         """Whatever a cycle did or failed to do, no server stays writable without a confirmed lock. While a cycle lasts
-        `Fence` sees to that, and leaves the rest of the demotion to the loop."""
+        `LeaseEnforcer` sees to that, and leaves the rest of the demotion to the loop."""
         state = self._state
         pg_state, role = self._parts.server.current()
-        if self._fence.acted:
-            self._fence.acted = False
+        if self._enforcer.acted:
+            self._enforcer.acted = False
             if role in (Role.PRIMARY, Role.PROMOTED) and state.last is not None:
                 self._carry_out(Demote(offline=True), state.last)
             return
         if role not in (Role.PRIMARY, Role.PROMOTED) or pg_state not in MAY_WRITE:
             return
-        if self._fence.exempt() or state.lease.left > 0 or state.last is None:
+        if self._enforcer.exempt() or state.lease.left > 0 or state.last is None:
             return
         text = "The lock has not been confirmed in time and PostgreSQL may be taking writes: it is stopped"
         logger.error("%s", text)
@@ -334,7 +337,7 @@ class HaLoop:
 
     def _carry_out(self, step: Demote, obs: Observation) -> None:
         with logged:
-            self._actor.carry_out((step,), obs)
+            self._executor.carry_out((step,), obs)
 
     def _cycle(self) -> str:
         state = self._state
@@ -343,13 +346,13 @@ class HaLoop:
         obs = self._observe()
         if obs.dcs_error is None:
             self._watch_slots(obs)
-            obs = self._actor.carry_out(cycle.prepare(obs), replace(obs, memory=state.memory))
+            obs = self._executor.carry_out(cycle.prepare(obs), replace(obs, memory=state.memory))
             logger.info("Lock owner: %s; I am %s", obs.cluster.leader_name, obs.name)
         for _ in range(20):
             decision = cycle.decide(obs)
             self.on_decision(obs, decision)
             self._report(decision)
-            obs = self._actor.carry_out(decision.steps, obs)
+            obs = self._executor.carry_out(decision.steps, obs)
             if decision.message is not None:
                 return self._finish(obs, decision.message)
         raise RuntimeError(f"the rules do not come to an end: {decision}")
@@ -478,7 +481,7 @@ class HaLoop:
         decision = slots.copy(obs, wanted, frozenset(missing))
         if decision is None or self._action.current is not None:
             return None
-        self._actor.carry_out(decision.steps, obs)
+        self._executor.carry_out(decision.steps, obs)
         return decision.message
 
     def _touch(self, obs: Observation | None = None) -> bool:
@@ -513,7 +516,7 @@ class HaLoop:
                 store_silent=obs is not None and obs.dcs_error is not None,
                 optime_since=state.memory.optime_since,
                 lease_until=state.lease.until,
-                next_run_at=self._pace.next_run,
+                next_run_at=self._scheduler.next_run,
                 dynamic=self._dynamic,
                 tags=self._parts.config.tags,
                 action=action.name if action else None,
@@ -541,8 +544,8 @@ class HaLoop:
         upgrade, last = stored(self._state.view, self._state.memory.upgrade), self._state.last
         if upgrade is not None and last is not None and self._action.current is None:
             self._parts.upgrader.heed(upgrade, last.server.system_identifier)
-        local = self._desk.reload_requested
-        self._desk.reload_requested = False
+        local = self._requests.reload_requested
+        self._requests.reload_requested = False
         if local:
             self._parts.config.reload_local()
         if changed or local:

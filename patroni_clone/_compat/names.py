@@ -12,6 +12,12 @@ NAMES: dict[str, dict[str, str]] = {
     # ------------------------------------------------------------------------------------ dcs
     # ------------------------------------------------------------------------------------ domain
     # ------------------------------------------------------------------------------------ loop
+    "loop.executor": {"Actor": "loop.executor:Executor"},
+    "loop.known_peers": {"Fellows": "loop.known_peers:KnownPeers"},
+    "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
+    "loop.requests": {"Desk": "loop.requests:RequestQueue"},
+    "loop.scheduler": {"Pace": "loop.scheduler:Scheduler"},
+    "loop.shutdown": {"Leaving": "loop.shutdown:Shutdown"},
     # ------------------------------------------------------------------------------------ postgresql
     # ------------------------------------------------------------------------------------ rest
     # ------------------------------------------------------------------------------------ rules

@@ -20,7 +20,9 @@ from ..domain.model import Consent, PeerAnswer, RecoveryChange, Role
 from ..rules import model as m
 from ..rules import steps as s
 from . import handover, procedures
-from .loopstate import LongAction, LoopState, logger
+from .log import logger
+from .long_action import LongAction
+from .state import LoopState
 
 _NOT_ASKED = "it could not be asked, see the log of this member"
 _UNKNOWN: Mapping[type[s.Step], Callable[[Any], Mapping[str, Any]]] = {

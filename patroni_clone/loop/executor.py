@@ -21,7 +21,9 @@ from ..rules.startup import divergence
 from ..rules.upgrade import comparable, newest
 from . import error_policy, procedures, upgrade
 from .known_peers import led_elsewhere
-from .loopstate import LongAction, LoopState, logger
+from .log import logger
+from .long_action import LongAction
+from .state import LoopState
 from .stepping_down import fence_beside
 
 _SKIPPED = 10  # numbers of timelines that may be left out in a row, as other members had used them
@@ -46,7 +48,7 @@ _ALLOWED: dict[type[s.Procedure], Callable[[LoopState], bool]] = {
 }
 
 
-class Actor:
+class Executor:
     """One method a step; each gives the observation to go on with."""
 
     def __init__(self, state: LoopState, action: LongAction) -> None:

@@ -20,7 +20,8 @@ from ..rules.model import Answers, Observation, Rewind
 from ..rules.replication import sync
 from ..rules.replication.following import role_for, whom
 from ..rules.steps import Decision, DemoteCluster, GracefulDemote, Reason, StartAfterDemotion, done
-from .loopstate import LoopState, logger
+from .log import logger
+from .state import LoopState
 
 _CONFIRM_SECONDS = 3.0  # how long nobody can write while a standby that lags a little may still catch up
 _FIRST_LOOK_SECONDS = 0.004  # pause before members are asked again; it doubles, as most standbys need only milliseconds

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-class Fellows:
+class KnownPeers:
     """`ask`: GET /patroni of each of these members."""
 
     def __init__(self, name: str, note: Note, ask: Callable[[Sequence[Member]], Mapping[str, PeerAnswer]]) -> None:
@@ -88,7 +88,7 @@ class Fellows:
         )
 
 
-def led_elsewhere(fellows: Fellows | None, obs: Observation) -> bool:
+def led_elsewhere(fellows: KnownPeers | None, obs: Observation) -> bool:
     """Whether this member must not take the lock, as the cluster has a leader that the store does not know."""
     if fellows is None or obs.memory.former is not None or obs.pause:
         return False

@@ -22,7 +22,8 @@ from __future__ import annotations
 from ..domain.model import PgState, Role, StopMode
 from ..rules.replication import sync
 from ..rules.steps import Demote, Reason, done
-from .loopstate import LoopState, logger
+from .log import logger
+from .state import LoopState
 
 MAY_WRITE = (PgState.RUNNING, PgState.STARTING, PgState.RESTARTING, PgState.STOP_FAILED)
 _LOOP_SECONDS = 0.5  # the loop demotes better than the fence: it also starts the server again, as a standby
@@ -31,7 +32,7 @@ _AGAIN_SECONDS = 0.5
 _IDLE_SECONDS = 60.0  # changes of lease and server wake the fence; this is for what nobody has thought of
 
 
-class Fence:
+class LeaseEnforcer:
     """`start` in each cycle; `look_again` whenever the lease or the server has changed."""
 
     def __init__(self, state: LoopState) -> None:

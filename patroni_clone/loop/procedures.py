@@ -55,8 +55,9 @@ from .handover import (
     somebody_has,
     start_after_demotion,
 )
-from .loopstate import LoopState, logger
+from .log import logger
 from .standby_upgrade import follow_upgrade
+from .state import LoopState
 from .stepping_down import give_way
 from .upgrade import come_along, go_back, upgrade
 

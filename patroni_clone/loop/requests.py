@@ -28,7 +28,9 @@ from ..rules.startup.bootstrap import clone_sources
 from ..rules.steps import FollowUpgrade, Procedure, RestartServer, StartStandby, UpgradeServer
 from ..rules.upgrade import IN_PROGRESS
 from . import handover, procedures
-from .loopstate import LongAction, LoopState, logger
+from .log import logger
+from .long_action import LongAction
+from .state import LoopState
 from .upgrade import begin_rollback
 
 _ROUND_SECONDS = 1.0  # the lock must be renewed: further requests wait for the next cycle
@@ -51,7 +53,7 @@ class _Pending:
             self.future.set_result(Answer(status, body))
 
 
-class Desk:
+class RequestQueue:
     """The queue of requests. Every request is answered, also when the daemon ends."""
 
     def __init__(self, state: LoopState, action: LongAction, wake: Callable[[], None]) -> None:

@@ -12,7 +12,9 @@ from ..rules.failover import clean_stop, manual, precedence, quorum_barrier
 from ..rules.model import Answers, Rewind
 from ..rules.replication import sync
 from ..rules.startup import recovery
-from .loopstate import LongAction, LoopState, logged, logger
+from .log import logged, logger
+from .long_action import LongAction
+from .state import LoopState
 
 _HURRY_SECONDS = 0.2  # until the next cycle, when the lock has to be renewed, or a promotion waits for others
 _ASK_AGAIN_SECONDS = 1.0  # a leader whose store does not answer; most calls have waited for long already
@@ -23,7 +25,7 @@ _DOUBT_SECONDS = 5.0  # between two looks at a server that may be unable to serv
 _IMPATIENT_SECONDS = 1.0  # first pause before a divergence check that could not be decided is repeated
 
 
-class Pace:
+class Scheduler:
     """How long the loop sleeps. The alarm ends the sleep at once."""
 
     def __init__(self, state: LoopState, action: LongAction, alarm: Alarm) -> None:

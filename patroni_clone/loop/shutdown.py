@@ -16,7 +16,9 @@ from ..rules.model import Answers, RunningAction
 from ..rules.replication import sync
 from ..rules.steps import Fence, GiveWay, GracefulDemote, Reason, ReleaseLock, WriteSync, done
 from .handover import hand_over, leave_sync, let_somebody_connect, observed, somebody_has
-from .loopstate import LongAction, LoopState, logged, logger
+from .log import logged, logger
+from .long_action import LongAction
+from .state import LoopState
 from .stepping_down import fence_beside
 
 _PREPARE_SECONDS = 5.0  # clients still write, and a service manager waits for the end of the daemon
@@ -27,7 +29,7 @@ _REPEAT_SECONDS = 1.0  # between two tries to release the lock
 _KILL_SECONDS = 5.0  # an immediate shutdown mostly takes milliseconds
 
 
-class Leaving:
+class Shutdown:
     """Runs on the loop's thread after the last cycle. It renews the lock until the server is down, but for no longer
     than `ttl` after the shutdown checkpoint. If the lock is lost earlier, it stops the server immediately."""
 

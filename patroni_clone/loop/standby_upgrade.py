@@ -21,7 +21,8 @@ from ..rules.model import Rewind
 from ..rules.remote_cluster import remote
 from ..rules.steps import FollowUpgrade
 from . import handover, upgrade
-from .loopstate import LoopState, logger
+from .log import logger
+from .state import LoopState
 
 _ANEW = "Or create this cluster again, as the manual says"
 

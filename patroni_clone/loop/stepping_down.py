@@ -29,7 +29,9 @@ from .handover import (
     start_after_demotion,
     wait_for_leader,
 )
-from .loopstate import LongAction, LoopState, logger
+from .log import logger
+from .long_action import LongAction
+from .state import LoopState
 
 _FROZEN_SECONDS = 3.0  # so long all clients stand still at most
 _RECEIVE_SECONDS = 60.0  # without progress: a member that gets nothing for so long will not get the rest

@@ -27,7 +27,8 @@ from ..rules.replication import sync
 from ..rules.steps import ComeAlong, FollowUpgrade, GoBack, StartAfterDemotion, UpgradeServer
 from ..rules.upgrade import RETRY_SECONDS, must_yield
 from . import handover
-from .loopstate import DEFECT, LoopState, logger
+from .log import DEFECT, logger
+from .state import LoopState
 
 LAG_SECONDS = 10.0
 """Before writes end, a replica must receive within this time what has been written up to now."""

@@ -15,7 +15,7 @@ from ..domain.tags import Tags
 from ..domain.timing import Timing, adjusted
 from ..domain.upgrading import Examination, unexamined
 from ..ha import HaLoop
-from ..loop.loopstate import Parts
+from ..loop.parts import Parts
 from ..loop.upgrade import settled
 from ..rules.reporting.member_key import Identity
 from .disks import SimDisk

@@ -11,8 +11,8 @@ from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.model import PgState, StopMode
 from patroni_clone.domain.node import ChangeConfig
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop.lease import Lease
-from patroni_clone.loop.loopstate import LoopState
+from patroni_clone.loop.leader_lock import Lease
+from patroni_clone.loop.state import LoopState
 from patroni_clone.rules import cycle
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
@@ -298,7 +298,8 @@ def test_a_release_without_an_answer_counts_although_an_earlier_one_had_none_eit
 
     monkeypatch.setattr(leader.dcs, "_release", lost)
     earlier = world.kernel.now - 2 * world.ttl
-    state = LoopState(leader.loop._parts, leader.runtime.lock(), unreleased_since=earlier)
+    state = LoopState(leader.loop._parts, leader.runtime.lock())
+    state.lease = Lease(state.parts, state.failsafe, state.publish, state.clean_end, unreleased_since=earlier)
     assert not state.lease.unreleased
     assert not state.lease.release(None)
     state.lease.end_hand_over()

@@ -27,7 +27,7 @@ from patroni_clone.domain.node import ChangeConfig, Reinitialize, Request, Resta
 from patroni_clone.domain.timing import Timing
 from patroni_clone.ha import HaLoop
 from patroni_clone.loop import procedures
-from patroni_clone.loop.lease import Lease
+from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.rest.status import Facts
 from patroni_clone.rules.model import Checkpoint, RunningAction
 from patroni_clone.rules.steps import AnnouncePromotion, DeleteSync, RewindFrom, StartCheckpoint, WriteSync
@@ -548,7 +548,7 @@ def test_a_store_that_refuses_the_release_for_good_leaves_nobody_without_a_leade
 @pytest.mark.parametrize("demoted", [False, True])
 def test_a_checkpoint_counts_for_the_promotion_that_asked_for_it(world: World, demoted: bool) -> None:
     node = leader(world)
-    state, actor = loop(node)._state, loop(node)._actor
+    state, actor = loop(node)._state, loop(node)._executor
     state.remember(checkpoint=Checkpoint.RUNNING)
     actor.carry_out((StartCheckpoint(),), state.last)
     if demoted:
@@ -658,7 +658,7 @@ def test_an_announced_promotion_tells_how_far_its_node_is(world: World) -> None:
     node = standby(world)
     seen = loop(node).last
     beyond = replace(seen, server=replace(seen.server, receive_lsn=1 << 40, replay_lsn=1 << 40))
-    loop(node)._actor.carry_out((AnnouncePromotion(2),), beyond)
+    loop(node)._executor.carry_out((AnnouncePromotion(2),), beyond)
     told = parse_status(world.store.keys[STATUS])[0]
     assert (told.optime, told.announced) == (seen.cluster.status.optime, 2), "it may have gone astray"
     behind = replace(
@@ -666,7 +666,7 @@ def test_an_announced_promotion_tells_how_far_its_node_is(world: World) -> None:
         server=replace(seen.server, receive_lsn=FIRST, replay_lsn=FIRST),
         cluster=replace(seen.cluster, status=told),
     )
-    loop(node)._actor.carry_out((AnnouncePromotion(3),), behind)
+    loop(node)._executor.carry_out((AnnouncePromotion(3),), behind)
     told = parse_status(world.store.keys[STATUS])[0]
     assert (told.optime, told.announced) == (FIRST, 3)
 
@@ -674,7 +674,7 @@ def test_an_announced_promotion_tells_how_far_its_node_is(world: World) -> None:
 def test_a_sync_key_that_has_gone_is_not_removed_again(world: World) -> None:
     """The store may carry that out late: if synchronous mode is on again by then, any member could take over."""
     node = leader(world)
-    state, actor = loop(node)._state, loop(node)._actor
+    state, actor = loop(node)._state, loop(node)._executor
     actor.carry_out((WriteSync(node.name, (), 0, None),), state.last)
     written = world.store.keys[SYNC]
     actor.carry_out((DeleteSync(None),), state.last)

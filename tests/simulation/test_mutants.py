@@ -14,8 +14,8 @@ from patroni_clone.dcs import Dcs
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop import executor, handover, procedures
-from patroni_clone.loop.lease import Lease
-from patroni_clone.loop.loopstate import LoopState
+from patroni_clone.loop.leader_lock import Lease
+from patroni_clone.loop.state import LoopState
 from patroni_clone.rules import cycle, leading
 from patroni_clone.rules import model as m
 from patroni_clone.rules.failover import election, history, quorum_barrier

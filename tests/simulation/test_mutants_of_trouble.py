@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.loop import error_policy, loopstate
-from patroni_clone.loop.lease import Lease
-from patroni_clone.loop.lease_enforcer import Fence
-from patroni_clone.loop.loopstate import LoopState
+from patroni_clone.loop import error_policy, long_action
+from patroni_clone.loop.leader_lock import Lease
+from patroni_clone.loop.lease_enforcer import LeaseEnforcer
+from patroni_clone.loop.state import LoopState
 from patroni_clone.rules.failover import clean_stop
 from patroni_clone.rules.replication import sync
 from patroni_clone.simulate import world
@@ -41,7 +41,7 @@ def end_of_a_clean_stop_ignored(patch: Patch) -> None:
 
 @mutant("full_disk")
 def failed_actions_begun_again_at_once(patch: Patch) -> None:
-    patch.setattr(loopstate, "_PAUSE_SECONDS", 0.0)
+    patch.setattr(long_action, "_PAUSE_SECONDS", 0.0)
 
 
 @mutant("trouble_under_the_lock")
@@ -74,7 +74,7 @@ def nothing_stops_a_primary_whose_lease_ends(patch: Patch) -> None:
 def a_stop_is_not_fenced(patch: Patch) -> None:
     """While a long checkpoint precedes the stop, clients write beyond the end of the lease. The fence has to prevent it
     without a watchdog, too."""
-    patch.setattr(Fence, "_look", lambda _: 60.0)
+    patch.setattr(LeaseEnforcer, "_look", lambda _: 60.0)
     patch.setattr(world, "_WATCHDOGS", ("none",))
 
 

@@ -16,7 +16,7 @@ from patroni_clone.daemon import _Daemon
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import Unfinished
-from patroni_clone.loop.known_peers import Fellows
+from patroni_clone.loop.known_peers import KnownPeers
 from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.system.claim import Claim
@@ -62,9 +62,9 @@ def test_a_new_version_in_a_directory_of_its_own_keeps_its_guards(tmp_path: Path
     (old / "PG_VERSION").write_text("15\n")
     daemon = begun(load(tmp_path, postgresql(data_dir=str(tmp_path / "{version}" / "main"))))
     daemon._guard = Guard(str(old))
-    daemon._fellows = Fellows("n1", Note(str(old), "members"), lambda _: {})
+    daemon._known_peers = KnownPeers("n1", Note(str(old), "members"), lambda _: {})
     members = Member("n0", {"api_url": "http://n0"}), Member("n1", {"api_url": "http://me"})
-    daemon._fellows.seen(Cluster(members=members, leader=Leader("n0")))
+    daemon._known_peers.seen(Cluster(members=members, leader=Leader("n0")))
     known = Note(str(old), "members").read()
     new.mkdir(parents=True)
     daemon._switch_version("18", False)

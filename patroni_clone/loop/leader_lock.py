@@ -19,20 +19,15 @@ Reading needs no mutex: each value is replaced as a whole. So a thread that must
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from ..dcs import DcsError
 from ..domain.cluster import Status
 from ..domain.model import PgState, Role
 from .failsafe import FailsafeState
-
-if TYPE_CHECKING:
-    from .loopstate import Parts
-
-logger = logging.getLogger("patroni_clone.ha")
+from .log import logger
+from .parts import Parts
 
 _KILL_SECONDS = 5  # to kill a server that does not stop, at most a quarter of ttl: the watchdog's safety margin
 _CLIENT_SECONDS = 3.0  # a fast shutdown mostly ends all clients within milliseconds; a loaded machine needs longer

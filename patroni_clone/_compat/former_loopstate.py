@@ -1,0 +1,92 @@
+"""What the released module `loopstate` offered. Its `LoopState` also had the arguments and methods of the lease."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from operator import attrgetter
+from typing import Any
+
+from ..domain.cluster import Cluster, Status
+from ..domain.model import Role
+from ..domain.node import ScheduledRestart
+from ..loop import state
+from ..loop.leader_lock import Lease
+from ..loop.log import DEFECT, logged, logger
+from ..loop.long_action import LongAction
+from ..loop.parts import LoopConfig, Parts
+from ..rules.model import Memory, Observation
+from ..rules.steps import Decision
+
+__all__ = ["DEFECT", "LongAction", "LoopConfig", "LoopState", "Parts", "logged", "logger"]
+
+
+class LoopState(state.LoopState):
+    def __init__(
+        self,
+        parts: Parts,
+        lock: Any,
+        memory: Memory | None = None,
+        view: Cluster | None = None,
+        view_at: float = 0.0,
+        dcs_last_seen: int = 0,
+        last: Observation | None = None,
+        lease_until: float = 0.0,
+        confirmed_at: float = 0.0,
+        handed_over: bool = False,
+        released: bool = False,
+        unreleased_since: float | None = None,
+        scheduled_restart: ScheduledRestart | None = None,
+        checkpoint_epoch: int = 0,
+        fatal: str | None = None,
+        leave_server: bool = False,
+        publish: Callable[[], None] = lambda: None,
+        touch: Callable[..., object] = lambda: None,
+        note: Callable[[Decision], None] = lambda decision: None,
+        wake: Callable[[], None] = lambda: None,
+        gave_way: Mapping[str, int] | None = None,
+        tidying: bool = False,
+        ending: bool = False,
+        drained: bool = False,
+        undead: bool = False,
+    ) -> None:
+        super().__init__(parts, lock, memory or Memory(), view or Cluster(), view_at, dcs_last_seen, last)
+        self.scheduled_restart, self.checkpoint_epoch = scheduled_restart, checkpoint_epoch
+        self.fatal, self.leave_server, self.gave_way = fatal, leave_server, gave_way or {}
+        self.publish, self.touch, self.note, self.wake = publish, touch, note, wake
+        self.tidying, self.ending, self.drained, self.undead = tidying, ending, drained, undead
+        self.lease = Lease(
+            parts,
+            self.failsafe,
+            publish,
+            self.clean_end,
+            until=lease_until,
+            confirmed_at=confirmed_at,
+            handed_over=handed_over,
+            released=released,
+            unreleased_since=unreleased_since,
+        )
+
+    lease_until = property(attrgetter("lease.until"))
+    confirmed_at = property(attrgetter("lease.confirmed_at"))
+    handed_over = property(attrgetter("lease.handed_over"))
+    released = property(attrgetter("lease.released"))
+    unreleased = property(attrgetter("lease.unreleased"))
+    unreleased_since = property(attrgetter("lease.unreleased_since"))
+
+    def grant_lease(self, since: float, *, by_consent: bool = False) -> None:
+        self.lease.grant(since, by_consent=by_consent)
+
+    def shorten_lease(self) -> None:
+        self.lease.shorten()
+
+    def freshly_confirmed(self) -> bool:
+        return self.lease.fresh
+
+    def lease_since(self) -> float | None:
+        return self.lease.running_since
+
+    def drop_lease(self) -> None:
+        self.lease.drop()
+
+    def release(self, status: Status | None, *, role: Role | None = Role.DEMOTED) -> bool:
+        return self.lease.release(status, role=role)

@@ -1,0 +1,53 @@
+"""The ports and the configuration through which the loop reaches everything outside itself."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
+
+from msgspec import Struct
+
+from ..dcs import Dcs
+from ..domain.ports import Fitness, KeptVerdict, NothingProved, Peers, Runtime, Server, Watchdog
+from ..domain.tags import Tags
+from ..domain.timing import Timing
+from ..domain.upgrade_port import NoUpgrades, Upgrader
+from ..rules.reporting.member_key import Identity
+from .known_peers import KnownPeers
+
+
+class LoopConfig(Protocol):
+    """The part of the configuration that the loop needs; `config.Config` implements it."""
+
+    @property
+    def dynamic(self) -> Mapping[str, Any]: ...
+
+    @property
+    def timing(self) -> Timing: ...
+
+    @property
+    def tags(self) -> Tags: ...
+
+    def set_dynamic(self, data: Mapping[str, Any]) -> bool: ...
+
+    def reload_local(self) -> bool: ...
+
+    def save_cache(self) -> None: ...
+
+
+class Parts(Struct, frozen=True):
+    """The ports and the configuration of this member."""
+
+    name: str
+    scope: str
+    config: LoopConfig
+    dcs: Dcs
+    server: Server
+    peers: Peers
+    watchdog: Watchdog
+    runtime: Runtime
+    identity: Callable[[], Identity]
+    fitness: Fitness = NothingProved()
+    upgrader: Upgrader = NoUpgrades()
+    fellows: KnownPeers | None = None
+    verdict: KeptVerdict | None = None
