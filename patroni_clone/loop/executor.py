@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
 
-from ..dcs import DcsError, Vacant
+from ..dcs import DcsError
 from ..domain.cluster import Status
 from ..domain.model import FailsafePing, PeerAnswer, Role, StopMode, Unfinished
 from ..domain.values import parse_int
@@ -21,6 +20,7 @@ from ..rules.startup import divergence
 from ..rules.upgrade import comparable, newest
 from . import error_policy, procedures, upgrade
 from .known_peers import led_elsewhere
+from .leader_lock import Renewal
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState
@@ -135,61 +135,32 @@ class Executor:
     # ------------------------------------------------------------------------------------ the lock
 
     def _renew(self, step: s.Renew, obs: m.Observation) -> m.Observation:
-        state, lease = self._state, self._state.lease
-        with lease.renewal() as since:
-            if since is None:
-                return self._answered(obs, renewed=False)
-            lapsed = lease.until <= since
-            try:
-                state.failsafe.offer(step.failsafe, obs.cluster.failsafe)
-                renewed = self._parts.dcs.update_leader(obs.cluster.leader)
-            except Vacant:
-                # any member may take the lock: a running primary races for it with a new view of the store
-                lease.drop()
-                obs = replace(obs, lease_until=0.0)
-                # `reloaded` stays false: rules that reload the view take further steps with it
-                return self._answered(self._reload_view(s.ReloadView(), obs), reloaded=False)
-            except DcsError as error:
-                return self._unavailable(obs, error)
-            if renewed:  # at once: the fence does not wait until the status is written
-                lease.grant(since)
-                self._parts.watchdog.keepalive(lease.confirmed_at)
-                if not lapsed:  # else another member may have led: status and members of this one are out of date
-                    self._parts.dcs.tell(step.status, step.failsafe)
-            else:
-                lease.drop()
-        if renewed:
-            oldest = obs.cluster.min_version
-            if step.status is not None and oldest is not None and oldest < (2, 1, 0):
-                self._parts.dcs.write_legacy_optime(step.status.optime)
-        if renewed and lapsed:
-            # another member may have led meanwhile: decide on a new view
+        try:
+            result = self._state.lease.renew(obs.cluster, step.status, step.failsafe)
+        except DcsError as error:
+            return self._unavailable(obs, error)
+        if result is Renewal.REFUSED:
+            return self._answered(obs, renewed=False)
+        if result is Renewal.VACANT:
+            # A running primary races for the lock like any member, on a new view. `reloaded` stays False, because the
+            # rules that reload the view take further steps with it.
+            return self._answered(self._reload_view(s.ReloadView(), replace(obs, lease_until=0.0)), reloaded=False)
+        oldest = obs.cluster.min_version
+        if step.status is not None and oldest is not None and oldest < (2, 1, 0):
+            self._parts.dcs.write_legacy_optime(step.status.optime)
+        if result is Renewal.RENEWED_AFTER_LAPSE:
             obs = self._reload_view(s.ReloadView(), obs)
-        return self._answered(obs, renewed=renewed)
+        return self._answered(obs, renewed=True)
 
     def _acquire(self, step: s.Acquire, obs: m.Observation) -> m.Observation:
-        if self._state.failsafe.leader() is not None or led_elsewhere(self._parts.fellows, obs):
+        if led_elsewhere(self._parts.fellows, obs):
             return self._answered(obs, acquired=False)
-        since = self._parts.runtime.monotonic()
         try:
-            acquired = self._parts.dcs.attempt_to_acquire_leader()
+            acquired = self._state.lease.acquire(obs.cluster.status)
         except DcsError as error:
             return self._unavailable(obs, error)
         if acquired:
-            try:
-                acquired = self._parts.dcs.get_cluster().status == obs.cluster.status
-            except DcsError as error:
-                self._state.lease.release(None, role=None)
-                return self._unavailable(obs, error)
-            if not acquired:  # only leaders write it: this machine stood still, and what the rules have seen is old
-                logger.warning("Another member has led since this one decided to lead: the lock is released again")
-                self._state.lease.release(None, role=None)
-        if acquired:
-            self._state.lease.grant(since)
-            # a guardian of an earlier daemon may act before the next renewal
-            self._parts.watchdog.keepalive(self._state.lease.confirmed_at)
-            won = quorum_barrier.elected(obs, unproven=step.unproven)
-            obs = self._remember(s.remember(sync=won), obs)
+            obs = self._remember(s.remember(sync=quorum_barrier.elected(obs, unproven=step.unproven)), obs)
         return self._answered(obs, acquired=acquired, reloaded=False)
 
     def _release_lock(self, step: s.ReleaseLock, obs: m.Observation) -> m.Observation:
@@ -403,12 +374,10 @@ class Executor:
     # ------------------------------------------------------------------------------------ bootstrap
 
     def _finish_bootstrap(self, _: s.FinishBootstrap, obs: m.Observation) -> m.Observation:
-        dcs, since = self._parts.dcs, self._parts.runtime.monotonic()
+        dcs = self._parts.dcs
         try:
-            # never overwrite the lock: its holder may have the data of the cluster
-            mine = self._renewed_or_taken(obs)
+            mine = self._state.lease.acquire_after_bootstrap(obs.cluster.leader if obs.owner else None)
             if mine:
-                self._state.lease.grant(since)
                 # from here on clients connect to this leader, even if the next request to the store fails
                 created = s.remember(bootstrapping=False, post_bootstrap=m.PostBootstrap.NOT_BEGUN, identified=True)
                 self._state.remember(**created.values, founded=True)
@@ -420,12 +389,6 @@ class Executor:
             return self._unavailable(replace(obs, memory=self._state.memory), error)
         self._state.view = view
         return self._answered(replace(obs, cluster=view), acquired=mine)
-
-    def _renewed_or_taken(self, obs: m.Observation) -> bool:
-        if obs.owner:
-            with suppress(Vacant):
-                return self._parts.dcs.update_leader(obs.cluster.leader)
-        return self._parts.dcs.attempt_to_acquire_leader()
 
     def _fail_bootstrap(self, _: s.FailBootstrap, obs: m.Observation) -> m.Observation:
         if self._move_new_data_aside():

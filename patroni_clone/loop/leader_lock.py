@@ -1,42 +1,57 @@
-"""The lease: for how long this member may rely on the leader lock.
+"""The leader lock. This is the only module of the daemon that acquires, renews or releases it.
 
-The store deletes the lock `ttl` seconds after it has received the last renewal, and another member may take it then.
-Five rules keep this member's own idea of that moment on the safe side:
+The DCS deletes the lock `ttl` seconds after it has received the last renewal, and another member may then acquire it.
+The lease is the time for which this member may rely on the lock. Five rules keep it on the safe side:
 
-* The lease counts from before the renewal was sent. The store counts from when it arrived, so it always ends later.
-  A store that ends sessions sooner than `ttl` says so in `Dcs.missing_seconds`.
-* A lower `ttl` shortens the running lease at once, before the store knows of it.
-* A renewal and a release never overlap: both hold the same mutex from the request to its result. After a release that
-  has begun no renewal can bring the lock back: `handed_over` refuses it until the long action that released has ended.
-* A release without an answer may be carried out by the store at any time later. Until the lock is seen to be gone, or
-  ttl seconds are over, it is not renewed, and the release is repeated (`unreleased`).
-* In failsafe mode all members may grant the lease instead of the store (`by_consent`).
+* The lease counts from before the renewal was sent. The DCS counts from its arrival, so the lock always expires later.
+  A DCS that ends sessions sooner than `ttl` reports the difference in `Dcs.missing_seconds`.
+* A lower `ttl` shortens the running lease at once, before the DCS knows the new value.
+* A renewal and a release never overlap, because both hold one mutex from the request to its result. Once a release has
+  begun, `handed_over` prevents renewals until the long action that released the lock has ended.
+* The DCS may carry out an unanswered release at any later time. Until the lock is seen to be gone, or `ttl` seconds
+  have passed, the lock is not renewed and the release is repeated (`unreleased`).
+* In failsafe mode, the consent of all members can grant the lease in place of the DCS (`by_consent`).
 
-A primary must have stopped when the lease ends. `stop_at` and `force_at` say when that has to begin; see `fence`.
+A primary must have stopped when the lease ends. `stop_at` and `force_at` are the deadlines; see `lease_enforcer`.
 
-Reading needs no mutex: each value is replaced as a whole. So a thread that must not wait can ask for `left`.
+Readers need no mutex, because each value is replaced as a whole. So a thread that must not block can read `left`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from enum import Enum, auto
 
-from ..dcs import DcsError
-from ..domain.cluster import Status
+from ..dcs import DcsError, Vacant
+from ..domain.cluster import Cluster, Leader, Status
 from ..domain.model import PgState, Role
 from .failsafe import FailsafeState
 from .log import logger
 from .parts import Parts
 
-_KILL_SECONDS = 5  # to kill a server that does not stop, at most a quarter of ttl: the watchdog's safety margin
-_CLIENT_SECONDS = 3.0  # a fast shutdown mostly ends all clients within milliseconds; a loaded machine needs longer
+_KILL_SECONDS = 5  # the time to kill a server that does not stop, at most ttl / 4; the watchdog's safety margin
+_CLIENT_SECONDS = 3.0  # a fast shutdown usually disconnects all clients in milliseconds, but not on a loaded machine
 _FEWEST_SECONDS = 1.0
 
 
+class Renewal(Enum):
+    """The result of a renewal that the DCS has answered, or that was not sent."""
+
+    RENEWED = auto()
+    RENEWED_AFTER_LAPSE = auto()
+    """The lock is renewed, but the lease had ended, so another member may have been the leader in between."""
+    REFUSED = auto()
+    """Another member holds the lock, or this member has given it up."""
+    VACANT = auto()
+    """The lock has expired, and any member may acquire it."""
+
+
 class Lease:
-    """Times are monotonic seconds. `changed` is called whenever the lease has begun, was prolonged, or has ended.
-    `clean_end` gives where a primary has stopped cleanly that is still down."""
+    """This member's hold on the leader lock. Times are monotonic seconds.
+
+    `changed` is called whenever the lease begins, is extended or ends. `clean_end` returns the end of the WAL of a
+    primary that has stopped cleanly and is still down."""
 
     def __init__(
         self,
@@ -55,25 +70,25 @@ class Lease:
         self._mutex = parts.runtime.lock()
         self._until, self._confirmed_at = until, confirmed_at
         self._handed_over, self._released, self._unreleased_since = handed_over, released, unreleased_since
-        # a primary that the daemon finds at its start has the time of one read and one renewal
+        # A primary that is already running when the daemon starts gets the time for one read and one renewal.
         first = parts.runtime.monotonic() + 2 * parts.config.timing.retry_timeout + self._kill_seconds
         self._relied_on_until = until or first
-        self._last_words: Status | None = None
-        """Published with the next release: where the server stopped cleanly, unless it has been a primary since."""
+        self._final_status: Status | None = None
+        """The position of the last clean stop, which the next release publishes. None once the primary runs again."""
         self._withheld = False
         self.prolonged = False
-        """The last change has only moved its end to a later time."""
+        """True if the last change only moved the end of the lease to a later time."""
 
-    # ------------------------------------------------------------------------------------ asking
+    # ------------------------------------------------------------------------------------ state
 
     @property
     def until(self) -> float:
-        """When it ends or has ended; 0: there is none."""
+        """The time at which the lease ends or has ended, or 0 if there is no lease."""
         return self._until
 
     @property
     def left(self) -> float:
-        """Seconds for which the lock is confirmed to be mine; negative when it is not."""
+        """The seconds until the lease ends; negative if this member cannot rely on the lock."""
         return self._until - self._parts.runtime.monotonic()
 
     @property
@@ -82,75 +97,174 @@ class Lease:
 
     @property
     def force_at(self) -> float:
-        """When a primary that still has clients must be killed: this long before the end of the last lease, also of one
-        that was dropped, and no later than the watchdog acts."""
+        """The time at which a primary that still has clients must be killed.
+
+        It is shortly before the end of the last lease, even of a dropped one, and no later than the watchdog fires."""
         acts_at = self._parts.watchdog.acts_at
         latest = self._relied_on_until - self._kill_seconds
         return latest if acts_at is None else min(latest, acts_at)
 
     @property
     def stop_at(self) -> float:
-        """When a primary must begin to stop unless the lock is renewed before. With a short ttl the store still has
-        retry_timeout for its answer, and clients have less time to leave."""
+        """The time at which a primary must begin to stop unless the lock has been renewed.
+
+        With a short `ttl`, the DCS still gets `retry_timeout` to answer, and clients get less time to disconnect."""
         timing, force_at = self._parts.config.timing, self.force_at
         answered = self._confirmed_at + timing.loop_wait + timing.retry_timeout
         return max(force_at - _CLIENT_SECONDS, min(force_at - _FEWEST_SECONDS, answered))
 
     @property
     def confirmed_at(self) -> float:
-        """When the last successful renewal began; 0: none has succeeded yet."""
+        """The time at which the last successful renewal began, or 0 if none has succeeded."""
         return self._confirmed_at
 
     @property
     def running_since(self) -> float | None:
-        """When the renewal began that the running lease counts from; None when no lease runs."""
+        """The time from which the running lease counts, or None if no lease is running."""
         return self._confirmed_at if self.left > 0 else None
 
     @property
     def fresh(self) -> bool:
-        """Whether the lock was confirmed so recently that the loop has time to notice a loss and to act on it, and
-        nobody has been promised to lead instead."""
+        """True if the lock was confirmed so recently that the loop has time to notice its loss and to act, and this
+        member has not consented to another leader in failsafe mode."""
         timing = self._parts.config.timing
         needed = timing.ttl - self._parts.dcs.missing_seconds - timing.loop_wait - timing.retry_timeout
         return self.left > needed and self._failsafe.leader() is None
 
     @property
     def handed_over(self) -> bool:
-        """Whether the running long action has given up the lock, with or without an answer of the store."""
+        """True if the running long action has given up the lock, whether or not the DCS has answered."""
         return self._handed_over
 
     @property
     def released(self) -> bool:
-        """Whether the store has confirmed the last release."""
+        """True if the DCS has confirmed the last release."""
         return self._released
 
     @property
     def unreleased_since(self) -> float | None:
-        """When the release began that the store has not confirmed yet."""
+        """The time of the release that the DCS has not confirmed yet, or None."""
         return self._unreleased_since
 
     @property
     def unreleased(self) -> bool:
-        """Whether a release may still be carried out. A store may also refuse it for good: ttl seconds are enough."""
+        """True while the DCS may still carry out a release. This ends after `ttl`, because it may never do so."""
         since = self._unreleased_since
         return since is not None and self._parts.runtime.monotonic() < since + self._parts.config.timing.ttl
 
     @property
     def by_consent(self) -> bool:
-        """Whether the members have granted the running lease, not the store."""
+        """True if the other members, not the DCS, have granted the running lease."""
         return self._failsafe.by_consent and self.left > 0
+
+    # ------------------------------------------------------------------------------------ acquiring
+
+    def acquire(self, expected: Status) -> bool:
+        """Acquire the free lock and begin a lease. Return False if this member must not lead. Raises DcsError.
+
+        `expected` is the `/status` on which the election was based. Only leaders write that key, so a different value
+        means that this machine was suspended and the election is out of date. The lock is then released again."""
+        if self._failsafe.leader() is not None:
+            return False
+        dcs, since = self._parts.dcs, self._parts.runtime.monotonic()
+        if not dcs.attempt_to_acquire_leader():
+            return False
+        try:
+            unchanged = dcs.get_cluster().status == expected
+        except DcsError:
+            self.release(None, role=None)
+            raise
+        if not unchanged:
+            logger.warning("Another member has led since this one decided to lead: the lock is released again")
+            self.release(None, role=None)
+            return False
+        self._confirm(since)  # the guardian of a previous daemon may fire before the next renewal
+        return True
+
+    def acquire_after_bootstrap(self, owned: Leader | None) -> bool:
+        """Renew the lock if this member has `owned` it, otherwise acquire it, and begin a lease. Raises DcsError.
+
+        The lock is never overwritten, because its holder may have the data of the cluster."""
+        dcs, since = self._parts.dcs, self._parts.runtime.monotonic()
+        held = None
+        if owned is not None:
+            with suppress(Vacant):
+                held = dcs.update_leader(owned)
+        if held is None:
+            held = dcs.attempt_to_acquire_leader()
+        if held:
+            self.grant(since)
+        return held
+
+    def run_exclusively(self, work: Callable[[], None]) -> bool:
+        """Hold the free lock while `work` changes keys, so that no member begins to lead meanwhile. Raises DcsError.
+
+        Return False, without calling `work`, if another member holds the lock. No lease begins. If `work` raises, the
+        lock stays in the DCS, and the next cycle finds that this member is the leader."""
+        if not self._parts.dcs.attempt_to_acquire_leader():
+            return False
+        work()
+        self._parts.dcs.delete_leader()
+        return True
 
     # ------------------------------------------------------------------------------------ renewing
 
+    def renew(self, view: Cluster, status: Status | None, members: Mapping[str, str] | None) -> Renewal:
+        """Renew the lock, and then write `status` to `/status` and `members` to `/failsafe`. Raises DcsError."""
+        with self.renewal() as since:
+            if since is None:
+                return Renewal.REFUSED
+            self._failsafe.offer(members, view.failsafe)
+            result = self._send_renewal(view.leader, since)
+            if result is Renewal.RENEWED:  # after a lapse, this member's status and member list may be out of date
+                self._parts.dcs.tell(status, members)
+            return result
+
+    def renew_while_stopping(self, leader: Leader | None) -> bool:
+        """Renew a running lease if it is half of `loop_wait` old. Return False if the lock has just been lost.
+
+        The daemon calls this after its last cycle. An unreachable DCS counts as a loss from `force_at` on."""
+        timing = self._parts.config.timing
+        with self.renewal() as since:
+            if since is None or not self._until or self.left > timing.ttl - timing.loop_wait / 2:
+                return True
+            self._parts.dcs.answer_by = self.force_at
+            try:
+                return self._send_renewal(leader, since) in (Renewal.RENEWED, Renewal.RENEWED_AFTER_LAPSE)
+            except DcsError as error:
+                logger.warning("Could not renew the leader key while stopping: %s", error)
+                if self._parts.runtime.monotonic() < self.force_at:
+                    return True
+                self.drop()
+                return False
+
+    def _send_renewal(self, leader: Leader | None, since: float) -> Renewal:
+        """Ask the DCS, and extend or drop the lease accordingly. The caller holds the mutex. Raises DcsError."""
+        lapsed = self._until <= since
+        try:
+            renewed = self._parts.dcs.update_leader(leader)
+        except Vacant:
+            self.drop()
+            return Renewal.VACANT
+        if not renewed:
+            self.drop()
+            return Renewal.REFUSED
+        self._confirm(since)  # before any other write, which the lease enforcer would not wait for
+        return Renewal.RENEWED_AFTER_LAPSE if lapsed else Renewal.RENEWED
+
+    def _confirm(self, since: float) -> None:
+        self.grant(since)
+        self._parts.watchdog.keepalive(self._confirmed_at)
+
     @contextmanager
     def renewal(self) -> Iterator[float | None]:
-        """Around a renewal and what follows from its result. Gives the time it begins, for `grant`; None: the lock is
-        given up and must not be renewed."""
+        """Exclude a release for the duration of the block. Yield the current time for `grant`, or None if the lock has
+        been given up and must not be renewed."""
         with self._mutex:
             yield None if self._handed_over or self._withheld or self.unreleased else self._parts.runtime.monotonic()
 
     def grant(self, since: float, *, by_consent: bool = False) -> None:
-        """A request that began at `since` has confirmed the lock; `by_consent`: all members have agreed instead."""
+        """Record that a request sent at `since` has confirmed the lock or, with `by_consent`, that all agreed."""
         if not by_consent:
             since = min(since, self._parts.dcs.counts_from) - self._parts.dcs.missing_seconds
         with self._mutex:
@@ -165,7 +279,7 @@ class Lease:
         self._changed()
 
     def shorten(self) -> None:
-        """A lower ttl is about to be used: from then on the store may delete the lock that much sooner."""
+        """Apply a lower `ttl` before the DCS gets it, because the DCS may then delete the lock that much sooner."""
         with self._mutex:
             self.prolonged = False
             latest = self._confirmed_at + self._parts.config.timing.ttl
@@ -175,7 +289,7 @@ class Lease:
         self._changed()
 
     def drop(self) -> None:
-        """The lock is lost, or nothing is known of it."""
+        """End the lease, because the lock is lost or its owner is unknown."""
         with self._mutex:
             self._until, self.prolonged = 0.0, False
             self._failsafe.by_consent = False
@@ -184,21 +298,21 @@ class Lease:
     # ------------------------------------------------------------------------------------ releasing
 
     def release(self, status: Status | None, *, role: Role | None = Role.DEMOTED) -> bool:
-        """Give up the lock after the server has stopped taking writes; true when the store has confirmed it. `role` is
-        what the server is from now on (None: as before). `status` None: if the server has stopped cleanly, the end of
-        its WAL is published all the same."""
-        status = status or self._last_words or self._clean_end()
+        """Release the lock, and return True if the DCS has confirmed it. The server must not accept writes any more.
+
+        `role` is the server's new role, or None to keep it. Without `status`, the end of the WAL is still published if
+        the server has stopped cleanly."""
+        status = status or self._final_status or self._clean_end()
         with self._mutex:
             self._handed_over = True
             self._until, self.prolonged = 0.0, False
             if role is not None:
                 self._parts.server.set_role(role)
             self._changed()
-            self._last_words = status
-            self._released = self._parts.dcs.delete_leader(self._last_words)
+            self._final_status = status
+            self._released = self._parts.dcs.delete_leader(self._final_status)
             if self._released:
-                self._last_words = None
-            if self._released:
+                self._final_status = None
                 self._unreleased_since = None
             elif not self.unreleased:  # an earlier release that was never confirmed is over
                 self._unreleased_since = self._parts.runtime.monotonic()
@@ -207,8 +321,7 @@ class Lease:
         return self._released
 
     def withhold(self, withheld: bool = True) -> None:
-        """Neither release nor renew the lock: a watchdog has to reset this machine before the lease ends. False: it
-        need not any more."""
+        """Stop renewing the lock without releasing it, so that the watchdog resets this machine. False undoes that."""
         with self._mutex:
             self._withheld = withheld
 
@@ -217,26 +330,25 @@ class Lease:
         return self._withheld
 
     def stopped_cleanly(self, status: Status | None) -> None:
-        """The primary has stopped, and this is the end of its WAL. Every later release publishes it, also by a daemon
-        that ends before the server runs again. None: it is about to start, or there are other data."""
+        """Record the end of the WAL of the stopped primary. Every later release publishes it, even that of a daemon
+        that exits before the server runs again. Pass None before the server starts or its data are replaced."""
         with self._mutex:
-            self._last_words = status
+            self._final_status = status
 
     def begin_hand_over(self) -> None:
-        """A long action begins that may release the lock: what became of an earlier release does not count."""
+        """Forget the result of the previous release, because a long action begins that may release the lock."""
         self._released = False
 
     def end_hand_over(self) -> None:
-        """No long action runs: the lock may be renewed again, unless its release is still to be confirmed."""
+        """Allow renewals again after a long action, unless the DCS has yet to confirm a release."""
         if self.unreleased:
             self.release_again()
         elif self._parts.server.current() == (PgState.RUNNING, Role.PRIMARY):
-            self._last_words = None
+            self._final_status = None
         self._handed_over = False
 
     def release_again(self) -> None:
-        """Repeat a release that got no answer, unless another member leads by now: the last words of this one would
-        replace its status."""
+        """Repeat an unanswered release, unless another member holds the lock, whose `/status` it would overwrite."""
         try:
             holder = self._parts.dcs.get_cluster().leader_name
         except DcsError:
@@ -247,6 +359,6 @@ class Lease:
             self.seen_free()
 
     def seen_free(self) -> None:
-        """The store says that the lock is not mine: no release is outstanding."""
-        self._last_words = None
+        """Record that the DCS shows another owner of the lock, or none, so no release is outstanding."""
+        self._final_status = None
         self._unreleased_since = None

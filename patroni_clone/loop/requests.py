@@ -444,9 +444,6 @@ class RequestQueue:
             return pending.answer(412, f"this member does not have the data of PostgreSQL {back.from_version}")
         if further := self._further(cluster, back):
             return pending.answer(412, f"{further} has received more WAL than this member, and has to be asked")
-        dcs = self._parts.dcs
-        if not dcs.attempt_to_acquire_leader():
-            return pending.answer(409, "another member has just taken the lock")
         again = replace(
             reverse(back),
             leader=self._parts.name,
@@ -454,10 +451,17 @@ class RequestQueue:
             reserve="" if back.leader in back.holders else back.leader,
             why="",
         )
-        if cluster.initialize != back.old:  # the lost member had the lock for a moment, and left its positions there
-            dcs.begin_anew(back.old, self._parts.server.observe().position)
-        written = dcs.write_upgrade(again)
-        dcs.delete_leader()  # whichever member has most of the WAL leads
+        dcs = self._parts.dcs
+        written: Upgrade | None = None
+
+        def write() -> None:
+            nonlocal written
+            if cluster.initialize != back.old:  # the lost member held the lock briefly and left its positions there
+                dcs.begin_anew(back.old, self._parts.server.observe().position)
+            written = dcs.write_upgrade(again)
+
+        if not self._state.lease.run_exclusively(write):  # afterwards the member with the most WAL is elected
+            return pending.answer(409, "another member has just taken the lock")
         self._wake()
         if written is None:
             return pending.answer(409, "/upgrade was changed by somebody else")

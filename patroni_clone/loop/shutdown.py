@@ -7,7 +7,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ..dcs import DcsError, Vacant
 from ..domain.cluster import Status
 from ..domain.model import Role, ShutdownLsns, StopMode
 from ..rules.failover import candidates
@@ -235,27 +234,10 @@ class Shutdown:
             logger.exception("Unexpected exception raised, please report it as a BUG")
 
     def _hold_lock(self) -> None:
-        """Renew the lock if the last renewal is half of loop_wait ago."""
-        parts, state, lease = self._parts, self._state, self._state.lease
-        timing = parts.config.timing
-        with lease.renewal() as since:
-            if since is None or not lease.until or lease.left > timing.ttl - timing.loop_wait / 2:
-                return
-            parts.dcs.answer_by = lease.force_at
-            try:
-                renewed = parts.dcs.update_leader(state.view.leader)
-            except Vacant:
-                renewed = False
-            except DcsError as error:
-                logger.warning("Could not renew the leader key while stopping: %s", error)
-                if parts.runtime.monotonic() < lease.force_at:
-                    return
-                renewed = False
-            if renewed:
-                lease.grant(since)
-                parts.watchdog.keepalive(lease.confirmed_at)
-                return
-            lease.drop()
+        """Renew the lock when that is due. If it is lost, stop a primary that still has clients immediately."""
+        parts, state = self._parts, self._state
+        if state.lease.renew_while_stopping(state.view.leader):
+            return
         if parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED) and not state.drained:
             logger.error("The leader key was lost before PostgreSQL had stopped: stopping it immediately")
             parts.server.stop(StopMode.IMMEDIATE, timeout=_KILL_SECONDS)

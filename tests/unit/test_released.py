@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 from msgspec.json import encode
+from patroni_clone.loop.loopstate import LoopState, Parts
 
 import patroni_clone
 from patroni_clone._compat.modules import MODULES
 from patroni_clone.config.validation import judge_request
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.timing import LONGEST
-from patroni_clone.loop.loopstate import LoopState, Parts
 from patroni_clone.postgresql.server.postmaster import read_pid_file
 from patroni_clone.postgresql.slots.logical_slots import LogicalSlots
 from patroni_clone.rules.reporting.member_key import Identity

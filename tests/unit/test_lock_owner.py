@@ -1,0 +1,26 @@
+"""One module of the daemon acquires, renews and releases the leader lock."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+import patroni_clone
+from patroni_clone.dcs import Dcs
+
+OPERATIONS = {"attempt_to_acquire_leader", "update_leader", "delete_leader"}
+PACKAGE = Path(patroni_clone.__file__).parent
+EXEMPT = {"dcs", "cli", "simulate", "_compat"}
+"""The implementations of the DCS, and code that does not run in the daemon."""
+
+
+def test_only_the_leader_lock_module_uses_the_lock_operations_of_the_dcs() -> None:
+    assert all(hasattr(Dcs, name) for name in OPERATIONS)
+    sources = (path for path in PACKAGE.rglob("*.py") if path.relative_to(PACKAGE).parts[0] not in EXEMPT)
+    uses = {
+        (path.relative_to(PACKAGE).as_posix(), node.attr)
+        for path in sources
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Attribute) and node.attr in OPERATIONS
+    }
+    assert uses == {("loop/leader_lock.py", name) for name in OPERATIONS}
