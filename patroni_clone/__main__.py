@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from . import RELEASE, __version__
 from .system import console
-
-if TYPE_CHECKING:
-    import argparse
+from .system.arguments import Parser
+from .system.init import supervise
 
 _NEEDS = {
     "validate_config": ("print", "ignore_listen_port", "other_machine", "strict"),
@@ -20,24 +19,21 @@ _NEEDS = {
 """Modes, and the options that make sense with them alone."""
 
 
+class _Version(argparse.Action):
+    """Prints both versions. Scripts read Patroni's from standard output, so patroni_clone's goes to standard error."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
+        print(parser.prog, __version__, flush=True)
+        print("patroni_clone", RELEASE, file=sys.stderr)
+        parser.exit()
+
+
 def argument_parser() -> argparse.ArgumentParser:
-    """The options; the reference is made of them."""
-    import argparse
-
-    from .system.arguments import Parser
-
-    class Version(argparse.Action):
-        """Scripts read Patroni's version from standard output, so this program's goes to standard error."""
-
-        def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-            print(parser.prog, __version__, flush=True)
-            print("patroni_clone", RELEASE, file=sys.stderr)
-            parser.exit()
-
+    """Return the parser of the command line. The reference page is generated from it."""
     parser = Parser(
         prog="patroni", description="High availability daemon for one PostgreSQL server.", allow_abbrev=False
     )
-    parser.add_argument("--version", action=Version, nargs=0, help="print Patroni's and the program's version")
+    parser.add_argument("--version", action=_Version, nargs=0, help="print Patroni's and the program's version")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--validate-config", action="store_true", help="check the configuration and exit")
     mode.add_argument(
@@ -72,9 +68,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(arguments: Sequence[str] | None) -> int:
-    words = sys.argv[1:] if arguments is None else arguments
-    if len(words) == 1 and words[0] and not words[0].startswith("-"):
-        return _daemon(words[0])  # a daemon never needs the parser again, which takes 0.5 MB
     parser = argument_parser()
     given = parser.parse_args(arguments)
     for mode, options in _NEEDS.items():
@@ -92,8 +85,6 @@ def _run(arguments: Sequence[str] | None) -> int:
 
 def _daemon(config_file: str | None) -> int:
     if os.getpid() == 1:
-        from .system.init import supervise
-
         return supervise([sys.executable, "-m", "patroni_clone", *sys.argv[1:]])
     from .daemon import run
 

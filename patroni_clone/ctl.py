@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import gc
 import io
+import logging
 import os
 import sys
 from collections.abc import Callable
-from functools import partial
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from .cli.session import Session
 from .system import console
+
+if TYPE_CHECKING:
+    from .cli.session import Session
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -30,7 +33,20 @@ def _check_interval(_context: click.Context, _option: click.Parameter, seconds: 
     return seconds
 
 
-pass_session = click.make_pass_decorator(Session)
+def pass_session(command: Callable[..., None]) -> Callable[..., None]:
+    """Call a command with a `Session` for the global options as its first argument, and then close the session."""
+
+    @wraps(command)
+    def with_session(**arguments: Any) -> None:
+        from .cli.session import Session
+
+        context = click.get_current_context()
+        session = Session(*context.obj)
+        context.call_on_close(session.close)
+        command(session, **arguments)
+
+    return with_session
+
 
 option_group = click.option("--group", type=int, help="Citus group")
 option_citus_group = click.option("--group", type=int, help="Citus group (default: that of the configuration)")
@@ -94,8 +110,6 @@ def option_role(default: str | None = "any") -> Callable[[F], F]:
 
 
 def _start_logging() -> None:
-    import logging
-
     names = ("PATRONI_LOG_LEVEL", "PATRONI_LOGLEVEL", "LOGLEVEL")
     wanted = next((os.environ[n] for n in names if os.environ.get(n)), "WARNING").upper()
     level = wanted if isinstance(logging.getLevelName(wanted), int) else "WARNING"
@@ -121,9 +135,7 @@ class _Commands(click.Group):
 def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, insecure: bool) -> None:
     """Command-line interface for interacting with Patroni."""
     _start_logging()
-    session = Session(config_file, dcs_url, insecure)
-    context.obj = session
-    context.call_on_close(session.close)
+    context.obj = (config_file, dcs_url, insecure)
 
 
 # ---------------------------------------------------------------- looking
@@ -532,7 +544,7 @@ def completion(shell: str) -> None:
 @click.option("-n", "--namespace", help="The namespace")
 @pass_session
 def configure(session: Session, /, **given: Any) -> None:
-    from .cli.former import configure as ask
+    from .cli.legacy_commands import configure as ask
 
     ask(session, **given)
 
@@ -542,7 +554,7 @@ def configure(session: Session, /, **given: Any) -> None:
 @click.option("-s", "--sysid", default="", help="System identifier of the cluster")
 @pass_session
 def scaffold(session: Session, /, cluster_name: str, sysid: str) -> None:
-    from .cli.former import scaffold as create
+    from .cli.legacy_commands import scaffold as create
 
     create(session, cluster_name, sysid)
 

@@ -9,8 +9,13 @@ PACKAGE = "patroni_clone."
 _MOVED = {
     "acting": "loop.executor",
     "addresses": "system.addresses",
+    "cli.doctor.findings": "cli.doctor.results",
+    "cli.former": "cli.legacy_commands",
     "cluster": "domain.cluster",
+    "config.catalogue": "config.checks.parameters",
     "config.judge": "config.validation",
+    "config.verdict": "config.finding",
+    "configtool.finding": "_compat.configtool_finding",
     "dcs.consul_client": "dcs.consul.client",
     "dcs.consul_service": "dcs.consul.service",
     "dcs.consul_settings": "dcs.consul.settings",

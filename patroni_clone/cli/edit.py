@@ -21,12 +21,13 @@ from typing import Any
 import click
 from msgspec import Struct
 
-from ..config.validation import awaiting_restart, judge_edit
+from ..config.document import ConfigError, NotAMapping, parse_document, parse_value, stands_twice
+from ..config.validation import validate_dynamic, validate_edit
 from ..domain.cluster import Cluster, ClusterConfig
 from ..domain.parameter import Catalogue
 from ..domain.timing import NOTHING_SET
 from ..domain.values import patched
-from .check import problems, refuse_harm, server_catalogue
+from .check import refuse_harm, server_catalogue
 from .session import Session, Store
 from .table import dump_yaml
 
@@ -92,9 +93,8 @@ def _change(
         if not quiet:
             click.echo("Not changed")
         return
-    if not quiet and all(
-        problem.forcible for problem in problems(wanted)
-    ):  # passwords of a member's file are not shown
+    # A finding that cannot be forced may concern a password, which the diff must not show.
+    if not quiet and all(finding.forcible for finding in validate_dynamic(wanted).findings):
         show_diff(before, after)
     wanted = _judge(config.data, wanted, force, server_catalogue(store.session, cluster))
     refuse_harm(store, cluster, config.data, wanted, replaced=bool(changes.replace))
@@ -113,21 +113,20 @@ def _change(
 def _judge(before: Mapping[str, Any], wanted: Mapping[str, Any], force: bool, catalogue: Catalogue) -> dict[str, Any]:
     """What is to be stored. Judges the change as `PATCH /config` does; what is refused there, `force` writes, unless it
     would stop every member. Raises ClickException."""
-    judged = judge_edit(before, wanted, catalogue)
-    notes = {verdict.text for verdict in awaiting_restart(before, wanted, catalogue)}
+    result = validate_edit(before, wanted, catalogue)
     errors = []
-    for verdict in judged.verdicts:
-        if verdict.refused and (verdict.whole or not (force and verdict.forcible)):
-            errors.append(verdict)
+    for finding in result.findings:
+        if finding.refused and (finding.whole or not (force and finding.forcible)):
+            errors.append(finding)
         else:
-            click.echo(f"{'Note' if verdict.text in notes else 'Warning'}: {verdict.text}", err=True)
+            click.echo(f"{'Note' if finding.kind == 'restart' else 'Warning'}: {finding.text}", err=True)
     if errors:
-        final = any(verdict.whole or not verdict.forcible for verdict in errors)
+        final = any(finding.whole or not finding.forcible for finding in errors)
         remedy = "" if final else " Use --force option to write it nevertheless."
-        told = "; ".join(verdict.text for verdict in errors)
+        told = "; ".join(finding.text for finding in errors)
         end = "" if told.endswith("?") else "."
         raise click.ClickException(f"{told}{end}{remedy} Nothing was changed")
-    return judged.data
+    return result.data
 
 
 def _check_storable(config: Mapping[str, Any]) -> None:
@@ -148,8 +147,6 @@ def _file(path: str, *, merged: bool = False) -> dict[str, Any]:
 
     A file that is `merged` into the configuration may be `{}`, which changes nothing.
     """
-    from ..config.document import ConfigError, NotAMapping, parse_document, stands_twice
-
     name = "Standard input" if path == "-" else path
     try:
         content = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
@@ -184,8 +181,6 @@ def changed(config: Mapping[str, Any], changes: Changes) -> dict[str, Any]:
 
 def _setting(text: str) -> tuple[tuple[str, ...], Any]:
     """`key.sub.name=value` as path and value; below postgresql.parameters names may contain dots."""
-    from ..config.document import parse_value
-
     key, separator, value = text.partition("=")
     parts = tuple(key.strip().split("."))
     if not separator or "" in parts:

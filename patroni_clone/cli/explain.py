@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlencode
 
 import click
 
+from ..domain.cluster import Cluster, Member
 from .session import ApiError, Session, Store, StoreUnreachable
-
-if TYPE_CHECKING:
-    from ..domain.cluster import Cluster, Member
 
 
 def show(session: Session, name: str | None, group: int | None, member: str | None, output: str) -> None:
@@ -42,7 +40,6 @@ def _no_member(session: Session, name: str | None) -> None:
 
 def _own_member(session: Session) -> Member | None:
     """The member whose configuration file is used, if it is one."""
-    from ..domain.cluster import Member
     from ..rest.settings import RestConfigError, advertised_url
 
     restapi = session.config.get("restapi")

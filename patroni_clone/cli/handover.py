@@ -8,19 +8,17 @@ from __future__ import annotations
 import logging
 import sys
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import click
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ..domain.cluster import Cluster
 from .explain import rehearse
 from .members import dynamic, render_groups, timestamp, trouble
 from .selection import check_group, confirm, example_time, parse_schedule
 from .session import REQUEST_SECONDS, ApiError, Session, Store
-
-if TYPE_CHECKING:
-    from ..domain.cluster import Cluster
 
 logger = logging.getLogger(__name__)
 

@@ -10,18 +10,16 @@ import random
 import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from .members import dynamic, loop_seconds, scheduled_restart, timestamp
+from ..domain.cluster import Cluster, Failover, Member
+from ..system.httpclient import Response
+from .members import dynamic, scheduled_restart, timestamp
 from .progress import Progress, carried_on
 from .selection import check_version, choose_members, confirm, confirm_members, example_time, parse_schedule
-from .session import RESTART_SECONDS, ApiError, Session, Store
-
-if TYPE_CHECKING:
-    from ..domain.cluster import Cluster, Failover, Member
-    from ..system.httpclient import Response
+from .session import RESTART_SECONDS, ApiError, Session, Store, loop_seconds
 
 logger = logging.getLogger(__name__)
 

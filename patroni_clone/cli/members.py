@@ -13,7 +13,6 @@ from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
 from ..domain.values import format_lsn, format_version, join_host_port, parse_int
 from . import table
-from .session import REQUEST_SECONDS
 
 Format = Literal["pretty", "topology", "tsv", "json", "yaml", "yml"]
 
@@ -66,13 +65,6 @@ def is_paused(cluster: Cluster) -> bool:
     if config is not None and config.valid and config.data:
         return dynamic(cluster).pause
     return any(member.paused for member in cluster.members)
-
-
-def loop_seconds(cluster: Cluster) -> float:
-    """Time for a request that the loop of a member answers: ttl, and what the store may take. A command that gives up
-    earlier reports a failure, and the member carries the request out all the same."""
-    timing = dynamic(cluster).timing
-    return timing.ttl + timing.retry_timeout + REQUEST_SECONDS
 
 
 def role_of(cluster: Cluster, member: Member) -> str:

@@ -6,19 +6,19 @@ import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from json import detect_encoding
+from locale import getpreferredencoding
+from typing import Any
 
 import click
 from msgspec import Struct
 
+from ..domain.cluster import Cluster, Member
 from .listing import repeat, watch_interval
 from .members import timestamp
 from .selection import to_connect
+from .session import Session, Store
 from .table import as_json, as_yaml, draw
-
-if TYPE_CHECKING:
-    from ..domain.cluster import Cluster, Member
-    from .session import Session, Store
 
 CONNECT_SECONDS = 5
 
@@ -97,9 +97,6 @@ def run(
 
 def _text_of(content: bytes) -> str:
     """The text of a file, also as Windows saves it, or in the encoding of the locale. Raises ClickException."""
-    from json import detect_encoding
-    from locale import getpreferredencoding
-
     try:
         return content.decode(detect_encoding(content)).removeprefix("\ufeff")
     except UnicodeDecodeError as error:

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 import click
 
-if TYPE_CHECKING:
-    from ..domain.cluster import Cluster, Member
-    from .session import Store
+from ..domain.cluster import Cluster, Member
+from .session import Store
 
 
 def with_role(cluster: Cluster, role: str) -> list[Member]:

@@ -12,11 +12,16 @@ from urllib.parse import quote
 
 import click
 
-if TYPE_CHECKING:
-    from ..dcs import Dcs
-    from ..domain.cluster import Cluster, Member
+from ..config.checks.fatal import refusal_reason
+from ..config.schema import FOREIGN_SECTIONS, STORES
+from ..dcs import Dcs, DcsConfigError, DcsError, TooLarge, create_dcs
+from ..domain.cluster import Cluster, Member
+from .endpoints import unreachable
+from .members import dynamic, remarks, render
+from .settings import Found, load
+
+if TYPE_CHECKING:  # The HTTP client takes several megabytes, and commands that only read the DCS do not need it.
     from ..system.httpclient import ApiClient, Response
-    from .settings import Found
 
 logger = logging.getLogger(__name__)
 
@@ -25,6 +30,13 @@ REQUEST_SECONDS = 10.0
 
 RESTART_SECONDS = 3600.0
 """Time for a restart: PostgreSQL may write a long checkpoint first, and read much WAL afterwards."""
+
+
+def loop_seconds(cluster: Cluster) -> float:
+    """Time for a request that the loop of a member answers: ttl, and what the store may take. A command that gives up
+    earlier reports a failure, and the member carries the request out all the same."""
+    timing = dynamic(cluster).timing
+    return timing.ttl + timing.retry_timeout + REQUEST_SECONDS
 
 
 class ApiError(Exception):
@@ -46,8 +58,6 @@ class Session:
 
     @cached_property
     def found(self) -> Found:
-        from .settings import load
-
         return load(self.config_file, self.dcs_url, self.insecure)
 
     @property
@@ -85,8 +95,6 @@ class Session:
         return self.store(name, self.citus_group if group is None else group)
 
     def _connect(self, name: str, group: int | None) -> Dcs:
-        from ..dcs import DcsConfigError, create_dcs
-
         config = {**self.config, "scope": name if group is None else f"{name}/{group}"}
         try:
             dcs = create_dcs(config, ctl=True)
@@ -102,8 +110,6 @@ class Session:
 
     def _not_supported(self) -> str:
         """Return a line about the unsupported DCS that the configuration names, if it names no other."""
-        from ..config.schema import FOREIGN_SECTIONS, STORES
-
         named = ", ".join(name for name in FOREIGN_SECTIONS if name in self.config)
         if not named or any(name in self.config for name in STORES):
             return ""
@@ -119,8 +125,6 @@ class Session:
     @contextmanager
     def store_errors(self) -> Iterator[None]:
         """Ends the command with one sentence when the store does not answer or refuses these settings."""
-        from ..dcs import DcsConfigError, DcsError, TooLarge
-
         try:
             yield
         except DcsConfigError as error:
@@ -128,8 +132,6 @@ class Session:
         except TooLarge as error:
             raise click.ClickException(error.refusal) from error
         except DcsError as error:
-            from .endpoints import unreachable
-
             raise StoreUnreachable(unreachable(self.config, error)) from error
 
     @cached_property
@@ -214,11 +216,7 @@ class Store:
             self._tell_once(" is empty: check the name of the cluster, and `namespace` in the configuration")
         for problem in cluster.problems:
             self._tell_once(problem)
-        refusal = None
-        if cluster.config and cluster.config.valid:
-            from .check import refused
-
-            refusal = refused(cluster.config.data)
+        refusal = refusal_reason(cluster.config.data) if cluster.config and cluster.config.valid else None
         if refusal:
             self._tell_once(f"config: {refusal}: no member uses it. Correct it with: patronictl edit-config")
         return cluster
@@ -243,6 +241,4 @@ class Store:
 
     def table(self, cluster: Cluster) -> str:
         """The member table for people."""
-        from .members import remarks, render
-
         return "\n".join([render(self.name, cluster, group=self.group), *remarks(cluster)])

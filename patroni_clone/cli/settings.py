@@ -10,6 +10,8 @@ from typing import Any
 import click
 from msgspec import Struct
 
+from ..config import Config, ConfigError
+from . import daemons
 from .dcs_url import SECTIONS, with_dcs_url
 
 SYSTEM_FILES = (
@@ -49,8 +51,6 @@ def _why_not(file: str) -> str:
 
 
 def _daemons_files() -> list[tuple[str, list[str]]]:
-    from . import daemons
-
     return [
         ("the file of a running daemon", daemons.of_processes()),
         ("the file of a unit patroni*.service", daemons.named_by_units()),
@@ -95,8 +95,6 @@ def find(
 
 
 def _load(path: str | None, environ: MutableMapping[str, str]) -> Mapping[str, Any]:
-    from ..config import Config, ConfigError
-
     try:
         content = Config.load_for_ctl(path, environ).local
     except ConfigError as error:

@@ -7,21 +7,18 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import click
 
-from ..domain.demotion import PLANNED_HEADER
+from ..domain.cluster import Cluster, Member
+from ..domain.demotion import PLANNED_HEADER, Demotion
 from ..domain.values import format_lsn
 from .check import refuse_harm
-from .members import dynamic, loop_seconds, timestamp
+from .members import dynamic, timestamp
 from .progress import carried_on
 from .selection import confirm
-from .session import ApiError, Session, Store, StoreUnreachable
-
-if TYPE_CHECKING:
-    from ..domain.cluster import Cluster, Member
-    from ..domain.demotion import Demotion
+from .session import ApiError, Session, Store, StoreUnreachable, loop_seconds
 
 logger = logging.getLogger(__name__)
 

@@ -10,21 +10,18 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import click
 
 from .. import RELEASE, __version__
+from ..domain.cluster import Cluster, Member
 from ..domain.timing import Deadline
 from ..domain.values import format_version, parse_int
 from .check import refuse_harm
 from .maintenance import leader_first
-from .members import Format, dynamic, is_paused, loop_seconds, render
+from .members import Format, dynamic, is_paused, render
 from .selection import check_group, to_connect
-from .session import ApiError, Session, Store, StoreUnreachable
-
-if TYPE_CHECKING:
-    from ..domain.cluster import Cluster, Member
+from .session import ApiError, Session, Store, StoreUnreachable, loop_seconds
 
 logger = logging.getLogger(__name__)
 

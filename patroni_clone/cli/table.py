@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
+
+import yaml
 
 Row = Mapping[str, Any]
 """Column name -> value; None and '' are empty."""
@@ -73,8 +76,6 @@ def _objects(columns: Sequence[str], rows: Sequence[Row], keep: Collection[str])
 
 def as_json(columns: Sequence[str], rows: Sequence[Row], keep: Collection[str] = ()) -> str:
     """One line, an array of objects without empty values; columns in `keep` are there even when empty."""
-    import json
-
     return json.dumps(_objects(columns, rows, keep))
 
 
@@ -85,13 +86,9 @@ def as_yaml(columns: Sequence[str], rows: Sequence[Row], keep: Collection[str] =
 
 def dump_yaml(value: object) -> str:
     """Block style, keys sorted, as `show-config` prints and editors get it."""
-    import yaml
-
     return str(yaml.safe_dump(value, default_flow_style=False, allow_unicode=True, width=200))
 
 
 def flow_yaml(value: object) -> str:
     """On one line: `{a: b}`."""
-    import yaml
-
     return str(yaml.safe_dump(value, default_flow_style=True, allow_unicode=True, width=float("inf"))).strip()

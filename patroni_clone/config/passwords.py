@@ -8,6 +8,7 @@ import os
 import shlex
 import signal
 import stat
+import subprocess
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -100,8 +101,6 @@ def _from_file(path: str, file: str, warnings: list[str]) -> str:
 
 
 def _from_command(path: str, command: str, deadline: Deadline) -> str:
-    import subprocess  # few configurations need it
-
     environ = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
     try:
         process = subprocess.Popen(

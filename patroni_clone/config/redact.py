@@ -10,6 +10,8 @@ from ..domain.values import same_values
 from . import schema
 
 HIDDEN = "***"
+INVALID_CHARACTER = re.compile("[\0\ud800-\udfff]")
+"""A NUL character, or a surrogate, which stands for a byte that is not valid UTF-8."""
 _NAMES = re.compile(r"(?:password|passwd|passphrase|token|secret)$", re.IGNORECASE)
 _WHOLE = ("zookeeper.auth_data", "kubernetes")
 _LOGINS = ("restapi.auth", "ctl.auth")
@@ -89,3 +91,8 @@ def _shown(value: object, path: str) -> str:
         return "not set"
     text = str(redacted(value, path))
     return text if len(text) <= _LONGEST_SHOWN else f"{text[:_LONGEST_SHOWN]}..."
+
+
+def printable(text: str) -> str:
+    """Return the text with escape sequences in place of NUL characters and invalid bytes."""
+    return INVALID_CHARACTER.sub(lambda found: ascii(found[0])[1:-1], text)

@@ -5,10 +5,13 @@ So one configuration serves members before and after an upgrade, and each versio
 
 from __future__ import annotations
 
+import glob
 import json
 import logging
 import os
 import re
+import shutil
+import subprocess
 from collections.abc import Mapping
 from itertools import chain
 from typing import Any, TypeGuard
@@ -145,9 +148,6 @@ def _is_note(path: str) -> bool:
 
 def newest_installed(section: Mapping[str, Any]) -> str:
     """The highest version whose programs are installed; '' if it cannot be found out."""
-    import shutil  # patronictl does without them
-    import subprocess
-
     names = section.get("bin_name")
     program = str((names.get("postgres") if isinstance(names, Mapping) else None) or "postgres")
     directory = os.path.expanduser(str(section.get("bin_dir") or ""))
@@ -174,8 +174,6 @@ def _read(data_dir: str) -> str:
 
 def _matching(template: str, inside: str) -> list[str]:
     """The numbers for which this path exists and has `inside`, ascending."""
-    import glob
-
     first, *others = template.split(MARK)
     pattern = re.compile(re.escape(first) + r"(\d+(?:\.\d+)?)" + r"\1".join(map(re.escape, others)))
     paths = glob.glob(os.path.join("*".join(map(glob.escape, (first, *others))), inside))

@@ -7,16 +7,15 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..config import schema
+from ..config.finding import WRONG_VALUE, Finding, Level, error, report, warning
 from ..config.keys.stores import KNOWN
 from ..config.sources import modernised
-from ..config.validation import judge_dynamic, judge_local
+from ..config.validation import validate_dynamic, validate_local
 from ..domain.key import left_empty
 from ..domain.values import parse_bool, parse_int, split_host_port
 from .contradictions import contradictions
 from .effects import effects
-from .finding import Finding, Level, judged, warning
 
-_WRONG = "didn't pass validation: Wrong value"
 _NOT_ADVERTISED = ("127.0.0.1", "0.0.0.0", "*", "::1", "localhost")
 _ADVERTISED = ("restapi.connect_address", "postgresql.connect_address", "postgresql.proxy_address", "raft.self_addr")
 _WITH_PORT = ("restapi.listen", "restapi.connect_address", "raft.self_addr", "raft.bind_addr")
@@ -57,27 +56,27 @@ def _undefined(local: Mapping[str, Any]) -> Iterator[Finding]:
         parent = path.rpartition(".")[0]
         inside = not parent or schema.lookup(local, parent) is not None or parent.startswith("postgresql.auth")
         if inside and schema.lookup(local, path) is None:
-            yield Finding(path, None, "is not defined.")
+            yield error(path, None, "is not defined.")
     served = any(local.get(store) is not None for store in schema.STORES)
     foreign = [store for store in schema.FOREIGN_SECTIONS if local.get(store) is not None]
     for store in foreign:
         hint = "without effect" if served else f"the daemon would end. Use one of {', '.join(schema.STORES)}"
-        yield Finding(store, local[store], "is no store of this program", hint, "warning" if served else "error")
+        yield report("warning" if served else "error", store, local[store], "is no store of this program", hint)
     if schema.lookup(local, "citus.group") is not None:
         hint = "a Citus cluster stays with Patroni. Else all members of one scope are one cluster"
         yield warning("citus.group", local["citus"]["group"], "is not used by the daemon", hint)
     if not served and not foreign:
-        yield Finding(" or ".join(schema.STORES), None, "is not defined.", _STORE_HINT)
+        yield error(" or ".join(schema.STORES), None, "is not defined.", _STORE_HINT)
 
 
 def _unfinished(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path, _, value in schema.walk(local, schema.LOCAL):
         if value == FIXME:
-            yield Finding(path, None, f"is still {FIXME}: fill it in")
+            yield error(path, None, f"is still {FIXME}: fill it in")
 
 
 def _misfits(local: Mapping[str, Any]) -> Iterator[Finding]:
-    yield from map(judged, judge_local(local).verdicts)
+    yield from (finding.in_section() for finding in validate_local(local).findings)
     yield from _retyped(local, schema.LOCAL, "")
 
 
@@ -92,9 +91,9 @@ def _retyped(data: Mapping[str, Any], table: Mapping[str, schema.Key], prefix: s
             continue
         if key.kind == "boolean" and not isinstance(value, bool):
             meant = "true" if parse_bool(value) else "false"
-            yield Finding(prefix + path, value, "is not a boolean", f"it is read as {meant}: write {meant}", level)
+            yield report(level, prefix + path, value, "is not a boolean", f"it is read as {meant}: write {meant}")
         elif key.kind == "text" and not key.choices and not isinstance(value, str):
-            yield Finding(prefix + path, value, "is not a string", "put it in quotes", level)
+            yield report(level, prefix + path, value, "is not a string", "put it in quotes")
         elif left_empty(value) and not isinstance(value, _CONTAINERS.get(key.kind, object)):
             what = "dictionary" if key.kind == "mapping" else "list"
             yield warning(prefix + path, value, f"is not a {what}", "it is read as empty")
@@ -102,27 +101,27 @@ def _retyped(data: Mapping[str, Any], table: Mapping[str, schema.Key], prefix: s
             hint = f"only its names count: options belong below postgresql.{next(iter(value), '')}"
             yield warning(prefix + path, value, "is not a list", hint)
         elif value == [] != key.default and key.kind in ("list", "hosts", "names"):
-            yield Finding(prefix + path, value, "is an empty list", level=level)
+            yield report(level, prefix + path, value, "is an empty list")
         elif key.path == "thread_stack_size" and (parse_int(value, "B") or 0) % 65536:
-            yield Finding(path, value, _WRONG, "expected a multiple of 64kB")
+            yield error(path, value, WRONG_VALUE, "expected a multiple of 64kB")
 
 
 def _names(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in ("scope", "name", "postgresql.data_dir"):
         value = schema.lookup(local, path)
         if isinstance(value, str) and not value.strip():
-            yield Finding(path, value, "is an empty string")
+            yield error(path, value, "is an empty string")
         elif isinstance(value, str) and "/" in value and path != "postgresql.data_dir":
-            yield Finding(path, value, _WRONG, "it is a part of paths in the store: no slash")
+            yield error(path, value, WRONG_VALUE, "it is a part of paths in the store: no slash")
     if local.get("name") == _PLACEHOLDER_NAME:
-        yield Finding("name", _PLACEHOLDER_NAME, _WRONG, "this name is reserved")
+        yield error("name", _PLACEHOLDER_NAME, WRONG_VALUE, "this name is reserved")
 
 
 def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
     dynamic = schema.lookup(local, "bootstrap.dcs")
     if isinstance(dynamic, Mapping):
-        for verdict in judge_dynamic(dynamic).verdicts:
-            yield judged(verdict, "bootstrap.dcs.")
+        for finding in validate_dynamic(dynamic).findings:
+            yield finding.in_section("bootstrap.dcs.")
         yield from _retyped(dynamic, schema.DYNAMIC, "bootstrap.dcs.")
 
 
@@ -132,10 +131,10 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
         if not isinstance(section, Mapping):
             continue
         if store.one_of and not any(section.get(key) for key in store.one_of):
-            yield Finding(f"{name}.({' or '.join(store.one_of)})", None, "is not defined.")
+            yield error(f"{name}.({' or '.join(store.one_of)})", None, "is not defined.")
         for key in store.all_of:
             if section.get(key) is None:
-                yield Finding(f"{name}.{key}", None, "is not defined.")
+                yield error(f"{name}.{key}", None, "is not defined.")
     given = [name for name in KNOWN if isinstance(local.get(name), Mapping)]
     for name in given[1:]:
         yield warning(name, local[name], f"is not used: {given[0]} comes first in the alphabet", "name one store")
@@ -147,14 +146,12 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
         if host is not None and not advertisable(host):
             forbidden = ", ".join(f'"{name}"' for name in _NOT_ADVERTISED)
             text = f"didn't pass validation: must not contain {forbidden}"
-            yield Finding(
-                path, schema.lookup(local, path), text, "the address by which the other members reach this one"
-            )
+            yield error(path, schema.lookup(local, path), text, "the address by which the other members reach this one")
     for path in ("restapi.listen", "postgresql.listen"):
         value = schema.lookup(local, path)
         hosts = (_host(value) or "").split(",")
         if len(hosts) > 1 and "*" in hosts:
-            yield Finding(path, value, "expecting '*' alone")
+            yield error(path, value, "expecting '*' alone")
         told = schema.lookup(local, path.replace("listen", "connect_address"))
         no_tcp = path == "postgresql.listen" and hosts == [""]
         if value and (no_tcp or all(map(_loopback, hosts))) and advertisable(_host(told) or "*"):
@@ -163,7 +160,7 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in _WITH_PORT:
         value = schema.lookup(local, path)
         if isinstance(value, str) and _host(value) is not None and _host(value, port=None) is None:
-            yield Finding(path, value, "contains a wrong value", "expected HOST:PORT: the port is missing")
+            yield error(path, value, "contains a wrong value", "expected HOST:PORT: the port is missing")
 
 
 def advertisable(host: str) -> bool:
@@ -190,7 +187,7 @@ def _tags(local: Mapping[str, Any]) -> Iterator[Finding]:
     if isinstance(tags, Mapping):
         for pair in (("nofailover", "failover_priority"), ("nosync", "sync_priority")):
             if all(tags.get(name) is not None for name in pair):
-                yield Finding("tags", tags, f"Multiple of {pair} provided")
+                yield error("tags", tags, f"Multiple of {pair} provided")
             number = parse_int(tags.get(pair[1], 0))
             if number is not None and number < 0:
-                yield Finding(f"tags.{pair[1]}", tags[pair[1]], _WRONG, "expected 0 or more")
+                yield error(f"tags.{pair[1]}", tags[pair[1]], WRONG_VALUE, "expected 0 or more")

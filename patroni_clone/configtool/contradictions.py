@@ -9,11 +9,11 @@ from ipaddress import ip_network
 from typing import Any
 
 from ..config import schema
+from ..config.finding import WRONG_VALUE, Finding, error, warning
 from ..config.keys.server import INITDB_REFUSED, ROLE_ATTRIBUTES
 from ..config.keys.stores import KNOWN, WITH_CERTIFICATE
 from ..dcs import DcsConfigError
 from ..domain.values import parse_bool, sockets_inside, split_host_port
-from .finding import Finding, warning
 
 
 def contradictions(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -29,7 +29,7 @@ def _secrets(local: Mapping[str, Any]) -> Iterator[Finding]:
             others = [f"{base}{end}" for end in ("", "_file", "_command")]
             given = [name for name in others if name != path and schema.lookup(local, name) is not None]
             if given and path > max(given):
-                yield Finding(path, None, f"contradicts {', '.join(given)}: a secret comes from one place")
+                yield error(path, None, f"contradicts {', '.join(given)}: a secret comes from one place")
 
 
 def _tls(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -40,7 +40,7 @@ def _tls(local: Mapping[str, Any]) -> Iterator[Finding]:
     ):
         value = schema.lookup(local, f"{section}.{key}")
         if value and not schema.lookup(local, f"{section}.{certificate}"):
-            yield Finding(f"{section}.{key}", value, f"is of no use without {section}.{certificate}")
+            yield error(f"{section}.{key}", value, f"is of no use without {section}.{certificate}")
     if schema.lookup(local, "ctl.insecure") is True and schema.lookup(local, "ctl.cacert"):
         yield warning("ctl.cacert", schema.lookup(local, "ctl.cacert"), "is not used while ctl.insecure is true")
 
@@ -54,19 +54,19 @@ def _restapi(local: Mapping[str, Any]) -> Iterator[Finding]:
             missing = [name for name, value in names.items() if not value]
             if len(missing) == 1:
                 hint = "without it the REST API asks for no login" if section == "restapi" else "both are needed"
-                yield Finding(f"{section}.authentication.{missing[0]}", None, "is not defined.", hint)
+                yield error(f"{section}.authentication.{missing[0]}", None, "is not defined.", hint)
     verify = str(schema.lookup(local, "restapi.verify_client") or "none").lower()
     for needed in ("certfile", "cafile"):
         if verify in ("optional", "required") and not schema.lookup(local, f"restapi.{needed}"):
             hint = f"restapi.verify_client: {verify} has no effect without it"
-            yield Finding(f"restapi.{needed}", None, "is not defined.", hint)
+            yield error(f"restapi.{needed}", None, "is not defined.", hint)
     if isinstance(local.get("restapi"), Mapping) and _open(local["restapi"]):
         text = "is not set: every client that reaches the REST API can reconfigure the cluster"
         yield warning("restapi.authentication", None, text, "set username and password, the same on all members")
     allowed = schema.lookup(local, "restapi.allowlist")
     for number, entry in enumerate(allowed if isinstance(allowed, list) else ()):
         if isinstance(entry, str) and entry.replace(".", "").replace("/", "").isdigit() and not _is_network(entry):
-            yield Finding(f"restapi.allowlist.{number}", entry, "is no address and no network")
+            yield error(f"restapi.allowlist.{number}", entry, "is no address and no network")
 
 
 def _open(restapi: Mapping[str, Any]) -> bool:
@@ -94,7 +94,7 @@ def _ports(local: Mapping[str, Any]) -> Iterator[Finding]:
         except ValueError:
             continue
         if port in taken:
-            yield Finding(path, value, f"contradicts {taken[port]}: both listen on port {port}")
+            yield error(path, value, f"contradicts {taken[port]}: both listen on port {port}")
         elif port is not None:
             taken[port] = path
 
@@ -104,10 +104,10 @@ def _log(local: Mapping[str, Any]) -> Iterator[Finding]:
     if isinstance(form, str):
         try:
             logging.Formatter(form)
-        except ValueError as error:
-            yield Finding("log.format", form, "didn't pass validation: Wrong value", str(error))
+        except ValueError as problem:
+            yield error("log.format", form, WRONG_VALUE, str(problem))
     elif isinstance(form, list) and kind == "plain":
-        yield Finding("log.format", form, "is not a string", "a list of fields needs log.type: json")
+        yield error("log.format", form, "is not a string", "a list of fields needs log.type: json")
     if schema.lookup(local, "log.static_fields") and kind == "plain":
         yield warning("log.static_fields", schema.lookup(local, "log.static_fields"), "has no effect on plain lines")
 
@@ -118,18 +118,18 @@ def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
         return
     method = section.get("method") or "initdb"
     if method != "initdb" and not schema.lookup(section, f"{method}.command"):
-        yield Finding(f"bootstrap.{method}.command", None, "is not defined.", "without it initdb is used")
+        yield error(f"bootstrap.{method}.command", None, "is not defined.", "without it initdb is used")
     options = section.get("initdb")
     for number, name in enumerate(_option_names(options)):
         if name in INITDB_REFUSED:
             path = f"bootstrap.initdb.{number if isinstance(options, list) else name}"
-            yield Finding(path, name, "is not allowed: the daemon sets it")
+            yield error(path, name, "is not allowed: the daemon sets it")
     users = section.get("users")
     for user, given in users.items() if isinstance(users, Mapping) else ():
         attributes = given.get("options") if isinstance(given, Mapping) else None
         for number, word in enumerate(attributes if isinstance(attributes, list) else ()):
             if str(word).upper() not in ROLE_ATTRIBUTES:
-                yield Finding(f"bootstrap.users.{user}.options.{number}", word, "is no attribute of a role")
+                yield error(f"bootstrap.users.{user}.options.{number}", word, "is no attribute of a role")
 
 
 def _option_names(options: object) -> list[str]:
@@ -164,10 +164,10 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
             continue
         try:
             parse({key: value for key, value in section.items() if key not in _FILES})
-        except DcsConfigError as error:
-            path, _, reason = str(error).partition(": ")
+        except DcsConfigError as problem:
+            path, _, reason = str(problem).partition(": ")
             key = schema.LOCAL.get(path)
             if key is None or path == name:
-                yield Finding(name, section, str(error))
+                yield error(name, section, str(problem))
             elif key.fits(section.get(path.partition(".")[2])):  # else reported as a value of its own
-                yield Finding(path, None, "contains a wrong value", reason)
+                yield error(path, None, "contains a wrong value", reason)

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..config import schema
-from ..config.validation import without_effect
+from ..config.checks.unused import without_effect
+from ..config.finding import Finding, error, warning
 from ..domain.values import is_true, split_host_port
 from ..postgresql.server.settings import local_host
-from .finding import Finding, judged, warning
 
 _HBA_TYPES = ("local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc")
 _HBA_INCLUDES = ("include", "include_if_exists", "include_dir")
@@ -23,7 +23,7 @@ def effects(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _unknown(local: Mapping[str, Any]) -> Iterator[Finding]:
-    yield from map(judged, without_effect(local))
+    yield from (finding.in_section() for finding in without_effect(local))
     for path, key, _ in schema.walk(local, schema.LOCAL):
         if key is not None and key.old:
             yield warning(path, None, f"is an old spelling: {key.description}")
@@ -40,11 +40,11 @@ def _hba(local: Mapping[str, Any]) -> Iterator[Finding]:
                 continue
             if not isinstance(line, str) or words[0] not in _HBA_TYPES:
                 hint = f"the first word is one of {', '.join(_HBA_TYPES)}"
-                yield Finding(f"{path}.{number}", line, "is no line of pg_hba.conf", hint)
+                yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", hint)
             elif len(words) < (4 if words[0] == "local" else 5):
-                yield Finding(f"{path}.{number}", line, "is no line of pg_hba.conf", "columns are missing")
+                yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", "columns are missing")
             elif words[0] != "local" and (hint := _address_fault(line)):
-                yield Finding(f"{path}.{number}", line, "is no line of pg_hba.conf", hint)
+                yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", hint)
         user = schema.lookup(local, "postgresql.authentication.replication.username") or "replicator"
         if path == "postgresql.pg_hba" and not any(_replicates(str(line)) for line in lines):
             hint = f"for example: host replication {user} 10.0.0.0/24 scram-sha-256"

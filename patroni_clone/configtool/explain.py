@@ -10,10 +10,11 @@ from typing import Any
 
 from msgspec import Struct
 
-from ..config import CACHE, check_dynamic, schema, versions
+from ..config import CACHE, schema, versions
+from ..config.checks.fatal import check_dynamic
 from ..config.redact import redacted
 from ..config.sources import ConfigError, Local, Source, modernised
-from ..config.validation import judge_dynamic
+from ..config.validation import validate_dynamic
 from ..domain.timing import MINIMA, Timing
 from .stored import from_store
 
@@ -157,10 +158,10 @@ def _refused_local(path: str, value: object) -> str:
 def _unusable(dynamic: Mapping[str, Any]) -> dict[str, str]:
     """Why values of the dynamic configuration have no effect."""
     reasons = {}
-    for verdict in judge_dynamic(dynamic).refused:
-        key = schema.find(verdict.path, schema.DYNAMIC)
+    for finding in validate_dynamic(dynamic).refused:
+        key = schema.find(finding.path, schema.DYNAMIC)
         if key is None or key.misread is None:
-            reasons[verdict.path] = verdict.text.removeprefix(f"{verdict.path}: ")
+            reasons[finding.path] = finding.text.removeprefix(f"{finding.path}: ")
     return reasons
 
 

@@ -18,10 +18,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ..config import schema
-from ..config.catalogue import NAME
+from ..config.checks.parameters import NAME
+from ..config.checks.unused import copy_methods
+from ..config.finding import Finding, error, warning
 from ..config.keys.stores import KNOWN, WITH_CERTIFICATE
 from ..config.redact import is_secret
-from ..config.validation import copy_methods
 from ..domain.values import join_host_port, split_host_port
 from ..postgresql.configuration.guc import Correction, GucCheck
 from ..postgresql.configuration.parameters import TRANSLATED
@@ -29,7 +30,6 @@ from ..postgresql.configuration.parameters import text as written
 from ..postgresql.copies.replica import DEBIANS_COPY
 from ..system import programs
 from ..system.addresses import resolve
-from .finding import Finding, warning
 
 _PROGRAMS = ("pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "postgres", "pg_isready")
 _JUDGED_OTHERWISE = schema.CONTROLLED_PARAMETERS | TRANSLATED | {"data_directory", "config_file"}
@@ -65,7 +65,7 @@ def _permissions(local: Mapping[str, Any], files: Sequence[str]) -> Iterator[Fin
         except OSError:
             continue  # PATRONI_CONFIGURATION is no file
         if mode & stat.S_IWOTH:
-            yield Finding(file, None, "may be written by everybody", f"chmod o-w {file}")
+            yield error(file, None, "may be written by everybody", f"chmod o-w {file}")
         if secret and mode & stat.S_IROTH:
             yield warning(file, None, "holds passwords and may be read by everybody", f"chmod 600 {file}")
 
@@ -92,7 +92,7 @@ def _creatable(local: Mapping[str, Any]) -> Iterator[Finding]:
         seen = above != missing and os.path.isdir(above) and os.access(above, os.X_OK)
         if seen and not os.access(above, os.W_OK):
             text = f"{missing} does not exist, and cannot be created by this user"
-            yield Finding(path, value, f"{_FAILED} {text}", f"{above} is not writable")
+            yield error(path, value, f"{_FAILED} {text}", f"{above} is not writable")
 
 
 def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -100,9 +100,9 @@ def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
     log_dir = schema.lookup(local, "log.dir")
     if isinstance(log_dir, str) and log_dir:
         if not os.path.isdir(log_dir):
-            yield Finding("log.dir", log_dir, "is not a directory")
+            yield error("log.dir", log_dir, "is not a directory")
         elif not os.access(log_dir, os.W_OK | os.X_OK):
-            yield Finding("log.dir", log_dir, "is not writable for this user")
+            yield error("log.dir", log_dir, "is not writable for this user")
     yield from _recordings(local)
     if str(schema.lookup(local, "log.type") or "").lower() == "json" and not importlib.util.find_spec(
         "pythonjsonlogger"
@@ -110,15 +110,15 @@ def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
         yield warning("log.type", "json", "needs a library that is missing", "pip install python-json-logger")
     passfile = os.path.expanduser(str(schema.lookup(local, "postgresql.pgpass") or "~/pgpass"))
     if os.path.exists(passfile) and not os.path.isfile(passfile):
-        yield Finding("postgresql.pgpass", passfile, "is not a file")
+        yield error("postgresql.pgpass", passfile, "is not a file")
     elif not schema.lookup(local, "postgresql.krbsrvname"):
         parent = os.path.dirname(os.path.abspath(passfile))
         if os.path.isdir(parent) and not os.access(parent, os.W_OK | os.X_OK):
-            yield Finding("postgresql.pgpass", passfile, "cannot be written by this user", f"{parent} is not writable")
+            yield error("postgresql.pgpass", passfile, "cannot be written by this user", f"{parent} is not writable")
     device = schema.lookup(local, "watchdog.device") or "/dev/watchdog"
     required = str(schema.lookup(local, "watchdog.mode")).lower() in ("required", "require")
     if required and schema.lookup(local, "watchdog.driver") != "guardian" and not os.path.exists(device):
-        yield Finding("watchdog.device", device, "does not exist", "watchdog.mode is required")
+        yield error("watchdog.device", device, "does not exist", "watchdog.mode is required")
 
 
 def _recordings(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -126,7 +126,7 @@ def _recordings(local: Mapping[str, Any]) -> Iterator[Finding]:
     given, text = schema.lookup(local, "journal_dir"), "decisions are not recorded"
     if given:
         if not (os.path.isdir(str(given)) and os.access(str(given), os.W_OK | os.X_OK)):
-            yield Finding("journal_dir", given, f"is no directory that this user can write to: {text}")
+            yield error("journal_dir", given, f"is no directory that this user can write to: {text}")
         return
     above = os.path.dirname(os.path.abspath(str(schema.lookup(local, "postgresql.data_dir") or "")))
     if not schema.lookup(local, "log.dir") and os.path.isdir(above) and not os.access(above, os.W_OK | os.X_OK):
@@ -149,7 +149,7 @@ def _certificates(local: Mapping[str, Any]) -> Iterator[Finding]:
             if isinstance(value, str) and value:
                 readable[name] = os.path.isfile(value) and os.access(value, os.R_OK)
                 if not readable[name]:
-                    yield Finding(f"{section}.{name}", value, "cannot be read")
+                    yield error(f"{section}.{name}", value, "cannot be read")
         if readable.get(authorities):
             yield from _usable(f"{section}.{authorities}", given[authorities], None, None)
         if readable.get(certificate) and readable.get(key, True):
@@ -165,10 +165,10 @@ def _usable(path: str, file: str, key: str | None, password: str | None) -> Iter
             context.load_verify_locations(file)
         else:
             context.load_cert_chain(file, key, lambda: password)
-    except (ssl.SSLError, ValueError, OSError) as error:
-        reason = getattr(error, "reason", None) or "not what OpenSSL expects"
+    except (ssl.SSLError, ValueError, OSError) as problem:
+        reason = getattr(problem, "reason", None) or "not what OpenSSL expects"
         message = "cannot be used" if password is None else "cannot be used with its key"
-        yield Finding(path, file, f"{_FAILED} {message}", str(reason).lower().replace("_", " "))
+        yield error(path, file, f"{_FAILED} {message}", str(reason).lower().replace("_", " "))
 
 
 # ---------------------------------------------------------------- the network
@@ -184,7 +184,7 @@ def _listen(local: Mapping[str, Any]) -> Iterator[Finding]:
         for host in hosts.split(",") if port else ():
             problem = _bind(host, port, resolve if path.startswith("rest") else _as_postgresql)
             if problem:
-                yield Finding(path, value, f"{_FAILED} {problem}")
+                yield error(path, value, f"{_FAILED} {problem}")
                 break
 
 
@@ -204,12 +204,12 @@ def _bind(host: str, port: int, look_up: Callable[..., list[Any]]) -> str | None
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(address)
             probe.listen(1)
-    except OSError as error:
-        if error.errno == errno.EADDRINUSE:
+    except OSError as problem:
+        if problem.errno == errno.EADDRINUSE:
             return f"Port {port} is already in use."
-        if error.errno == errno.EADDRNOTAVAIL:
+        if problem.errno == errno.EADDRNOTAVAIL:
             return f"{host} is no address of this machine"
-        return f"{join_host_port(host, port)} cannot be listened on: {error.strerror}"
+        return f"{join_host_port(host, port)} cannot be listened on: {problem.strerror}"
     return None
 
 
@@ -227,10 +227,10 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
             with socket.create_connection(address, _SECONDS):
                 pass
         except ValueError:
-            yield Finding(path, text, "contains a wrong value", "expected HOST:PORT")
+            yield error(path, text, "contains a wrong value", "expected HOST:PORT")
         except OSError:
             shown = join_host_port(*address)
-            unreachable.append(Finding(path, text, f"{_FAILED} {shown} is not reachable"))
+            unreachable.append(error(path, text, f"{_FAILED} {shown} is not reachable"))
     if len(unreachable) < len(addresses):
         unreachable = [warning(f.path, f.value, f.message, "others answer") for f in unreachable]
     yield from unreachable
@@ -259,9 +259,9 @@ def _programs(local: Mapping[str, Any]) -> Iterator[Finding]:
     path = "postgresql.bin_dir"
     directory = str(schema.lookup(local, path) or "")
     if directory and not os.path.exists(directory):
-        yield Finding(path, directory, f"Directory '{directory}' does not exist.")
+        yield error(path, directory, f"Directory '{directory}' does not exist.")
     elif directory and not os.path.isdir(directory):
-        yield Finding(path, directory, f"'{directory}' is not a directory.")
+        yield error(path, directory, f"'{directory}' is not a directory.")
     else:
         directory = _bin_dir(local)
         for program in _PROGRAMS:
@@ -269,7 +269,7 @@ def _programs(local: Mapping[str, Any]) -> Iterator[Finding]:
             if shutil.which(name, path=directory or None) is None:
                 place = f"'{directory}'" if directory else "'$PATH'"
                 hint = "name the directory of PostgreSQL's programs, for example /usr/lib/postgresql/17/bin"
-                yield Finding(path, directory, f"does not contain '{name}' in {place}", hint)
+                yield error(path, directory, f"does not contain '{name}' in {place}", hint)
 
 
 def _commands(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -321,9 +321,9 @@ def _corrected(section: str, correction: Correction) -> Finding:
     if correction.used is not None:
         return warning(path, value, "is out of range", f"{correction.used} would be used: {correction.why}")
     if correction.why:
-        return Finding(path, value, "is no value of this parameter", correction.why)
+        return error(path, value, "is no value of this parameter", correction.why)
     hint = f"did you mean {correction.similar}?" if correction.similar else "check its name, and the server's version"
-    return Finding(path, value, "is no parameter of this server", hint)
+    return error(path, value, "is no parameter of this server", hint)
 
 
 def _bin_dir(local: Mapping[str, Any]) -> str:
@@ -347,34 +347,34 @@ def _data_dir(local: Mapping[str, Any]) -> Iterator[Finding]:
             hint = "use a directory in it: these data cannot be moved aside for a new copy"
             yield warning(path, value, "is a mount point", hint)
         if not stat.S_ISDIR(directory.stat().st_mode):
-            yield Finding(path, value, "is not a directory")
+            yield error(path, value, "is not a directory")
         elif any(directory.iterdir()):
             yield from _cluster(local, path, value, directory)
     except (FileNotFoundError, NotADirectoryError):
         return
     except PermissionError:
         yield warning(path, value, "cannot be looked into by this user", "run the check as the daemon's user")
-    except OSError as error:
-        yield Finding(path, value, "cannot be looked into", str(error.strerror))
+    except OSError as problem:
+        yield error(path, value, "cannot be looked into", str(problem.strerror))
 
 
 def _cluster(local: Mapping[str, Any], path: str, value: str, directory: Path) -> Iterator[Finding]:
     """What is wrong with a directory that is not empty."""
     if not (directory / "PG_VERSION").is_file() or not (directory / "global" / "pg_control").is_file():
-        yield Finding(path, value, "doesn't look like a valid data directory")
+        yield error(path, value, "doesn't look like a valid data directory")
         return
     version = (directory / "PG_VERSION").read_text(errors="replace").strip()
     wal = "pg_xlog" if re.fullmatch(r"\d\.\d+", version) else "pg_wal"
     if not (directory / wal).is_dir():
         message = f'data dir for the cluster is not empty, but doesn\'t contain "{wal}" directory'
-        yield Finding(path, value, message)
+        yield error(path, value, message)
         return
     program = _server_version(local)
     if program and program != version:
         message = f"data_dir directory postgresql version ({version}) doesn't match with 'postgres --version' output"
-        yield Finding(path, value, f"{message} ({program})")
+        yield error(path, value, f"{message} ({program})")
     if directory.stat().st_mode & (stat.S_IRWXO | stat.S_IWGRP):
-        yield Finding(path, value, "has permissions that PostgreSQL refuses", f"chmod 700 {value}")
+        yield error(path, value, "has permissions that PostgreSQL refuses", f"chmod 700 {value}")
 
 
 def _server_version(local: Mapping[str, Any]) -> str | None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ..config import environment, schema
-from ..config.validation import judge_dynamic
+from ..config.validation import validate_dynamic
 from ..domain.values import join_host_port, patched
 from . import sample
 from .content import FIXME
@@ -150,8 +150,8 @@ def _assembled(
 
 def _usable(parameters: Mapping[str, str]) -> dict[str, str]:
     """Without values that the daemon would not take, such as wal_keep_size = 0: its defaults apply then."""
-    judged = judge_dynamic({"postgresql": {"parameters": dict(parameters)}})
-    refused = {verdict.path.rpartition(".")[2] for verdict in judged.refused}
+    result = validate_dynamic({"postgresql": {"parameters": dict(parameters)}})
+    refused = {finding.path.rpartition(".")[2] for finding in result.refused}
     return {name: value for name, value in parameters.items() if name not in refused}
 
 

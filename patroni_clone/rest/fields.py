@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ..config.verdict import MOST_NAMED
+from ..config.finding import MOST_NAMED
 from ..domain.values import similar
 from .http import HttpRequest, Reply, Response, json_object, refuse
 

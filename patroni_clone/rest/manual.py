@@ -16,8 +16,8 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ..config.validation import judge_request
-from ..config.verdict import abridged
+from ..config.finding import abridged
+from ..config.validation import validate_request
 from ..dcs import DcsError
 from ..domain.cluster import Cluster, Failover, Member
 from ..domain.demotion import PLANNED_HEADER
@@ -130,16 +130,16 @@ def change_config(request: HttpRequest, waiter: Waiter, before: Mapping[str, Any
     `before`: the configuration, if it is newer than the one in use."""
     content, patch = json_object(request, required=True), request.method == "PATCH"
     before = waiter.node.status().dynamic.data if before is None else before
-    judged = judge_request(before, content, patch=patch, catalogue=waiter.node.parameters())
-    if judged.refused:
-        refuse(422, "\n".join(abridged([verdict.text for verdict in judged.refused], "refusals")))
-    if not patch and (refusal := changes.lost_standby(before, judged.data)):
+    result = validate_request(before, content, patch=patch, catalogue=waiter.node.parameters())
+    if result.refused:
+        refuse(422, "\n".join(abridged([finding.text for finding in result.refused], "refusals")))
+    if not patch and (refusal := changes.lost_standby(before, result.data)):
         refuse(412, refusal)
-    _refuse_harm(waiter.node, before, patched(before, judged.data) if patch else judged.data)
-    answer = waiter.ask(ChangeConfig(judged.data, patch, is_true(request.headers.get(PLANNED_HEADER))))
+    _refuse_harm(waiter.node, before, patched(before, result.data) if patch else result.data)
+    answer = waiter.ask(ChangeConfig(result.data, patch, is_true(request.headers.get(PLANNED_HEADER))))
     if answer.status == 200:
-        remarks = [verdict.text for verdict in judged.verdicts]
-        if not patch and (remark := changes.lost_pause(before, judged.data)):
+        remarks = [finding.text for finding in result.findings]
+        if not patch and (remark := changes.lost_pause(before, result.data)):
             remarks.append(remark)
         return replace(json_response(200, answer.body), headers=((REMARKS, as_header(remarks)),) if remarks else ())
     return error_page(answer.status, answer.body if isinstance(answer.body, str) and answer.body else None)

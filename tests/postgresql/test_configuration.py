@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.cli.check import problems
+from patroni_clone.config.validation import validate_dynamic
 from patroni_clone.domain.model import PendingChange, RecoveryChange, Role, StartResult, StopMode
 from patroni_clone.postgresql import configuration
 from patroni_clone.postgresql.configuration.shared_memory import no_huge_pages
@@ -137,9 +137,11 @@ def test_the_server_judges_parameters(server: Member) -> None:
     assert "my.flag" not in catalogue
     plain = "CASE vartype WHEN 'enum' THEN split_part(setting, ' (', 1) ELSE setting END"  # 19 reports `auto (tsc)`
     given = dict(server.query(f"SELECT name, {plain} FROM pg_settings WHERE unit IS NULL"))
-    assert [p.text for p in problems({"postgresql": {"parameters": given}}, catalogue) if not p.harmless] == []
+    assert [
+        p.text for p in validate_dynamic({"postgresql": {"parameters": given}}, catalogue).problems if p.refused
+    ] == []
     wrong = {"work_mem": "4potatoes", "max_conections": 200, "synchronous_commit": "remote", "work-mem": 1}
-    found = problems({"postgresql": {"parameters": wrong}}, catalogue)
+    found = validate_dynamic({"postgresql": {"parameters": wrong}}, catalogue).problems
     assert [problem.path.rpartition(".")[2] for problem in found] == list(wrong)
 
 

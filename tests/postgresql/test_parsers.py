@@ -12,8 +12,8 @@ import pytest
 from hypothesis import HealthCheck, assume, given, settings
 from psycopg2.extensions import quote_ident
 
-from patroni_clone.cli.check import problems
 from patroni_clone.config import schema
+from patroni_clone.config.validation import validate_dynamic
 from patroni_clone.domain.parameter import Catalogue
 from patroni_clone.domain.syncnames import parse_standby_names, standby_names
 from tests.support.postgres import connect, member_config, primary
@@ -89,8 +89,8 @@ def test_parameters_are_judged_as_by_the_server(server: tuple[Any, Catalogue]) -
     for name in sorted(catalogue.keys() - {*schema.CONTROLLED_PARAMETERS, "bonjour"}):  # the first have rules of ours
         for value in chance.sample(VALUES, 5):
             refusal = taken(session, name, value)
-            found = problems({"postgresql": {"parameters": {name: value}}}, catalogue)
-            refused = any(not problem.harmless for problem in found)
+            found = validate_dynamic({"postgresql": {"parameters": {name: value}}}, catalogue).problems
+            refused = any(problem.refused for problem in found)
             known = catalogue[name]
             if refused and refusal is None:
                 wrong.append((name, value, "taken", [problem.text for problem in found]))

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from patroni_clone.cli.doctor import members, servers
 from patroni_clone.cli.doctor.facts import MemberFacts, ServerFacts
-from patroni_clone.cli.doctor.findings import Severity
+from patroni_clone.cli.doctor.results import Severity
 from patroni_clone.cli.members import remarks, render
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import Ability, Health, Outlook, Proof, Room, Tried, Trouble, Vitals

@@ -11,7 +11,8 @@ from pathlib import Path
 import click
 import pytest
 
-from patroni_clone.config.validation import judge_dynamic, judge_local, without_effect
+from patroni_clone.config.checks.unused import without_effect
+from patroni_clone.config.validation import validate_dynamic, validate_local
 from patroni_clone.ctl import ctl
 from patroni_clone.simulate.__main__ import main as simulate
 from tests.support.book import TOP, configurations, patronictl_commands, shell_commands
@@ -108,5 +109,5 @@ def test_quoted_configurations_are_understood() -> None:
     assert len(quoted) > 15
     for page, part in quoted:
         dynamic = "slots" in part
-        found = judge_dynamic(part).verdicts if dynamic else (*judge_local(part).verdicts, *without_effect(part))
+        found = validate_dynamic(part).findings if dynamic else (*validate_local(part).findings, *without_effect(part))
         assert [verdict.text for verdict in found] == [], page

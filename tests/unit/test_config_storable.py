@@ -15,7 +15,7 @@ from patroni_clone.cli.edit import Changes, changed
 from patroni_clone.cli.table import tab_separated
 from patroni_clone.config import Config, ConfigError, schema
 from patroni_clone.config.document import parse_document
-from patroni_clone.config.validation import judge_request
+from patroni_clone.config.validation import validate_request
 from patroni_clone.configtool.check import validate
 from patroni_clone.domain.dynamic import Dynamic
 from tests.unit.test_config_broken import VALID
@@ -113,12 +113,12 @@ def test_a_reload_keeps_the_previous_value_and_applies_the_rest(path: str, good:
     ],
 )
 def test_a_change_of_the_dynamic_configuration_is_refused(change: dict[str, Any], path: str) -> None:
-    assert [verdict.path for verdict in judge_request({"ttl": 30}, change, patch=True).refused] == [path]
+    assert [verdict.path for verdict in validate_request({"ttl": 30}, change, patch=True).refused] == [path]
 
 
 @pytest.mark.parametrize("change", [{"primary_stop_timeout": -1}, {"maximum_lag_on_syncnode": -5}, {"tags": {"a": 1}}])
 def test_what_patroni_accepts_without_harm_is_accepted(change: dict[str, Any]) -> None:
-    judged = judge_request({"primary_stop_timeout": 30}, change, patch=True)
+    judged = validate_request({"primary_stop_timeout": 30}, change, patch=True)
     assert judged.refused == ()
     assert Dynamic(judged.data).primary_stop_timeout <= 0
 

@@ -6,13 +6,18 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.cli.check import adjustments, problems, refused
+from patroni_clone.config.checks.fatal import refusal_reason
+from patroni_clone.config.validation import validate_dynamic
 
 FATAL, WRONG, HARMLESS = "fatal", "wrong", "harmless"
 
 
+def adjustments(data: dict[str, Any]) -> list[str]:
+    return [finding.text for finding in validate_dynamic(data).findings if finding.kind == "adjustment"]
+
+
 def kind(data: dict[str, Any]) -> list[tuple[str, str]]:
-    return [(p.path, FATAL if p.fatal else HARMLESS if p.harmless else WRONG) for p in problems(data)]
+    return [(p.path, FATAL if p.whole else WRONG if p.refused else HARMLESS) for p in validate_dynamic(data).problems]
 
 
 @pytest.mark.parametrize(
@@ -31,7 +36,7 @@ def kind(data: dict[str, Any]) -> list[tuple[str, str]]:
 )
 def test_what_can_be_used(data: dict[str, Any]) -> None:
     assert kind(data) == []
-    assert refused(data) is None
+    assert refusal_reason(data) is None
 
 
 @pytest.mark.parametrize(
@@ -57,16 +62,16 @@ def test_what_can_be_used(data: dict[str, Any]) -> None:
 )
 def test_what_is_wrong(data: dict[str, Any], expected: tuple[str, str]) -> None:
     assert kind(data) == [expected]
-    assert (refused(data) is not None) is (expected[1] == FATAL)
+    assert (refusal_reason(data) is not None) is (expected[1] == FATAL)
 
 
 def test_the_text_names_place_effect_and_remedy() -> None:
-    [problem] = problems({"ttl": "abc"})
+    [problem] = validate_dynamic({"ttl": "abc"}).problems
     assert problem.text == (
         "ttl: 'abc' is not a whole number of seconds. With it the members refuse the whole configuration: "
         "write, for example, ttl: 30"
     )
-    [problem] = problems({"loop_wai": 5})
+    [problem] = validate_dynamic({"loop_wai": 5}).problems
     assert problem.text == "loop_wai: unknown, no member would use it. Did you mean loop_wait?"
 
 

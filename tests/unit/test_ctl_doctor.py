@@ -18,10 +18,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from patroni_clone.cli.doctor import cluster as of_cluster
-from patroni_clone.cli.doctor import document, extensions, machine, members, servers, text, tls
+from patroni_clone.cli.doctor import extensions, machine, members, servers, tls
+from patroni_clone.cli.doctor.command import document, text
 from patroni_clone.cli.doctor.facts import MemberFacts, Offset, ServerFacts, another, as_answered, logins
-from patroni_clone.cli.doctor.findings import Finding, Severity, error, ok, warning
 from patroni_clone.cli.doctor.hba import REPLICATION, Client, Rule, admitted
+from patroni_clone.cli.doctor.results import CheckResult, Severity, error, ok, warning
 from patroni_clone.cli.settings import find
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
 from patroni_clone.domain.demotion import Demotion
@@ -32,7 +33,7 @@ LOGINS = {who: Credentials(who, "x") for who in ("superuser", "replication", "re
 REWINDS = Dynamic({"postgresql": {"use_pg_rewind": True}})
 
 
-def bad(found: Iterable[Finding]) -> list[tuple[str, str, str]]:
+def bad(found: Iterable[CheckResult]) -> list[tuple[str, str, str]]:
     """Severity, topic and text of what is not well; each of it says what to do."""
     result = [f for f in found if f.severity > Severity.HINT]
     assert all(f.remedy for f in result)
@@ -580,7 +581,7 @@ def test_room_on_a_disk(free: int, expected: str) -> None:
 
 
 def test_watchdog_device(tmp_path: Path) -> None:
-    def watchdog(**section: Any) -> Finding:
+    def watchdog(**section: Any) -> CheckResult:
         config = {"postgresql": {"data_dir": str(tmp_path)}, "watchdog": section}
         return next(f for f in machine.examine(config) if f.check == "watchdog")
 

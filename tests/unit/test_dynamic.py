@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from patroni_clone.cli.check import problems
+from patroni_clone.config.validation import validate_dynamic
 from patroni_clone.domain.dynamic import Dynamic, Setting
 from patroni_clone.domain.timing import Timing
 from patroni_clone.domain.values import parse_bool, parse_int
@@ -121,8 +121,8 @@ def test_a_value_counts_exactly_if_it_fits_the_description(setting: Setting[Any]
 def test_no_synchronous_standby_is_a_choice_and_no_mistake() -> None:
     data = {"synchronous_mode": True, "synchronous_node_count": 0}
     assert Dynamic(data).synchronous_node_count == 0
-    [problem] = problems(data)
-    assert problem.harmless
+    [problem] = validate_dynamic(data).problems
+    assert not problem.refused
     assert "commits wait for no standby" in problem.text
 
 

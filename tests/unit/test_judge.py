@@ -16,11 +16,11 @@ import pytest
 import yaml
 
 from patroni_clone.cli import edit
-from patroni_clone.cli.check import problems
 from patroni_clone.cli.doctor.cluster import configuration
 from patroni_clone.config import Config, ConfigError, schema
+from patroni_clone.config.checks.unused import without_effect
 from patroni_clone.config.sources import Source
-from patroni_clone.config.validation import judge_dynamic, judge_request, without_effect
+from patroni_clone.config.validation import validate_dynamic, validate_request
 from patroni_clone.configtool.check import findings
 from patroni_clone.domain.cluster import ClusterConfig, RawKey, ViewBuilder
 from patroni_clone.domain.node import Answer, ChangeConfig
@@ -171,13 +171,15 @@ def validated(tmp_path: Path, form: dict[str, Any]) -> str:
 
 
 def test_a_logical_slot_that_could_not_be_created() -> None:
-    (remark,) = judge_dynamic({"slots": {"s": LOGICAL}}).verdicts
+    (remark,) = validate_dynamic({"slots": {"s": LOGICAL}}).findings
     assert "Set postgresql.parameters.wal_level to logical" in remark.text
     assert "before PostgreSQL 19" in remark.message, "a check without a server does not know its version"
-    assert not judge_dynamic(
+    assert not validate_dynamic(
         {"slots": {"s": LOGICAL}}, {"effective_wal_level": Parameter("effective_wal_level", "enum")}
-    ).verdicts
-    assert not judge_dynamic({"slots": {"s": LOGICAL}, "postgresql": {"parameters": {"wal_level": "logical"}}}).verdicts
+    ).findings
+    assert not validate_dynamic(
+        {"slots": {"s": LOGICAL}, "postgresql": {"parameters": {"wal_level": "logical"}}}
+    ).findings
 
 
 @pytest.mark.parametrize(("form", "verdict", "more"), FORMS, ids=IDS)
@@ -203,8 +205,8 @@ def test_every_interface_gives_the_same_verdict(
     with pytest.raises(click.ClickException, match=re.escape(text)) if expected == REFUSED else nullcontext():
         edit._judge({}, form, False, {})
 
-    found = problems(form)  # what `doctor` shows
-    assert any(not problem.harmless for problem in found) == (expected == REFUSED)
+    found = validate_dynamic(form).problems  # what `doctor` shows
+    assert any(problem.refused for problem in found) == (expected == REFUSED)
     assert text in " ".join(problem.text for problem in found)
 
     caplog.set_level(logging.WARNING)
@@ -303,23 +305,23 @@ SERVER = {
     ],
 )
 def test_parameters_are_judged_by_the_server(name: str, value: object, text: str | None) -> None:
-    found = problems({"postgresql": {"parameters": {name: value}}}, SERVER)
+    found = validate_dynamic({"postgresql": {"parameters": {name: value}}}, SERVER).problems
     assert [text in problem.text for problem in found] == ([] if text is None else [True]), found  # type: ignore[operator]
 
 
 def test_a_parameter_of_another_version_is_taken_and_a_mistyped_one_is_not() -> None:
     """Playbooks have one list of parameters for all versions, and send each with a request that must succeed."""
-    judged = judge_dynamic(
+    judged = validate_dynamic(
         {"postgresql": {"parameters": {"transaction_timeout": "10min", "checkpoint_segments": 32, "work_men": "8MB"}}},
         SERVER,
     )
-    assert len(judged.verdicts) == 3
+    assert len(judged.findings) == 3
     assert [verdict.path for verdict in judged.refused] == ["postgresql.parameters.work_men"]
 
 
 def test_a_value_that_the_catalogue_of_an_old_server_does_not_list() -> None:
     old = {**SERVER, "operator_precedence_warning": Parameter("operator_precedence_warning", "bool")}
-    assert not problems({"postgresql": {"parameters": {"password_encryption": "on"}}}, old)
+    assert not validate_dynamic({"postgresql": {"parameters": {"password_encryption": "on"}}}, old).problems
 
 
 def test_a_wrong_value_of_old_does_not_stand_in_the_way() -> None:
@@ -414,13 +416,13 @@ def test_a_section_of_a_member_in_the_wrong_place_is_told(place: dict[str, Any],
 
 def test_ten_thousand_unknown_names_are_judged_at_once() -> None:
     unknown = {f"synchronous_mod{n}": n for n in range(10000)}
-    assert len(problems(unknown)) == 10000
-    assert len(judge_request(unknown, unknown, patch=True).verdicts) == 10000
+    assert len(validate_dynamic(unknown).problems) == 10000
+    assert len(validate_request(unknown, unknown, patch=True).findings) == 10000
 
 
 def test_an_unknown_name_that_begins_like_the_parameters() -> None:
-    assert not judge_dynamic({"postgresql": {"parameters_old": "x"}}).refused
-    assert not judge_dynamic({"postgresql": {"parameters_old": {"command": "x"}}}).refused
+    assert not validate_dynamic({"postgresql": {"parameters_old": "x"}}).refused
+    assert not validate_dynamic({"postgresql": {"parameters_old": {"command": "x"}}}).refused
 
 
 @pytest.mark.parametrize(

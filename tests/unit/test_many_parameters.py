@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.config import Config
-from patroni_clone.config.validation import judge_request
+from patroni_clone.config.validation import validate_request
 from patroni_clone.postgresql.configuration.guc import GucCheck
 from patroni_clone.postgresql.configuration.parameters import changes
 from tests.support.api import GivenNode, call, node_status, running
@@ -87,4 +87,4 @@ def test_a_request_with_too_many_is_refused() -> None:
 def test_too_many_of_old_do_not_stand_in_the_way() -> None:
     before = dynamic(many("app.x_{}", count=4500))
     for change in ({"ttl": 40}, dynamic({"app.x_1": None})):
-        assert judge_request(before, change, patch=True).refused == ()
+        assert validate_request(before, change, patch=True).refused == ()

@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ...config.checks.fatal import refusal_reason
+from ...config.checks.parameters import NO_SERVER
 from ...config.keys.stores import KNOWN
-from ...config.validation import NO_SERVER
+from ...config.validation import validate_dynamic
 from ...dcs import section_of
+from ...domain.cluster import Cluster, Member
 from ...domain.parameter import Catalogue
 from ...domain.values import join_host_port, split_host_port
-from ..check import adjustments, problems
 from ..members import dynamic, pending_upgrade
-from .findings import Finding, error, hint, ok, warning
-
-if TYPE_CHECKING:
-    from ...domain.cluster import Cluster, Member
-    from ..session import Store
+from ..session import Store
+from .results import CheckResult, error, hint, ok, warning
 
 NO_DELAYS: Mapping[str, int] = {}
 _READS = 3
 _SLOW_SECONDS = 0.5
 
 
-def store(target: Store) -> Iterator[Finding]:
+def store(target: Store) -> Iterator[CheckResult]:
     """How fast the store answers a linearizable read of the whole cluster, and which of its servers can be reached."""
     seconds = []
     for _ in range(_READS):
@@ -39,10 +39,8 @@ def store(target: Store) -> Iterator[Finding]:
     yield from endpoints(config, name)
 
 
-def endpoints(config: Mapping[str, Any], name: str) -> Iterator[Finding]:
+def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
     """Which servers of the store `name` can not be reached from here."""
-    import socket
-
     found = _servers(config[name], name)
     for host, port in found:
         try:
@@ -76,7 +74,7 @@ def _servers(section: Mapping[str, Any], name: str) -> list[tuple[str, int]]:
     return []  # raft: the members themselves
 
 
-def leadership(cluster: Cluster) -> Iterator[Finding]:
+def leadership(cluster: Cluster) -> Iterator[CheckResult]:
     """Check the leader, and that a member can take over."""
     if not cluster.initialized:
         yield error(
@@ -107,7 +105,7 @@ def leadership(cluster: Cluster) -> Iterator[Finding]:
         yield error("cluster", "strict synchronous mode without a synchronous standby", remedy)
 
 
-def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterator[Finding]:
+def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterator[CheckResult]:
     """The dynamic configuration: what members refuse, adjust or ignore."""
     edit = "Correct it with: patronictl edit-config"
     if cluster.config is None:
@@ -121,22 +119,24 @@ def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterato
         yield error("configuration", "it is not a JSON object, members ignore it", edit)
         return
     data = cluster.config.data
-    found = problems(data, catalogue)
-    for problem in found:
-        if problem.harmless:
-            yield hint("configuration", problem.text, edit)
-        else:
-            yield (error if problem.fatal else warning)("configuration", problem.text, edit)
-    adjusted = adjustments(data)
-    for text in adjusted:
-        yield warning("ttl rule", text, edit)
-    if not adjusted and not any(problem.fatal for problem in found):
+    result = validate_dynamic(data, catalogue)
+    for problem in result.problems:
+        severity = hint if not problem.refused else error if problem.whole else warning
+        yield severity("configuration", problem.text, edit)
+    fatal = any(problem.whole for problem in result.problems)
+    if not fatal and (reason := refusal_reason(data)):
+        fatal = True
+        yield error("configuration", f"{reason}. With this the members refuse the whole configuration", edit)
+    adjustments = [finding for finding in result.findings if finding.kind == "adjustment"]
+    for adjustment in adjustments:
+        yield warning("ttl rule", adjustment.text, edit)
+    if not adjustments and not fatal:
         timing = dynamic(cluster).timing
         text = f"ttl={timing.ttl} loop_wait={timing.loop_wait} retry_timeout={timing.retry_timeout}"
         yield ok("ttl rule", f"{text}: loop_wait + 2*retry_timeout <= ttl")
 
 
-def replication(cluster: Cluster, delays: Mapping[str, int] = NO_DELAYS) -> Iterator[Finding]:
+def replication(cluster: Cluster, delays: Mapping[str, int] = NO_DELAYS) -> Iterator[CheckResult]:
     """States, timelines and lags of the members. `delays`: seconds by which a member replays late."""
     leader = cluster.leader_member
     for member in cluster.members:
@@ -168,7 +168,7 @@ def replication(cluster: Cluster, delays: Mapping[str, int] = NO_DELAYS) -> Iter
             yield warning("members", text, "At a convenient time: patronictl upgrade CLUSTER", member.name)
 
 
-def _standby(cluster: Cluster, leader: Member, member: Member, delay: int) -> Iterator[Finding]:
+def _standby(cluster: Cluster, leader: Member, member: Member, delay: int) -> Iterator[CheckResult]:
     settings = dynamic(cluster)
     if delay and not member.tags.nostream and member.replication_state != "streaming":
         text = (

@@ -8,7 +8,7 @@ from typing import Any
 
 from ...domain.timing import Deadline
 from ...postgresql.server.connection import QueryError, run_once
-from .findings import Finding, warning
+from .results import CheckResult, warning
 
 SECONDS = 10.0
 """For all databases of a member. What is left then is not looked at."""
@@ -39,7 +39,7 @@ def lacking(databases: Sequence[str], address: Callable[[str], Mapping[str, Any]
     return found
 
 
-def examine(members: Mapping[str, Sequence[Lacking]]) -> Iterator[Finding]:
+def examine(members: Mapping[str, Sequence[Lacking]]) -> Iterator[CheckResult]:
     """`members`: what each of them lacks. A version that none of them has is no fault: packages update the files first,
     and `ALTER EXTENSION ... UPDATE` follows."""
     for member, rows in members.items():

@@ -6,21 +6,19 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from ...config.passwords import resolved
+from ...domain.cluster import Cluster, Member
+from ...postgresql.configuration.roles import REWIND_FUNCTIONS
 from ...postgresql.server.connection import Connection, QueryError, run_once
 from ...postgresql.server.settings import Credentials
 from ...postgresql.server.status import CONNECTIONS_QUERY
-from ..session import ApiError
+from ..session import ApiError, Session
 from . import extensions
-
-if TYPE_CHECKING:
-    from ...domain.cluster import Cluster, Member
-    from ..session import Session
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -273,8 +271,6 @@ def _rows(connection: Connection, sql: str) -> Sequence[tuple[Any, ...]] | None:
 
 
 def _missing_rights(connection: Connection, rewind: Credentials | None) -> list[str]:
-    from ...postgresql.configuration.roles import REWIND_FUNCTIONS
-
     if rewind is None:
         return []
     sql = (

@@ -15,7 +15,7 @@ from ...config.keys.stores import WITH_CERTIFICATE
 from ...config.schema import lookup
 from ...domain.python310 import UTC
 from . import tls
-from .findings import Finding, error, hint, ok, warning
+from .results import CheckResult, error, hint, ok, warning
 
 _FREE_WARNING, _FREE_ERROR = 0.10, 0.05
 _DAYS_WARNING, _DAYS_ERROR = 30, 7
@@ -25,7 +25,7 @@ _CERTIFICATES = (
 )
 
 
-def examine(config: Mapping[str, Any]) -> Iterator[Finding]:
+def examine(config: Mapping[str, Any]) -> Iterator[CheckResult]:
     """`config`: the configuration in use. Other members are not checked."""
     data_dir = lookup(config, "postgresql.data_dir")
     if isinstance(data_dir, str) and os.path.isdir(data_dir):
@@ -42,7 +42,7 @@ def examine(config: Mapping[str, Any]) -> Iterator[Finding]:
             yield from [found] if found else []
 
 
-def _disks(data_dir: str) -> Iterator[Finding]:
+def _disks(data_dir: str) -> Iterator[CheckResult]:
     places = {"data directory": data_dir, "WAL": os.path.join(data_dir, "pg_wal")}
     spaces = os.path.join(data_dir, "pg_tblspc")
     with contextlib.suppress(OSError):
@@ -60,7 +60,7 @@ def _disks(data_dir: str) -> Iterator[Finding]:
             yield space(what, os.path.realpath(path), usage.free, usage.total)
 
 
-def space(what: str, path: str, free: int, total: int) -> Finding:
+def space(what: str, path: str, free: int, total: int) -> CheckResult:
     """Judge the free space of a disk, in bytes."""
     text = f"{what} {path}: {free >> 20} MB of {total >> 20} MB are free"
     remedy = "Make room or enlarge the disk: a server without room for WAL stops. See slots and WAL archive, too"
@@ -69,7 +69,7 @@ def space(what: str, path: str, free: int, total: int) -> Finding:
     return warning("disk space", text, remedy) if free < total * _FREE_WARNING else ok("disk space", text)
 
 
-def _watchdog(config: Mapping[str, Any]) -> Iterator[Finding]:
+def _watchdog(config: Mapping[str, Any]) -> Iterator[CheckResult]:
     mode = str(lookup(config, "watchdog.mode") or "automatic").lower()
     if mode in ("off", "false"):
         remedy = "Set watchdog.mode to automatic or required: without it a primary keeps writing while its daemon hangs"
@@ -91,7 +91,7 @@ def _watchdog(config: Mapping[str, Any]) -> Iterator[Finding]:
         yield hint("watchdog", text, remedy)
 
 
-def certificate(what: str, end_of: Callable[[], datetime | None], member: str | None = None) -> Finding | None:
+def certificate(what: str, end_of: Callable[[], datetime | None], member: str | None = None) -> CheckResult | None:
     """Judge the expiry of a certificate. `end_of()` returns it, None without TLS. Returns None if the server is
     unreachable."""
     try:

@@ -12,8 +12,8 @@ from ...domain.dynamic import Dynamic
 from ...domain.values import format_major, parse_int
 from . import tls
 from .facts import MemberFacts, Offset, in_parallel
-from .findings import Finding, error, hint, ok, warning
 from .machine import certificate
+from .results import CheckResult, error, hint, ok, warning
 
 _LITTLE = 0.1  # of a disk
 _OPEN = (
@@ -24,7 +24,7 @@ CLOCK_SECONDS = 2.0
 """Difference of two clocks that is reported: schedules go by the leader's clock."""
 
 
-def examine(facts: Sequence[MemberFacts], settings: Dynamic) -> Iterator[Finding]:
+def examine(facts: Sequence[MemberFacts], settings: Dynamic) -> Iterator[CheckResult]:
     """All checks except the clocks: each member, then what must agree between them."""
     for member in facts:
         yield from _member(member, settings)
@@ -33,7 +33,7 @@ def examine(facts: Sequence[MemberFacts], settings: Dynamic) -> Iterator[Finding
     yield from _versions(facts)
 
 
-def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[Finding]:
+def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
     name, status = facts.name, facts.status
     yield from _remarks(facts)
     if status is None:
@@ -63,7 +63,7 @@ def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[Finding]:
         yield warning("store", "leads in failsafe mode: the store is unreachable", "Restore the store", name)
 
 
-def _remarks(facts: MemberFacts) -> Iterator[Finding]:
+def _remarks(facts: MemberFacts) -> Iterator[CheckResult]:
     """The API lists the remarks on the configuration file first, and then those that the member key has, too."""
     published = tuple(text.removesuffix("...") for text in facts.member.remarks)
     check, remedy = (
@@ -76,7 +76,7 @@ def _remarks(facts: MemberFacts) -> Iterator[Finding]:
         yield warning(check, text, remedy, facts.name)
 
 
-def room(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Finding]:
+def room(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[CheckResult]:
     """Whether each server can serve, and has room on its disks."""
     free = {f.name: _sizes(f.status, "free") for f in facts if f.status}
     for member in facts:
@@ -106,7 +106,7 @@ def room(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Finding]:
             yield warning("disk", text, "Enlarge the disk, or remove files", member.name)
 
 
-def _past(facts: MemberFacts) -> Iterator[Finding]:
+def _past(facts: MemberFacts) -> Iterator[CheckResult]:
     """What has happened to a member that may be well again: its recent crashes, and that it gave way."""
     crashes, gave_way = facts.member.data.get("crashes"), facts.member.data.get("gave_way")
     if isinstance(crashes, list) and crashes:
@@ -126,7 +126,7 @@ def _sizes(status: Mapping[str, Any] | None, key: str) -> dict[str, int]:
     return {str(k): v for k, v in found.items() if isinstance(v, int)} if isinstance(found, Mapping) else {}
 
 
-def _certificates(facts: MemberFacts) -> list[Finding]:
+def _certificates(facts: MemberFacts) -> list[CheckResult]:
     """Certificates of its REST API and its PostgreSQL server. Unreachable servers are reported elsewhere."""
     member = facts.member
 
@@ -147,7 +147,7 @@ def _certificates(facts: MemberFacts) -> list[Finding]:
     return [finding for finding in found if finding is not None]
 
 
-def _versions(facts: Sequence[MemberFacts]) -> Iterator[Finding]:
+def _versions(facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
     """Versions may differ only during an upgrade."""
     software = {f.name: _own_version(f.status) for f in facts if f.status}
     servers = {f.name: parse_int(f.status.get("server_version")) or 0 for f in facts if f.status}
@@ -175,7 +175,7 @@ def _own_version(status: Any) -> str:
     return str(own.get("version", "unknown")) if isinstance(own, dict) else "unknown"
 
 
-def clocks(offsets: dict[str, Offset]) -> Iterator[Finding]:
+def clocks(offsets: dict[str, Offset]) -> Iterator[CheckResult]:
     """Compare the clocks of the members and of this machine."""
     known = {"this machine": Offset(0.0, 0.0), **offsets}
     ahead = max(known, key=lambda name: known[name].low)

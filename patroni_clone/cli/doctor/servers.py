@@ -12,8 +12,8 @@ from ...domain.values import is_true, slot_name, sockets_inside
 from ...postgresql.server.settings import Credentials, local_host
 from . import extensions, refusals
 from .facts import MemberFacts, ServerFacts
-from .findings import Finding, error, hint, ok, warning
 from .hba import REPLICATION, Client, Rule, admitted, resolve
+from .results import CheckResult, error, hint, ok, warning
 
 _RETAINED_BYTES = 1 << 30
 _WAITING_SEGMENTS = 10
@@ -50,7 +50,7 @@ def examine(
     config: Mapping[str, Any],
     settings: Dynamic,
     kept: Set[str] = frozenset(),
-) -> Iterator[Finding]:
+) -> Iterator[CheckResult]:
     """`known`: the logins of the configuration, by what they are for. `kept`: slots that the leader keeps for members,
     also for absent ones."""
     if "superuser" not in known:
@@ -89,7 +89,7 @@ def examine(
         yield from _tablespaces(first.name, first.server)
 
 
-def connections(name: str, server: ServerFacts) -> Iterator[Finding]:
+def connections(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     """Whether applications still get connections. The superuser does, by those that are reserved."""
     for used, limit in server.rows.get("connections", ()):
         if used >= limit:
@@ -109,7 +109,7 @@ def _rewinds(config: Mapping[str, Any], settings: Dynamic) -> bool:
 
 def _logins(
     name: str, server: ServerFacts, known: Mapping[str, Credentials], rewinds: bool, working: Set[str]
-) -> Iterator[Finding]:
+) -> Iterator[CheckResult]:
     """A refusal by pg_hba.conf is no error: this machine may not be a member's. `working`:
     roles that standbys stream with."""
     for who in ("replication", "rewind"):
@@ -136,7 +136,7 @@ def _admission(
     known: Mapping[str, Credentials],
     rewinds: bool,
     config: Mapping[str, Any],
-) -> Iterator[Finding]:
+) -> Iterator[CheckResult]:
     server = member.server
     if server is None or "hba" not in server.rows:
         return
@@ -175,7 +175,7 @@ def _line(client: Client) -> str:
     return f"host {client.database} {client.user} {address}/{128 if ':' in address else 32} scram-sha-256"
 
 
-def _own_daemon_not_admitted(server: str, client: Client) -> Finding:
+def _own_daemon_not_admitted(server: str, client: Client) -> CheckResult:
     text = (
         f"does not admit its own daemon ({client.host}) as {client.user} for replication: after a failover it may not "
         "detect that it has diverged"
@@ -183,7 +183,7 @@ def _own_daemon_not_admitted(server: str, client: Client) -> Finding:
     return warning("pg_hba", text, f"Add to postgresql.pg_hba: {_line(client)}", server)
 
 
-def _not_admitted(server: str, other: str, client: Client) -> Finding:
+def _not_admitted(server: str, other: str, client: Client) -> CheckResult:
     text = f"does not admit {other} ({client.host}) as {client.user} for {client.database}"
     return error("pg_hba", text, f"Add to postgresql.pg_hba, before any line that rejects it: {_line(client)}", server)
 
@@ -197,7 +197,7 @@ def _within_data(server: ServerFacts, path: str) -> bool:
     return posixpath.normpath(posixpath.join(data_dir, path)).startswith(f"{data_dir}/")
 
 
-def _certificate(name: str, server: ServerFacts) -> Iterator[Finding]:
+def _certificate(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     path = server.settings.get("ssl_cert_file")
     if server.settings.get("ssl") == "on" and path and _within_data(server, path):
         text = (
@@ -207,7 +207,7 @@ def _certificate(name: str, server: ServerFacts) -> Iterator[Finding]:
         yield hint("certificates", text, remedy, name)
 
 
-def _tablespaces(name: str, server: ServerFacts) -> Iterator[Finding]:
+def _tablespaces(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     for space, path in server.rows.get("tablespaces", ()):
         if path and _within_data(server, path):
             text = (
@@ -220,7 +220,7 @@ def _tablespaces(name: str, server: ServerFacts) -> Iterator[Finding]:
 # ---------------------------------------------------------------- pg_rewind, slots, archive
 
 
-def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) -> Iterator[Finding]:
+def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) -> Iterator[CheckResult]:
     if not {server.settings.get("data_checksums"), server.settings.get("wal_log_hints")} & {"on"}:
         remedy = "Set wal_log_hints: on (patronictl edit-config) and restart, or enable data checksums"
         yield error("pg_rewind", "neither data checksums nor wal_log_hints are on: pg_rewind would fail", remedy, name)
@@ -251,7 +251,7 @@ def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) ->
         yield ok("pg_rewind", f"{login.username} has all privileges that it needs", name)
 
 
-def _delayed(member: MemberFacts) -> Iterator[Finding]:
+def _delayed(member: MemberFacts) -> Iterator[CheckResult]:
     tags = member.member.tags
     missing = [name for name in ("nofailover", "nosync", "noloadbalance") if not getattr(tags, name)]
     if member.delay and missing:
@@ -268,7 +268,7 @@ def _wanted_slots(name: str, facts: Sequence[MemberFacts], settings: Dynamic) ->
     return {slot_name(f.name) for f in facts if f.name != name} | {str(slot) for slot in settings.slots} | described
 
 
-def _unmanaged_slots(name: str, server: ServerFacts, wanted: Set[str]) -> Iterator[Finding]:
+def _unmanaged_slots(name: str, server: ServerFacts, wanted: Set[str]) -> Iterator[CheckResult]:
     """Slots that nobody uses and that the daemon leaves alone, as it has not made them."""
     for slot, kind, active, wal_status, retained in server.rows.get("slots", ()):
         if not active and slot not in wanted and retained is not None and wal_status != "lost":
@@ -279,7 +279,7 @@ def _unmanaged_slots(name: str, server: ServerFacts, wanted: Set[str]) -> Iterat
 
 def _slots(
     name: str, server: ServerFacts, facts: Sequence[MemberFacts], settings: Dynamic, kept: Set[str]
-) -> Iterator[Finding]:
+) -> Iterator[CheckResult]:
     rows = server.rows.get("slots")
     if rows is None:
         return
@@ -327,7 +327,7 @@ def _streams_from(facts: Sequence[MemberFacts], name: str, leader: str) -> bool:
     return not member.tags.nostream and member.tags.replicatefrom in (None, "", leader)
 
 
-def _archive(name: str, server: ServerFacts) -> Iterator[Finding]:
+def _archive(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     mode = server.settings.get("archive_mode", "off")
     if mode == "off":
         yield hint("WAL archive", "archiving is off: no recovery to a point in time", "See archive_mode", name)

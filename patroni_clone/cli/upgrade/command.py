@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 import click
 
 from ...domain.values import format_version, parse_amount
 from ...rules.failover.manual import version_number
 from ..selection import parse_schedule
+from ..session import Session
 from . import major, rolling
 from . import run as another
 from .plan import LeaderStep, Wanted
-
-if TYPE_CHECKING:
-    from ..session import Session
 
 
 def run(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 
@@ -16,10 +16,7 @@ from ...domain.tags import Tags
 from ...domain.upgrading import Upgrade
 from ...domain.values import parse_int, slot_name
 from ..members import dynamic
-from ..session import ApiError
-
-if TYPE_CHECKING:
-    from ..session import Store
+from ..session import ApiError, Store
 
 ASK_SECONDS = 5.0
 

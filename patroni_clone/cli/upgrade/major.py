@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from msgspec import Struct
@@ -13,12 +13,9 @@ from msgspec.structs import replace
 
 from ...domain.upgrading import Examination, Finding, differences, read_examination, unexamined
 from ...domain.values import format_major, slot_name
-from ..session import ApiError
+from ..session import ApiError, Session, Store
 from . import plan
 from .look import Server, View, look
-
-if TYPE_CHECKING:
-    from ..session import Session, Store
 
 CHECK_SECONDS = 1800.0
 """pg_upgrade looks at every table."""

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from msgspec import Struct
@@ -18,12 +18,9 @@ from msgspec.structs import replace
 
 from ...domain.values import format_version
 from .. import table
-from ..session import ApiError, StoreUnreachable
+from ..session import ApiError, Session, Store, StoreUnreachable
 from . import plan
 from .look import Server, View, look, names
-
-if TYPE_CHECKING:
-    from ..session import Session, Store
 
 BEGIN_SECONDS = 60.0
 """How long a cluster may take to become ready: an earlier run may just have ended."""

@@ -6,7 +6,6 @@ import json
 import time
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 import click
 from msgspec.structs import replace
@@ -16,13 +15,10 @@ from ...domain.upgrading import Upgrade
 from ...domain.values import format_major
 from ...rules.upgrade import FAILED
 from ..selection import confirm
-from ..session import ApiError
+from ..session import ApiError, Session, Store
 from . import major, plan
 from .look import View, look
 from .major import Wish
-
-if TYPE_CHECKING:
-    from ..session import Session, Store
 
 LOOK_SECONDS = 1.0
 SILENT_SECONDS = 120.0

@@ -28,9 +28,9 @@ from contextlib import ExitStack, contextmanager
 
 from msgspec import Struct
 
-from ...config.catalogue import TOO_MANY, surplus
+from ...config.checks.parameters import TOO_MANY, surplus
+from ...config.finding import MOST_NAMED
 from ...config.schema import Suggestions
-from ...config.verdict import MOST_NAMED
 from ...domain.values import parse_bool, parse_int
 from ..server.commands import Completed
 from ..server.controldata import run_tool

@@ -15,8 +15,8 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from ...config.finding import abridged
 from ...config.keys.server import CONTROLLED_BY_NAME
-from ...config.verdict import abridged
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER
 from ...domain.model import ControlData, PendingChange
 from ...domain.syncnames import ALTERED, parse_standby_names

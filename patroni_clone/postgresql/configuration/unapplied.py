@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 
-from ...config.verdict import abridged
+from ...config.finding import abridged
 from ...system.remarks import Remarks
 from .guc import Correction, SettingRow
 from .parameters import same_setting

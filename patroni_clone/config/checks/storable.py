@@ -7,10 +7,10 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from . import schema
-from .verdict import Verdict
+from .. import schema
+from ..finding import Finding
+from ..redact import INVALID_CHARACTER, printable
 
-_NO_CHARACTER = re.compile("[\0\ud800-\udfff]")
 _NUL = "contains a NUL character"
 _LINE_BREAK = re.compile("[\r\n]")
 _FILE_NAME = re.compile(r".*(file|dir|cert|key|device|pgpass|custom_conf)")
@@ -18,7 +18,7 @@ _RULE_FILE = re.compile(r"(postgresql|bootstrap)\.pg_(hba|ident)\w*")
 _BREAK_REMEDY = "remove it. `key: |` in YAML and `echo` without -n add one at the end"
 
 
-def unstorable(data: object, path: str = "") -> Iterator[Verdict]:
+def unstorable(data: object, path: str = "") -> Iterator[Finding]:
     """Return a refusal for each value or name, at any depth, that JSON or a C string cannot represent."""
     if isinstance(data, Mapping | list | tuple):
         for name, value in data.items() if isinstance(data, Mapping) else enumerate(data):
@@ -28,7 +28,7 @@ def unstorable(data: object, path: str = "") -> Iterator[Verdict]:
             else:
                 yield _refusal(inner, "is not usable as a name", "write plain text in quotes")
     elif isinstance(data, str):
-        if found := _NO_CHARACTER.search(data):
+        if found := INVALID_CHARACTER.search(data):
             problem = _NUL if found[0] == "\0" else "is not valid UTF-8"
             yield _refusal(path, problem, "remove that character")
     elif isinstance(data, float) and not math.isfinite(data):
@@ -39,7 +39,7 @@ def unstorable(data: object, path: str = "") -> Iterator[Verdict]:
 
 def has_nul(data: object) -> bool:
     """Return True if a string at any depth contains a NUL character."""
-    return any(verdict.message == _NUL for verdict in unstorable(data))
+    return any(finding.message == _NUL for finding in unstorable(data))
 
 
 def without_unstorable(data: Any) -> Any:
@@ -57,17 +57,12 @@ def _is_name(name: object) -> bool:
     return isinstance(name, str | int | float | None) and not any(unstorable(name))
 
 
-def _refusal(path: str, problem: str, remedy: str) -> Verdict:
-    return Verdict(path, None, f"{printable(path)} {problem}: {remedy}", problem, remedy, forcible=False)
+def _refusal(path: str, problem: str, remedy: str) -> Finding:
+    return Finding(path, None, f"{printable(path)} {problem}: {remedy}", problem, remedy, forcible=False)
 
 
-def printable(text: str) -> str:
-    """Return the text with escape sequences in place of NUL characters and invalid bytes."""
-    return _NO_CHARACTER.sub(lambda found: ascii(found[0])[1:-1], text)
-
-
-def broken_lines(data: Mapping[str, Any], table: Mapping[str, schema.Key], *, refuse: bool) -> Iterator[Verdict]:
-    """Return a verdict for each value that does not fit into a line of its file.
+def broken_lines(data: Mapping[str, Any], table: Mapping[str, schema.Key], *, refuse: bool) -> Iterator[Finding]:
+    """Return a finding for each value that does not fit into a line of its file.
 
     Without `refuse`, the values stay in use and only fail validation. A running cluster may not depend on them, as
     with a password that `trust` authentication never checks.
@@ -77,15 +72,15 @@ def broken_lines(data: Mapping[str, Any], table: Mapping[str, schema.Key], *, re
             continue
         if key.single_line and _has_line_break(value):
             text = f"{path} contains a line break and cannot work: {_BREAK_REMEDY}"
-            yield Verdict(path, None, text, "contains a line break", _BREAK_REMEDY, refused=refuse, strict=True)
+            yield Finding(path, None, text, "contains a line break", _BREAK_REMEDY, refused=refuse, strict=True)
         elif key.kind == "text" and (key.secret or _FILE_NAME.fullmatch(path)) and _has_line_break(value):
             text = f"{path} contains a line break, which is part of the value. If that is a mistake, {_BREAK_REMEDY}"
-            yield Verdict(path, None, text, "contains a line break", _BREAK_REMEDY, refused=False)
+            yield Finding(path, None, text, "contains a line break", _BREAK_REMEDY, refused=False)
         elif _RULE_FILE.fullmatch(path) and isinstance(value, list):
             remedy = "write the whole rule in quotes"
             for number in (number for number, line in enumerate(value) if not isinstance(line, str)):
                 text = f"{path}.{number} is not a string, so PostgreSQL would reject the whole file: {remedy}"
-                yield Verdict(f"{path}.{number}", None, text, "is not a string", remedy, refused=False, strict=True)
+                yield Finding(f"{path}.{number}", None, text, "is not a string", remedy, refused=False, strict=True)
 
 
 def _has_line_break(value: object) -> bool:
@@ -93,9 +88,9 @@ def _has_line_break(value: object) -> bool:
     return any(isinstance(text, str) and _LINE_BREAK.search(text) for text in texts)
 
 
-def member_name(name: object) -> Iterator[Verdict]:
-    """Return a verdict if the list of synchronous standbys in the DCS cannot hold a member's name."""
+def member_name(name: object) -> Iterator[Finding]:
+    """Return a finding if the list of synchronous standbys in the DCS cannot hold a member's name."""
     if isinstance(name, str) and "," in name:
         problem = "cannot be listed as a synchronous standby"
         remedy = "choose a name without a comma"
-        yield Verdict("name", name, f"name: {name!r} {problem}: {remedy}", problem, remedy, refused=False, strict=True)
+        yield Finding("name", name, f"name: {name!r} {problem}: {remedy}", problem, remedy, refused=False, strict=True)

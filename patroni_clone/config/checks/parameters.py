@@ -1,6 +1,6 @@
 """The parameters of PostgreSQL in a configuration, judged by the server's own catalogue (`pg_settings`).
 
-Without a server only names that no parameter can have, and the parameters that all members share, are judged.
+Without a server only names that no parameter can have, and the parameters that all members share, are result.
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any
 
-from ..domain.parameter import Catalogue, Parameter
-from ..domain.values import parse_int, parse_real, similar
-from . import schema
-from .keys.server import CONTROLLED_BY_NAME, SET_BY_DAEMON
-from .verdict import Verdict
+from ...domain.parameter import Catalogue, Parameter
+from ...domain.values import parse_int, parse_real, similar
+from .. import schema
+from ..finding import WRONG_VALUE, Finding
+from ..keys.server import CONTROLLED_BY_NAME, SET_BY_DAEMON
 
+NO_SERVER: Catalogue = {}
+"""The catalogue to use if no server could be queried."""
 NAME = re.compile(r"[^\W\d][\w$]*(\.[^\W\d][\w$]*)*")
 """What a parameter can be called."""
 _OWN = frozenset((*CONTROLLED_BY_NAME, *SET_BY_DAEMON))
@@ -58,32 +60,32 @@ def _quoted(item: str) -> str:
     return '"' + item.replace('"', '""') + '"'
 
 
-def own_parameter_verdicts(server: object, catalogue: Catalogue) -> Iterator[Verdict]:
-    """The verdicts on what the section `postgresql` says of parameters that members may have for themselves."""
+def own_parameter_findings(server: object, catalogue: Catalogue) -> Iterator[Finding]:
+    """The findings on what the section `postgresql` says of parameters that members may have for themselves."""
     for name, parameters in server.items() if isinstance(server, Mapping) else ():
         if str(name).startswith("parameters") and isinstance(parameters, Mapping):
             own = {key: value for key, value in parameters.items() if str(key).lower() not in _OWN}
-            yield from parameter_verdicts(own, catalogue, f"postgresql.{name}")
+            yield from parameter_findings(own, catalogue, f"postgresql.{name}")
 
 
-def parameter_verdicts(
+def parameter_findings(
     parameters: object, catalogue: Catalogue, section: str = "postgresql.parameters"
-) -> Iterator[Verdict]:
-    """The verdicts on parameters, `postgresql.parameters` of the dynamic configuration if not said otherwise."""
+) -> Iterator[Finding]:
+    """The findings on parameters, `postgresql.parameters` of the dynamic configuration if not said otherwise."""
     suggest = schema.Suggestions()
     extensions = {name.partition(".")[0] for name in catalogue if "." in name}
     given = {name: v for name, v in parameters.items() if v is not None} if isinstance(parameters, Mapping) else {}
     if beyond := surplus(map(str, given)):
         path = f"{section}.{beyond[-1].partition('.')[0]}.*"
         text = f"{path}: too many, some would be left out: {TOO_MANY}. Keep such values in a table"
-        yield Verdict(path, None, text, "are too many", TOO_MANY)
+        yield Finding(path, None, text, "are too many", TOO_MANY)
     for name, value in given.items():
         lower = str(name).lower()
         home = next((key for key in (lower, f"postgresql.{lower}") if key in schema.DYNAMIC), None)
         if home and lower not in catalogue:
             text = f"{section}.{name}: no parameter of PostgreSQL, it would be left out. Did you mean {home}?"
             message, hint = "is no parameter of PostgreSQL", f"did you mean {home}?"
-            yield Verdict(f"{section}.{name}", value, text, message, hint, meant=home)
+            yield Finding(f"{section}.{name}", value, text, message, hint, meant=home)
             continue
         stranger = lower not in catalogue and lower not in _OWN and NAME.fullmatch(lower)
         if stranger and (catalogue or not isinstance(value, (dict, list))):
@@ -94,7 +96,7 @@ def parameter_verdicts(
             yield from _judged(section, str(name), value, catalogue)
 
 
-def _judged(section: str, name: str, value: object, catalogue: Catalogue) -> Iterator[Verdict]:
+def _judged(section: str, name: str, value: object, catalogue: Catalogue) -> Iterator[Finding]:
     path, lower = f"{section}.{name}", name.lower()
     known = catalogue.get(lower)
     shared = CONTROLLED_BY_NAME.get(lower)
@@ -103,40 +105,42 @@ def _judged(section: str, name: str, value: object, catalogue: Catalogue) -> Ite
     if isinstance(value, (Mapping, list)):
         kind = "a mapping" if isinstance(value, Mapping) else "a list"
         text = f"{path}: {kind} is not a value of a parameter. Write a text or a number"
-        yield Verdict(path, value, text, "is not a string", "write it as in postgresql.conf, lists with commas")
+        yield Finding(path, value, text, "is not a string", "write it as in postgresql.conf, lists with commas")
     elif not NAME.fullmatch(name):
         meant = re.sub(r"[\W]+", "_", name.strip())
         hint = f"did you mean {meant}?" if NAME.fullmatch(meant) else "use letters, digits and _"
         text = (
             f"{path}: no parameter of PostgreSQL can have this name, it would be left out. {hint[0].upper()}{hint[1:]}"
         )
-        yield Verdict(path, value, text, "is no name of a parameter", hint)
+        yield Finding(path, value, text, "is no name of a parameter", hint)
     elif lower in SET_BY_DAEMON:
         if lower != "hot_standby":
             text = f"{path}: no effect, the daemon sets it from the configuration file of each member"
-            yield Verdict(path, value, text, "has no effect: the daemon sets it", refused=False)
+            yield Finding(path, value, text, "has no effect: the daemon sets it", refused=False)
     elif shared is not None:
         if not shared.fits(value):
             text = f"{path}: {value!r} is not {shared.expected}. It would have no effect, the default {shared.default} "
-            message = "is not an integer" if shared.kind == "integer" and parse_int(value, shared.unit) is None else (
-                "didn't pass validation: Wrong value"
-            )  # fmt: skip
-            yield Verdict(path, value, text + "would apply", message, f"expected {shared.expected}")
+            message = (
+                "is not an integer"
+                if shared.kind == "integer" and parse_int(value, shared.unit) is None
+                else WRONG_VALUE
+            )
+            yield Finding(path, value, text + "would apply", message, f"expected {shared.expected}")
     elif known is not None:
         yield from _value(path, value, known, catalogue)
 
 
-def _unknown(path: str, value: object, catalogue: Catalogue, suggest: schema.Suggestions) -> Verdict:
+def _unknown(path: str, value: object, catalogue: Catalogue, suggest: schema.Suggestions) -> Finding:
     name = path.partition(".parameters")[2].partition(".")[2]
     meant = suggest.among(name.lower(), catalogue, 0.8)
     hint = f"did you mean {meant}?" if meant else "check its name, and the version of the server"
     text = f"{path}: this PostgreSQL has no such parameter, it would be left out. {hint[0].upper()}{hint[1:]}"
     # one list of parameters often serves servers of several versions
     refused = meant is not None and similar(name.lower(), (meant,), 0.85) is not None
-    return Verdict(path, value, text, "is no parameter of this server", hint, refused=refused)
+    return Finding(path, value, text, "is no parameter of this server", hint, refused=refused)
 
 
-def _value(path: str, value: object, known: Parameter, catalogue: Catalogue) -> Iterator[Verdict]:
+def _value(path: str, value: object, known: Parameter, catalogue: Catalogue) -> Iterator[Finding]:
     """Whether the server can read a value, and whether it takes it as it is."""
     text, wanted = str(value).strip(), ""
     if known.vartype == "bool" and not _is_switch(text.lower()):
@@ -150,12 +154,12 @@ def _value(path: str, value: object, known: Parameter, catalogue: Catalogue) -> 
             limit = known.low if number < float(known.low) else known.high
             range_ = f"from {known.low} to {known.high}{f' ({known.unit})' if known.unit else ''}"
             sentence = f"{path}: {value} is outside of the range {range_}. {limit} would be used"
-            yield Verdict(path, value, sentence, "is out of range", f"expected {range_}", refused=False)
+            yield Finding(path, value, sentence, "is out of range", f"expected {range_}", refused=False)
     elif known.choices and not _is_choice(text.lower(), _all_choices(known, catalogue)):
         wanted = f"one of {', '.join(known.choices)}"
     if wanted:
         sentence = f"{path}: {value!r} is not {wanted}. It would be left out"
-        yield Verdict(path, value, sentence, "is no value of this parameter", f"expected {wanted}")
+        yield Finding(path, value, sentence, "is no value of this parameter", f"expected {wanted}")
 
 
 def _all_choices(known: Parameter, catalogue: Catalogue) -> Set[str]:

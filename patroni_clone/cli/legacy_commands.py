@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from ..dcs import create_dcs
 from .dcs_url import parse_dcs_url
 from .session import Session
 from .settings import user_file
@@ -37,8 +38,6 @@ def configure(session: Session, *, path: str | None, dcs_url: str | None, namesp
 
 def scaffold(session: Session, name: str, system_identifier: str) -> None:
     """Create the key `initialize`, a member key and the leader key; the last two live for ttl seconds."""
-    from ..dcs import create_dcs
-
     store = session.store(name)
     if store.read().initialize is not None:
         raise click.ClickException("This cluster is already initialized")

@@ -21,7 +21,7 @@ class Severity(IntEnum):
         return max(0, self - 1)
 
 
-class Finding(Struct, frozen=True):
+class CheckResult(Struct, frozen=True):
     """`check` names the topic, `remedy` what to do; `member` None: it concerns the cluster, or this machine."""
 
     severity: Severity
@@ -31,17 +31,17 @@ class Finding(Struct, frozen=True):
     member: str | None = None
 
 
-def ok(check: str, text: str, member: str | None = None) -> Finding:
-    return Finding(Severity.OK, check, text, "", member)
+def ok(check: str, text: str, member: str | None = None) -> CheckResult:
+    return CheckResult(Severity.OK, check, text, "", member)
 
 
-def hint(check: str, text: str, remedy: str = "", member: str | None = None) -> Finding:
-    return Finding(Severity.HINT, check, text, remedy, member)
+def hint(check: str, text: str, remedy: str = "", member: str | None = None) -> CheckResult:
+    return CheckResult(Severity.HINT, check, text, remedy, member)
 
 
-def warning(check: str, text: str, remedy: str, member: str | None = None) -> Finding:
-    return Finding(Severity.WARNING, check, text, remedy, member)
+def warning(check: str, text: str, remedy: str, member: str | None = None) -> CheckResult:
+    return CheckResult(Severity.WARNING, check, text, remedy, member)
 
 
-def error(check: str, text: str, remedy: str, member: str | None = None) -> Finding:
-    return Finding(Severity.ERROR, check, text, remedy, member)
+def error(check: str, text: str, remedy: str, member: str | None = None) -> CheckResult:
+    return CheckResult(Severity.ERROR, check, text, remedy, member)

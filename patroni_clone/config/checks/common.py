@@ -1,0 +1,50 @@
+"""What the checks of the local and of the dynamic configuration share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from ...domain.values import parse_int
+from .. import schema
+from ..finding import WRONG_VALUE, Finding
+
+_MESSAGES: Mapping[schema.Kind, str] = {
+    "text": "is not a string",
+    "integer": "is not an integer",
+    "number": "is not a number",
+    "boolean": "is not a boolean",
+    "mapping": "is not a dictionary",
+    "list": "is not a list",
+    "options": "is not a list",
+    "hosts": "is not a list",
+    "names": "is not a list",
+    "address": "contains a wrong value",
+    "host": "contains a wrong value",
+    "format": "is not a string",
+}
+
+
+def invalid_value_message(key: schema.Key, value: object) -> str:
+    """What `--validate-config` says, in Patroni's words."""
+    if key.choices or (key.kind in ("integer", "number") and parse_int(value, key.unit) is not None):
+        return WRONG_VALUE
+    return _MESSAGES.get(key.kind, WRONG_VALUE)
+
+
+def value_unless_string(value: object) -> object:
+    """Not the value of an unknown text: it may be a secret under a mistyped name."""
+    return None if isinstance(value, str) else value
+
+
+def dotted_names(data: Mapping[str, Any], table: Mapping[str, schema.Key]) -> Iterator[Finding]:
+    """`postgresql.parameters.work_mem` as one name. The log writes keys so, and nothing reads them so."""
+    for prefix, section in (("", data), ("postgresql.", data.get("postgresql"))):
+        for name, value in section.items() if isinstance(section, Mapping) else ():
+            first, *others = str(name).split(".")
+            if others and f"{prefix}{first}" in table:
+                sections = f"{first}: {''.join(f'{{{other}: ' for other in others)}...{'}' * len(others)}"
+                text = f"{prefix}{name}: no effect as one name with dots. Write {sections}"
+                yield Finding(
+                    f"{prefix}{name}", value_unless_string(value), text, "is no known key", f"write {sections}"
+                )

@@ -1,0 +1,224 @@
+"""The checks of the dynamic configuration. Each takes the configuration and the parameter catalogue of a server."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from ...domain.dynamic import Dynamic, kind_of_slot
+from ...domain.parameter import Catalogue
+from ...domain.timing import MINIMA, adjusted
+from ...domain.values import parse_amount
+from .. import schema
+from ..finding import WRONG_VALUE, Finding, describe_value
+from ..keys.server import SET_BY_DAEMON
+from ..redact import is_secret
+from . import storable
+from .common import dotted_names, invalid_value_message, value_unless_string
+from .parameters import own_parameter_findings, parameter_findings
+
+_SLOT_NAME = "a-z, 0-9 and _, at most 63 characters"
+_SLOTS = ("slots", "permanent_slots", "permanent_replication_slots")
+_LONG_TTL = 3600
+_STANDBY_NEEDS = ("host", "port", "restore_command")
+
+
+def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
+    """The file of a member in place of the dynamic configuration, in whole or in part."""
+    sections = [str(name) for name in data if name in schema.LOCAL and name not in schema.DYNAMIC]
+    login = schema.lookup(data, "postgresql.authentication")
+    if login is not None:
+        sections.append("postgresql.authentication")
+    whole = not {"scope", "name", "bootstrap"}.isdisjoint(sections)
+    for name in sections:
+        value = schema.lookup(data, name)
+        secret = any(is_secret(path) and given for path, _, given in schema.walk({name: value}, schema.LOCAL))
+        secret = secret or name == "postgresql.authentication"
+        text = f"{name}: no effect here, belongs to the configuration file of each member"
+        if secret:
+            text += ". It holds passwords, and every client of the REST API could read them"
+        if whole:
+            text += ". Of such a file only what stands below bootstrap.dcs belongs here"
+        message = "has no effect here: it belongs to each member's own file"
+        labels = name == "tags" and isinstance(value, Mapping) and not any(f"tags.{t}" in schema.LOCAL for t in value)
+        yield Finding(name, value, text, message, refused=secret or whole, forcible=not secret, misplaced=not labels)
+
+
+def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[Finding]:
+    """Report each key that is unknown or in the wrong section, and each value that is not valid for its key."""
+    dotted = list(dotted_names(data, schema.DYNAMIC))
+    yield from dotted
+    reported = {finding.path for finding in dotted}
+    suggest = schema.Suggestions()
+    for path, key, value in schema.walk(data, schema.DYNAMIC):
+        if path in reported or (key is None and path.partition(".")[0] in _SLOTS and path.count(".") == 1):
+            continue  # a slot is looked at as a whole
+        home = _home(path, catalogue) if key is None or key.path == "postgresql.*" else ""
+        if home:
+            text = f"{path}: no effect in this section. Did you mean {home}?"
+            hint, refused = f"did you mean {{}}{home}?", home not in _SLOTS  # playbooks write postgresql.slots
+            yield Finding(
+                path, value_unless_string(value), text, "has no effect here", hint, refused=refused, meant=home
+            )
+        elif key is None:
+            yield from _unknown_dynamic(path, value, suggest)
+        elif path in MINIMA:
+            if value is None or parse_amount(value, "s") is None:
+                text = (
+                    f"{path}: {describe_value(value, path)} is not a whole number of seconds. With it the members "
+                    f"refuse the whole configuration: write, for example, {path}: {key.default}"
+                )
+                yield Finding(path, value, text, "is not an integer", f"expected {key.expected}", whole=True)
+        elif not key.fits(value):
+            whole = path in ("postgresql", "postgresql.parameters")
+            effect = "With it the members refuse the whole configuration" if whole else "It would have no effect"
+            default = "" if key.default in (None, {}, []) else f", the default {schema.shown_default(key)} would apply"
+            if key.misread is not None:
+                effect, default = f"It would count as {str(key.misread).lower()}", ""
+            more, hint = f". {effect}{default}", f"expected {key.expected}"
+            if mistake := key.mistake(value):
+                more, hint = f": {mistake}", f"{hint}: {mistake}"
+            text = f"{path}: {describe_value(value, path)} is not {key.expected}{more}"
+            yield Finding(path, value, text, invalid_value_message(key, value), hint, whole=whole)
+
+
+def _home(path: str, catalogue: Catalogue) -> str:
+    """Where a name belongs that is right, but stands in the wrong section; empty if it is unknown everywhere."""
+    section, _, name = path.rpartition(".")
+    if section not in ("", "postgresql"):
+        return ""
+    if section and name in schema.DYNAMIC:
+        return name
+    if not section and f"postgresql.{name}" in schema.DYNAMIC:
+        return f"postgresql.{name}"
+    shared = name in schema.CONTROLLED_PARAMETERS or name in catalogue
+    return f"postgresql.parameters.{name}" if shared and name not in SET_BY_DAEMON else ""
+
+
+def _unknown_dynamic(path: str, value: object, suggest: schema.Suggestions) -> Iterator[Finding]:
+    top, _, below = path.partition(".")
+    if top in schema.LOCAL and top not in schema.DYNAMIC:
+        return  # reported as a section
+    if below in schema.LOCAL_ONLY_POSTGRESQL or path in schema.LOCAL:
+        if below != "authentication":
+            text = f"{path}: no effect here, belongs to the configuration file of each member"
+            message = "has no effect here: it belongs to each member's own file"
+            yield Finding(path, value, text, message, refused=False, misplaced=True)
+        return
+    similar = suggest.nearest(path, schema.DYNAMIC)
+    if similar and schema.mistyped(path, similar):
+        text = f"{path}: unknown, no member would use it. Did you mean {similar}?"
+        yield Finding(path, value_unless_string(value), text, "is no known key", f"did you mean {{}}{similar}?")
+    else:
+        hint = f"did you mean {{}}{similar}?" if similar else ""
+        more = f". Did you mean {similar}?" if similar else ""
+        text = f"{path}: unknown to this version, no member of it uses it{more}"
+        yield Finding(
+            path, value_unless_string(value), text, "is no known key", hint, refused=False, meant=similar or ""
+        )
+
+
+def standby_cluster(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
+    """Check that `standby_cluster` names a source, and that its hosts and ports match."""
+    standby = data.get("standby_cluster")
+    if isinstance(standby, Mapping) and standby and not any(standby.get(name) for name in _STANDBY_NEEDS):
+        text = (
+            "standby_cluster: none of host, port and restore_command is set. The cluster would not follow another one, "
+            "but accept writes of its own"
+        )
+        yield Finding(f"standby_cluster.({' or '.join(_STANDBY_NEEDS)})", None, text, "is not defined.")
+    elif isinstance(standby, Mapping):
+        hosts, ports = (str(standby.get(name) or "").count(",") + 1 for name in ("host", "port"))
+        if ports not in (1, hosts):
+            text = f"standby_cluster.port: {ports} ports for {hosts} in host. Write one for all, or one for each"
+            yield Finding(
+                "standby_cluster.port", standby.get("port"), text, WRONG_VALUE, f"expected 1 or {hosts} ports"
+            )
+
+
+def permanent_slots(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
+    """Check the name and the definition of each permanent replication slot."""
+    for path in _SLOTS:
+        slots = data.get(path)
+        for name, slot in slots.items() if isinstance(slots, Mapping) else ():
+            yield from _slot(f"{path}.{name}", str(name), slot)
+
+
+def _slot(path: str, name: str, slot: object) -> Iterator[Finding]:
+    if slot is not None and not isinstance(slot, Mapping):
+        text = (f"{path}: {describe_value(slot, path)} is not a mapping. The slot is not created. "
+            f"Write {name}: {{type: physical}}")
+        yield Finding(path, slot, text, "is not a dictionary", f"write {name}: {{type: physical}}", refused=False)
+    if not schema.SLOT_NAME.fullmatch(name):
+        text = f"{path}: Invalid permanent replication slot name '{name}'. Use {_SLOT_NAME}"
+        yield Finding(path, slot, text, f"Invalid permanent replication slot name '{name}'")
+    if isinstance(slot, Mapping) and str(kind_of_slot(slot)).lower() == "logical":
+        for needed in ("database", "plugin"):
+            if not slot.get(needed):
+                text = f"{path}.{needed} is not set. A logical slot needs it, without it the slot is not created"
+                yield Finding(f"{path}.{needed}", None, text, "is not defined.", "a logical slot needs it")
+
+
+def synchronous_mode(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
+    """Report a synchronous mode that requires no standby."""
+    dynamic = Dynamic(data)
+    if dynamic.synchronous_mode != "off" and dynamic.synchronous_node_count == 0:
+        text = "synchronous_node_count: 0: commits wait for no standby, and no standby takes over automatically"
+        yield Finding("synchronous_node_count", 0, text, "requires no standby", refused=False, strict=True)
+
+
+def timers(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
+    """Report a very long `ttl`, and the adjustments that the members make to the timers."""
+    ttl = parse_amount(data.get("ttl"), "s")
+    if ttl is not None and ttl > _LONG_TTL:
+        text = (
+            f"ttl: {ttl} seconds: when the leader dies, the cluster has no primary for that long. The unit is seconds"
+        )
+        yield Finding("ttl", data["ttl"], text, "is very long", "the unit is one second", refused=False)
+    try:
+        adjustments = adjusted(data)[1]
+    except ValueError:
+        return  # reported with the value
+    for text in adjustments:
+        name = text.partition("=")[0]
+        single = name in MINIMA
+        yield Finding(
+            name if single else "",
+            data.get(name),
+            text,
+            WRONG_VALUE if single else text,
+            f"expected {MINIMA[name]} or more" if single else "",
+            refused=False,
+            strict=single,
+            kind="adjustment",
+        )
+
+
+def wal_level(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[Finding]:
+    """Report logical slots that cannot be created because `wal_level` is too low."""
+    if "effective_wal_level" in catalogue:
+        return  # PostgreSQL 19 raises the level by itself.
+    slots, level = data.get("slots"), schema.lookup(data, "postgresql.parameters.wal_level") or "replica"
+    logical = [
+        str(name)
+        for name, slot in (slots.items() if isinstance(slots, Mapping) else ())
+        if isinstance(slot, Mapping) and str(kind_of_slot(slot)).lower() == "logical"
+    ]
+    if logical and str(level).lower() != "logical":
+        path, why = f"slots.{logical[0]}", f"is not created before PostgreSQL 19 while wal_level is {level}"
+        text = f"{path}: the slot {why}. Set postgresql.parameters.wal_level to logical, and restart the members"
+        yield Finding(path, None, text, why, "set {}postgresql.parameters.wal_level to logical", refused=False)
+
+
+def storable_values(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
+    """Refuse values that the DCS or the files of PostgreSQL cannot hold."""
+    yield from storable.unstorable(data)
+    yield from storable.broken_lines(data, schema.DYNAMIC, refuse=True)
+
+
+def server_parameters(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[Finding]:
+    """Check `postgresql.parameters`, and the sections with parameters for one role."""
+    yield from parameter_findings(schema.lookup(data, "postgresql.parameters"), catalogue)
+    server = data.get("postgresql")
+    if isinstance(server, Mapping):
+        yield from own_parameter_findings({k: v for k, v in server.items() if k != "parameters"}, catalogue)

@@ -1,0 +1,84 @@
+"""Finds the errors that make a whole configuration unusable."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from ...domain.key import left_empty
+from ...domain.timing import Timing, adjusted
+from .. import environment, schema
+from ..finding import Finding, describe_value
+
+_PUBLISHED = ("restapi.connect_address", "postgresql.connect_address", "postgresql.proxy_address")
+"""Addresses that only others use. Without them those of `listen` are published."""
+_WITHOUT_NUL = (
+    *("scope", "name", "journal_dir", "log.dir"),
+    *(f"postgresql.{name}" for name in ("data_dir", "config_dir", "bin_dir", "pgpass")),
+)
+"""Names and paths that the daemon passes to the operating system."""
+_WITHOUT_MEANING_ONCE = ("postgresql.upgrade", "bootstrap.users")
+"""Sections that earlier versions, or Patroni, ignore, whatever stands there. One that cannot be read is left out with a
+remark."""
+
+
+def local_errors(local: Mapping[str, Any]) -> list[Finding]:
+    """Return the errors that prevent the daemon from starting with, or reloading, a local configuration."""
+    return [Finding(path, None, text, text, whole=True) for path, text in _unusable(local)]
+
+
+def _unusable(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    for path, key in schema.LOCAL.items():
+        value = schema.lookup(local, path)
+        parent = path.rpartition(".")[0]
+        if value is None:
+            needed = key.required and path != "restapi.connect_address"
+            if needed and (not parent or isinstance(schema.lookup(local, parent), Mapping)):
+                yield path, _missing(key)
+        elif path in _PUBLISHED and re.search("://|:[0-9]+,", str(value)):
+            continue  # earlier versions start with it, too: what cannot be used is left out with a remark
+        elif path in _WITHOUT_MEANING_ONCE:
+            continue
+        elif key.kind in ("mapping", "list", "options", "address", "hosts", "names") and not key.fits(value):
+            mistake = key.mistake(value)
+            given = f"a {type(value).__name__}" if mistake is None else describe_value(value, path)
+            remedy = f" {mistake[0].upper()}{mistake[1:]}." if mistake else ""
+            yield path, f"{path} is {given}, but must be {key.expected}.{remedy}"
+        elif key.required and not str(value).strip():
+            yield path, _missing(key)
+        elif path in _WITHOUT_NUL and "\0" in str(value):
+            yield path, f"{path} contains a NUL character. Remove that character."
+    path = "postgresql.authentication.replication.username"
+    role = schema.lookup(local, path)
+    if isinstance(schema.lookup(local, "postgresql.authentication"), Mapping) and role in (None, "", {}, []):
+        yield path, f"{path} is not defined. Name the role members replicate as."
+
+
+def _missing(key: schema.Key) -> str:
+    if key.path == "restapi.listen":
+        return 'Can not find "restapi.listen" config. Add it, for example: listen: 127.0.0.1:8008'
+    variable = f", or set {environment.PREFIX}{key.environment_name}" if key.environment else ""
+    return f"{key.path} is not defined ({key.description}). Add it to the configuration{variable}."
+
+
+def check_dynamic(data: object) -> tuple[Timing, list[str]]:
+    """The timers of a dynamic configuration and the adjustments made. Raises ValueError: do not use it."""
+    if not isinstance(data, Mapping):
+        raise ValueError("the dynamic configuration is not a JSON object")
+    parameters = schema.lookup(data, "postgresql.parameters")
+    if not (parameters is None or isinstance(parameters, Mapping) or left_empty(parameters)):
+        raise ValueError("postgresql.parameters is not a dictionary")
+    server = data.get("postgresql")
+    if not (server is None or isinstance(server, Mapping) or left_empty(server)):
+        raise ValueError("postgresql is not a dictionary")
+    return adjusted(data)
+
+
+def refusal_reason(data: Mapping[str, Any]) -> str | None:
+    """Why no member would use this configuration; None if they do."""
+    try:
+        check_dynamic(data)
+    except ValueError as error:
+        return str(error)
+    return None

@@ -1,0 +1,98 @@
+"""The checks of the values in the local configuration, which comes from the files and variables of one member."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from ...domain.tags import mistyped_tag
+from .. import schema
+from ..environment import PREFIX
+from ..finding import Finding, describe_value
+from . import storable
+from .common import invalid_value_message
+from .parameters import NO_SERVER, own_parameter_findings
+
+USING_DEFAULT = "Using the default: "
+_INVISIBLE = re.compile("^ | $|[\x00-\x1f\x7f-\u00a0\u00ad\u2000-\u200f\u2028-\u202f\u205f-\u2064\u3000\ufeff]")
+_CURLY = ("\u201c\u201d", "\u201e\u201c", "\u201e\u201d", "\u2018\u2019", "\u201a\u2018")
+"""Pairs of quotes that word processors make."""
+_PLACEHOLDER = re.compile(r"\$\{\w+[^}]*\}|\{\{[^{}]*\}\}|%\(\w+\)s")
+"""Of envsubst or docker compose, of Jinja or Go, and of Python."""
+_SHORT_PLACEHOLDER = re.compile(rf"{_PLACEHOLDER.pattern}|\$\w+|\$\(\w+\)|<[\w .-]+>")
+"""Also of a shell, of Kubernetes and of manuals. A password may look like that."""
+_PLACES = ("scope", "name", "namespace", *(f"postgresql.{name}" for name in ("data_dir", "config_dir", "bin_dir")))
+
+
+def values(data: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report each value that is not valid for its key, or that contains curly quotes or a placeholder."""
+    for path, key, value in schema.walk(data, schema.LOCAL):
+        if key is not None and not key.fits(value):
+            default = schema.shown_default(key) or "not set"
+            mistake = key.mistake(value)
+            reason = f"{key.expected}{f': {mistake}' if mistake else ''}"
+            text = f"{path}: {describe_value(value, path)} is not {reason}. {USING_DEFAULT}{default}"
+            yield Finding(path, value, text, invalid_value_message(key, value), f"expected {reason}")
+        elif isinstance(value, str) and len(value) > 1 and value[0] + value[-1] in _CURLY:
+            text = f"{path}: the curly quotes belong to the value. YAML knows only ' and \""
+            yield Finding(path, value, text, "holds curly quotes", "they belong to the value", refused=False)
+        elif key is not None and unfilled(key, value):
+            variable = f", or set {PREFIX}{key.environment_name}" if key.environment else ""
+            remedy = f"nothing replaces it in this file: write the value{variable}"
+            text = f"{path}: {describe_value(value, path)} holds a placeholder, and {remedy}"
+            yield Finding(path, value, text, "holds a placeholder", remedy, refused=False, strict=True)
+
+
+def unfilled(key: schema.Key, value: object) -> bool:
+    """Whether a template was not filled in. Only where no program or shell would replace the placeholder."""
+    if key.secret:
+        return isinstance(value, str) and _PLACEHOLDER.fullmatch(value) is not None
+    looked_at = key.kind in ("address", "host", "hosts") or key.path in _PLACES or key.path.endswith(".username")
+    texts = value if isinstance(value, list) else [value]
+    return looked_at and any(isinstance(text, str) and _SHORT_PLACEHOLDER.search(text) for text in texts)
+
+
+def server_parameters(data: Mapping[str, Any]) -> Iterator[Finding]:
+    """Check the PostgreSQL parameters as far as that is possible without a server."""
+    return own_parameter_findings(data.get("postgresql"), NO_SERVER)
+
+
+def storable_values(data: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report values that the DCS or the files of PostgreSQL cannot hold.
+
+    The values stay in use, because a default could weaken security. A password, for example, would be left out.
+    """
+    for finding in storable.unstorable({name: value for name, value in data.items() if name in schema.LOCAL}):
+        if not finding.path.startswith("bootstrap.dcs."):  # That section is checked as a dynamic configuration.
+            yield replace(finding, refused=False, strict=True)
+    yield from storable.broken_lines(data, schema.LOCAL, refuse=False)
+
+
+def names(data: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report characters in `scope`, `name` and `namespace` that are probably not meant to be part of the name."""
+    yield from storable.member_name(data.get("name"))
+    for path in ("scope", "name", "namespace"):
+        given = str(data.get(path) or "")
+        hidden = _INVISIBLE.search(given)
+        if hidden and hidden[0] not in "\0\r\n":  # these have findings of their own
+            what = unicodedata.name(hidden[0], "a control character").lower()
+            text = f"{path} holds an invisible character ({what}): it is another name than the same text without it"
+            yield Finding(path, data[path], text, f"holds an invisible character ({what})", refused=False)
+        elif len(given) > 1 and given[0] == given[-1] and given[0] in "'\"":
+            text = f"{path}: the quotes belong to the name {given}. A file for docker --env-file needs none"
+            yield Finding(path, data[path], text, "holds quotes", "they belong to the name", refused=False)
+
+
+def tag_names(data: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report a user-defined tag whose name resembles that of a built-in tag."""
+    tags = data.get("tags")
+    for name in tags if isinstance(tags, Mapping) else ():
+        similar = mistyped_tag(str(name))
+        if similar:
+            text = f"tags.{name} is a tag of your own, without effect for the cluster. Did you mean {similar}?"
+            yield Finding(f"tags.{name}", None, text, "is no tag that the cluster knows", f"did you mean {similar}?",
+                          refused=False)  # fmt: skip

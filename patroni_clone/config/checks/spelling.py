@@ -1,0 +1,56 @@
+"""Finds mistakes in how files and variables are written. The parsed configuration no longer shows these."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from .. import environment, schema
+from ..document import Document, Retyped, stands_twice
+from ..finding import Finding, Level, error, report, warning
+from ..redact import is_secret
+
+
+def file_findings(file: Document) -> Iterator[Finding]:
+    """Report duplicate keys, and values that YAML does not read as they were typed. Each `text` names the place."""
+    for (path, first, _), text in zip(file.duplicates, stands_twice(file), strict=True):
+        yield error(path, None, "is set twice", f"without effect: line {first.line}, column {first.column}", text)
+    for path, place in file.cut:
+        text = f"{place}: {path}: a part of it is not read as text. Put it in quotes"
+        yield error(path, None, "is cut: a part of it is not read as text", "put it in quotes", text)
+    for found in file.retyped.values():
+        reading = "another text" if is_secret(found.path) else f"{found.read}, and others know it by that"
+        hint = f"put it in quotes: YAML reads {reading}"
+        level: Level = "warning" if found.path.startswith("tags.") else "error"
+        yield report(level, found.path, found.typed, "is not a string", hint, two_readings(found))
+
+
+def two_readings(found: Retyped) -> str:
+    """The remark on a name or a secret of which YAML makes another text."""
+    if is_secret(found.path):
+        reading = "another text than was typed"
+        remedy = "In a running cluster also set it again where it is checked: the role, the store, the other members"
+    else:
+        reading = f"{found.typed} as {found.read}"
+        where = "clients know it so" if found.path.startswith("tags.") else "the cluster exists"
+        remedy = f"Write '{found.read}' if {where}, else '{found.typed}'"
+    return (
+        f"{found.place}: {found.path}: YAML reads {reading}, and this reading is used, as by Patroni and earlier "
+        f"versions. Put it in quotes. {remedy}"
+    )
+
+
+def variable_findings(variables: environment.Spelled) -> Iterator[Finding]:
+    """Report the `PATRONI_*` variables that cannot be read, have no effect, or are probably a mistake."""
+    for text in variables.complaints:
+        name = next((word for word in text.replace(":", " ").split() if word.startswith(environment.PREFIX)), "")
+        # Other programs use the prefix too. A Kubernetes service, for example, sets PATRONI_DEMO_PORT.
+        known = name.removeprefix(environment.PREFIX) in schema.ENVIRONMENT
+        yield report("error" if known else "warning", name, None, "has a wrong value", text, text)
+    for name, doubt in variables.doubts.items():
+        yield warning(name, None, "is probably meant otherwise", doubt, f"{name}: {doubt}")
+    for name in variables.hidden:
+        reason = f"{environment.DOCUMENT} is a whole configuration"
+        yield warning(name, None, "is not used", reason, f"{name} is ignored: {reason}")
+    for name in variables.unknown:
+        if remedy := environment.remedy(name):
+            yield warning(name, None, "is no known variable", remedy, f"{name} has no effect: {remedy}")

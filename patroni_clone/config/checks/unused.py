@@ -1,0 +1,110 @@
+"""Finds the keys of the local configuration that have no effect, and suggests where they belong."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from .. import schema
+from ..finding import Finding
+from ..keys.server import SET_BY_DAEMON
+from .common import dotted_names, value_unless_string
+
+_HOMES = {"bootstrap.postgresql": "bootstrap.dcs.postgresql", "ctl.cafile": "ctl.cacert"}
+_OLD_ROLES = ("replication", "superuser", "pg_rewind")
+"""What stood in `postgresql` before there was `authentication`."""
+
+
+def without_effect(data: Mapping[str, Any]) -> Iterator[Finding]:
+    """What stands in the configuration of a member and does nothing there, with the remedy."""
+    suggest, compare = schema.Suggestions(), schema.Suggestions(200)
+    dotted = [replace(finding, refused=False) for finding in dotted_names(data, schema.LOCAL)]
+    yield from dotted
+    reported = {finding.path for finding in dotted}
+    for path, key, value in schema.walk(data, schema.LOCAL):
+        if path in reported:
+            continue
+        if path in schema.DYNAMIC and path not in schema.LOCAL:
+            text = (
+                f"{path} has no effect in the local configuration: it is a setting of the whole cluster. "
+                "Change it with: patronictl edit-config"
+            )
+            hint = "it belongs to bootstrap.dcs, and in a running cluster to patronictl edit-config"
+            yield Finding(path, value, text, "has no effect in the local configuration", hint, refused=False)
+        elif is_unknown(path, key, data, compare):
+            home = f"bootstrap.users.{path[10:]}" if _describes_role(path, value) else _local_home(path)
+            similar = home or suggest.nearest(path, schema.LOCAL) or _parameter_home(path, value, data)
+            more = f" Did you mean {similar}?" if similar else ""
+            text = f"Unknown key {path} in the configuration is ignored.{more}"
+            hint = f"did you mean {similar}?" if similar else ""
+            yield Finding(path, value_unless_string(value), text, "is no known key", hint, refused=False, meant=home)
+        elif path == "postgresql.parameters" and isinstance(value, Mapping):
+            for name, given in value.items():
+                if source := SET_BY_DAEMON.get(str(name).lower()):
+                    text = f"{path}: {name} has no effect: {source}"
+                    yield Finding(f"{path}.{name}", given, text, "has no effect", source, refused=False)
+                elif str(name).lower() in schema.CONTROLLED_PARAMETERS:
+                    text = (
+                        f"{path}: {name} has no effect in the local configuration: the whole cluster shares one value. "
+                        "Change it with: patronictl edit-config"
+                    )
+                    message, hint = "has no effect here: all members share it", "change it with patronictl edit-config"
+                    yield Finding(f"{path}.{name}", given, text, message, hint, refused=False)
+
+
+def is_unknown(
+    path: str, key: schema.Key | None, local: Mapping[str, Any], compare: schema.Suggestions | None = None
+) -> bool:
+    """Whether a key of the local configuration means nothing: not in the table, and no method that another names."""
+    name = path.rpartition(".")[2]
+    if key is None:
+        known = (*schema.FOREIGN_SECTIONS, "postgresql.name")
+        return path not in known and not path.startswith("x-") and name not in _OLD_ROLES
+    if key.path == "postgresql.*":
+        in_use = (*copy_methods(local), *_OLD_ROLES)
+    elif key.path == "bootstrap.*":
+        in_use = (str(schema.lookup(local, "bootstrap.method")),)
+    else:
+        return False
+    if name not in in_use and _describes_role(path, schema.lookup(local, path)):
+        return True
+    return name not in in_use and bool(_local_home(path) or (compare or schema).nearest(path, schema.LOCAL))
+
+
+def _describes_role(path: str, value: object) -> bool:
+    """Whether a role stands beside `bootstrap.users`, not below it: it is not indented."""
+    content = {*value} if isinstance(value, Mapping) else set()
+    return path.startswith("bootstrap.") and bool(content) and content <= {"password", "options"}
+
+
+def _local_home(path: str) -> str:
+    """Where a name belongs that is right, but stands in the wrong section of a member's file; else empty."""
+    name = path.rpartition(".")[2]
+    if name in schema.DYNAMIC and name not in schema.LOCAL:
+        return f"bootstrap.dcs.{name}"
+    if path in _HOMES:
+        return _HOMES[path]
+    places = (name, *(f"{section}.{name}" for section in ("postgresql", "bootstrap", "tags") if path == name))
+    places = (f"{path.rpartition('.')[0]}.authentication.{name}", *places)
+    return next((place for place in places if place in schema.LOCAL and place != path), "")
+
+
+def _parameter_home(path: str, value: object, local: Mapping[str, Any]) -> str:
+    """Where a parameter of PostgreSQL belongs that stands beside `postgresql.parameters`; else empty."""
+    section, _, name = path.rpartition(".")
+    if section != "postgresql" or isinstance(value, Mapping | list) or name.lower() in SET_BY_DAEMON:
+        return ""
+    if name.lower() in schema.CONTROLLED_PARAMETERS:
+        return f"bootstrap.dcs.postgresql.parameters.{name}"
+    not_indented = "parameters" in local["postgresql"] and not local["postgresql"]["parameters"]
+    return f"postgresql.parameters.{name}" if not_indented or name in ("hba_file", "ident_file") else ""
+
+
+def copy_methods(local: Mapping[str, Any]) -> tuple[str, ...]:
+    """Names of the ways to copy a replica that the configuration lists."""
+    names = ("postgresql.create_replica_methods", "postgresql.create_replica_method")
+    given = next((value for name in names if (value := schema.lookup(local, name))), ())
+    items = given.split(",") if isinstance(given, str) else given if isinstance(given, list) else ()
+    return tuple(str(item).strip() for item in items)
