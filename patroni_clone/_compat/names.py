@@ -25,6 +25,9 @@ NAMES: dict[str, dict[str, str]] = {
     "cli.members": {
         "loop_seconds": "cli.session:loop_seconds",
     },
+    "cli.doctor.facts": {
+        "in_parallel": "system.worker_pool:map_in_parallel",
+    },
     # ------------------------------------------------------------------------------------ config and configtool
     "config.finding": {
         "Verdict": "config.finding:Finding",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from ...system.worker_pool import map_in_parallel
 from email.utils import parsedate_to_datetime
 from typing import Any, TypeVar
 
@@ -20,8 +20,6 @@ from ...postgresql.server.status import CONNECTIONS_QUERY
 from ..session import ApiError, Session
 from . import extensions
 
-A = TypeVar("A")
-B = TypeVar("B")
 
 REST_SECONDS, SQL_SECONDS = 3.0, 5.0
 LOGINS = ("superuser", "replication", "rewind")
@@ -105,10 +103,6 @@ class MemberFacts(Struct, frozen=True):
         return int(settings.get("recovery_min_apply_delay", "0")) // 1000
 
 
-def in_parallel(function: Callable[[A], B], values: Iterable[A]) -> list[B]:
-    """The results in the order of the values."""
-    with ThreadPoolExecutor(max_workers=16) as pool:
-        return list(pool.map(function, values))
 
 
 def logins(config: Mapping[str, Any]) -> tuple[dict[str, Credentials], list[str]]:
@@ -134,7 +128,7 @@ def collect(session: Session, cluster: Cluster, known: Mapping[str, Credentials]
         clock = _clock_of(member, known["superuser"]) if server and not server.problem else facts.clock
         return replace(facts, clock=clock or facts.clock, server=server)
 
-    return in_parallel(ask, cluster.members)
+    return map_in_parallel(ask, cluster.members)
 
 
 def as_answered(cluster: Cluster, facts: Iterable[MemberFacts]) -> Cluster:

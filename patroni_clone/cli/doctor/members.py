@@ -11,7 +11,8 @@ from ... import __version__
 from ...domain.dynamic import Dynamic
 from ...domain.values import format_major, parse_int
 from . import tls
-from .facts import MemberFacts, Offset, in_parallel
+from .facts import MemberFacts, Offset
+from ...system.worker_pool import map_in_parallel
 from .machine import certificate
 from .results import CheckResult, error, hint, ok, warning
 
@@ -28,7 +29,7 @@ def examine(facts: Sequence[MemberFacts], settings: Dynamic) -> Iterator[CheckRe
     """All checks except the clocks: each member, then what must agree between them."""
     for member in facts:
         yield from _member(member, settings)
-    for certificates in in_parallel(_certificates, facts):
+    for certificates in map_in_parallel(_certificates, facts):
         yield from certificates
     yield from _versions(facts)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from ...system.worker_pool import map_in_parallel
 from datetime import datetime
 from typing import Any
 
@@ -109,8 +109,7 @@ class View(Struct, frozen=True):
 def look(store: Store) -> View:
     """Read the store, then ask all members side by side. Raises ClickException when the store does not answer."""
     cluster = store.read()
-    with ThreadPoolExecutor(max_workers=16) as pool:
-        servers = tuple(pool.map(lambda member: _ask(store, member), cluster.members))
+    servers = tuple(map_in_parallel(lambda member: _ask(store, member), cluster.members))
     settings = dynamic(cluster)
     active = settings.synchronous_mode != "off" and cluster.sync.active
     voters = tuple(v.lower() for v in cluster.sync.voters if v != cluster.leader_name) if active else ()

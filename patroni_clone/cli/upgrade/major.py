@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from ...system.worker_pool import map_in_parallel
 from typing import Any
 
 import click
@@ -84,8 +84,7 @@ def check(store: Store, wish: Wish) -> tuple[View, Report]:
     """Ask all members."""
     view = look(store)
     click.echo(f"Checking {', '.join(s.name for s in view.servers)}: this takes some seconds", err=True)
-    with ThreadPoolExecutor(max_workers=16) as pool:
-        examined = list(pool.map(lambda server: _examine(store, server, wish), view.servers))
+    examined = map_in_parallel(lambda server: _examine(store, server, wish), view.servers)
     return view, combined(view, examined, wish)
 
 

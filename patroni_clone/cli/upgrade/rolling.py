@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import sys
-import threading
+from ...system.threads import start_thread
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -151,7 +151,7 @@ class _Restart:
 
     def _send(self) -> None:
         self.answer, self._retry_at = None, float("inf")
-        threading.Thread(target=self._work, name=f"restart of {self.name}", daemon=True).start()
+        start_thread(f"restart of {self.name}", self._work)
 
     def _work(self) -> None:
         try:
