@@ -62,6 +62,9 @@ NAMES: dict[str, dict[str, str]] = {
     },
     # ------------------------------------------------------------------------------------ dcs
     # ------------------------------------------------------------------------------------ domain
+    "domain.key": {
+        "Key.fits": "domain.key:Key.is_valid",
+    },
     # ------------------------------------------------------------------------------------ loop
     "loop.executor": {"Actor": "loop.executor:Executor"},
     "loop.known_peers": {"Fellows": "loop.known_peers:KnownPeers"},

@@ -20,7 +20,7 @@ def _portable(path: str, key: schema.Key, value: Any) -> Any:
     if path in MINIMA:  # older versions know no unit here
         seconds = parse_amount(value, "s")
         return value if seconds is None or parse_real(value) == seconds else seconds
-    if value is None or not key.fits(value):
+    if value is None or not key.is_valid(value):
         return value
     if key.choices and isinstance(value, str):
         return value.strip()

@@ -87,7 +87,7 @@ def _retyped(data: Mapping[str, Any], table: Mapping[str, schema.Key], prefix: s
     """
     level: Level = "warning" if prefix else "error"
     for path, key, value in schema.walk(data, table):
-        if key is None or value is None or not key.fits(value):
+        if key is None or value is None or not key.is_valid(value):
             continue
         if key.kind == "boolean" and not isinstance(value, bool):
             meant = "true" if parse_bool(value) else "false"

@@ -169,5 +169,5 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
             key = schema.LOCAL.get(path)
             if key is None or path == name:
                 yield error(name, section, str(problem))
-            elif key.fits(section.get(path.partition(".")[2])):  # else reported as a value of its own
+            elif key.is_valid(section.get(path.partition(".")[2])):  # else reported as a value of its own
                 yield error(path, None, "contains a wrong value", reason)

@@ -150,7 +150,7 @@ def _refused_local(path: str, value: object) -> str:
         return _SHARED
     if path.startswith("postgresql.parameters.") and path.rpartition(".")[2] in schema.CONTROLLED_PARAMETERS:
         return _SHARED
-    if key is not None and not key.fits(value):
+    if key is not None and not key.is_valid(value):
         return f"expected {key.expected}"
     return ""
 

@@ -72,7 +72,7 @@ class Setting(Generic[T]):
             value: Any = data
             for name in path.split("."):
                 value = value.get(name) if isinstance(value, Mapping) else None
-            if value is not None and self.key.fits(value):
+            if value is not None and self.key.is_valid(value):
                 return value
             if value is not None and self.key.misread is not None:
                 return self.key.misread

@@ -112,10 +112,10 @@ class Key(Struct, frozen=True):
         path = self.path.replace("postgresql.authentication.", "").replace("authentication.", "")
         return path.replace("bin_name.", "bin_").replace(".", "_").upper()
 
-    def fits(self, value: object) -> bool:
+    def is_valid(self, value: object) -> bool:
         """Whether a value can be used, in any of the spellings that are understood; null counts as not given."""
         if self._is_series(value):
-            return all(self.fits(part) for part in value.split(","))
+            return all(self.is_valid(part) for part in value.split(","))
         return value is None or (self._kind_fits(value) and self._range_fits(value))
 
     def _is_series(self, value: object) -> TypeGuard[str]:

@@ -33,7 +33,7 @@ def _number(section: Mapping[str, Any], name: str) -> int:
     """The configured number, or the default when it is absent or does not fit."""
     key = LOCAL[f"log.{name}"]
     value = section.get(name)
-    number = parse_int(value, key.unit) if value is not None and key.fits(value) else None
+    number = parse_int(value, key.unit) if value is not None and key.is_valid(value) else None
     return int(key.default) if number is None else number
 
 

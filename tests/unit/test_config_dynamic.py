@@ -57,7 +57,7 @@ def test_a_daemon_starts_with_any_stored_value_and_uses_the_default(tmp_path: Pa
     config = load(tmp_path)
     names = key.path.split(".")
     for value in (-1, "soon", "", True, ["a"], {"a": "b"}):
-        if key.fits(value) or names == ["postgresql", "parameters"]:
+        if key.is_valid(value) or names == ["postgresql", "parameters"]:
             continue
         data: Any = value
         for name in reversed(names):

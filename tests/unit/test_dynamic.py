@@ -114,7 +114,7 @@ def test_a_value_counts_exactly_if_it_fits_the_description(setting: Setting[Any]
     data = {section: {name: value}} if name else {path: value}
     read = parse_bool if setting.key.kind == "boolean" else parse_int
     otherwise = setting.key.default if setting.key.misread is None else setting.key.misread
-    expected = read(value) if setting.key.fits(value) else otherwise
+    expected = read(value) if setting.key.is_valid(value) else otherwise
     assert getattr(Dynamic(data), setting._name) == expected
 
 

@@ -52,7 +52,7 @@ def test_paths_and_variables_are_unique() -> None:
 
 def test_defaults_fit_their_own_rules() -> None:
     for key in schema.KEYS:
-        assert key.fits(key.default), key.path
+        assert key.is_valid(key.default), key.path
 
 
 def test_stack_size_default_is_aligned() -> None:

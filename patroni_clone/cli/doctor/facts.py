@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from ...system.worker_pool import map_in_parallel
+from collections.abc import Iterable, Mapping, Sequence
 from email.utils import parsedate_to_datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -17,9 +16,9 @@ from ...postgresql.configuration.roles import REWIND_FUNCTIONS
 from ...postgresql.server.connection import Connection, QueryError, run_once
 from ...postgresql.server.settings import Credentials
 from ...postgresql.server.status import CONNECTIONS_QUERY
+from ...system.worker_pool import map_in_parallel
 from ..session import ApiError, Session
 from . import extensions
-
 
 REST_SECONDS, SQL_SECONDS = 3.0, 5.0
 LOGINS = ("superuser", "replication", "rewind")
@@ -101,8 +100,6 @@ class MemberFacts(Struct, frozen=True):
         """Seconds by which its server replays late. PostgreSQL 12 and later report it, in milliseconds."""
         settings = self.server.settings if self.server else {}
         return int(settings.get("recovery_min_apply_delay", "0")) // 1000
-
-
 
 
 def logins(config: Mapping[str, Any]) -> tuple[dict[str, Credentials], list[str]]:

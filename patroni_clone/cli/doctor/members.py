@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 from ... import __version__
 from ...domain.dynamic import Dynamic
 from ...domain.values import format_major, parse_int
+from ...system.worker_pool import map_in_parallel
 from . import tls
 from .facts import MemberFacts, Offset
-from ...system.worker_pool import map_in_parallel
 from .machine import certificate
 from .results import CheckResult, error, hint, ok, warning
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from ...system.worker_pool import map_in_parallel
 from datetime import datetime
 from typing import Any
 
@@ -15,6 +14,7 @@ from ...domain.python310 import from_iso
 from ...domain.tags import Tags
 from ...domain.upgrading import Upgrade
 from ...domain.values import parse_int, slot_name
+from ...system.worker_pool import map_in_parallel
 from ..members import dynamic
 from ..session import ApiError, Store
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from ...system.worker_pool import map_in_parallel
 from typing import Any
 
 import click
@@ -13,6 +12,7 @@ from msgspec.structs import replace
 
 from ...domain.upgrading import Examination, Finding, differences, read_examination, unexamined
 from ...domain.values import format_major, slot_name
+from ...system.worker_pool import map_in_parallel
 from ..session import ApiError, Session, Store
 from . import plan
 from .look import Server, View, look

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import sys
-from ...system.threads import start_thread
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -17,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.values import format_version
+from ...system.threads import start_thread
 from .. import table
 from ..session import ApiError, Session, Store, StoreUnreachable
 from . import plan

@@ -69,7 +69,7 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
                     f"refuse the whole configuration: write, for example, {path}: {key.default}"
                 )
                 yield Finding(path, value, text, "is not an integer", f"expected {key.expected}", whole=True)
-        elif not key.fits(value):
+        elif not key.is_valid(value):
             whole = path in ("postgresql", "postgresql.parameters")
             effect = "With it the members refuse the whole configuration" if whole else "It would have no effect"
             default = "" if key.default in (None, {}, []) else f", the default {schema.shown_default(key)} would apply"
@@ -146,8 +146,10 @@ def permanent_slots(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
 
 def _slot(path: str, name: str, slot: object) -> Iterator[Finding]:
     if slot is not None and not isinstance(slot, Mapping):
-        text = (f"{path}: {describe_value(slot, path)} is not a mapping. The slot is not created. "
-            f"Write {name}: {{type: physical}}")
+        text = (
+            f"{path}: {describe_value(slot, path)} is not a mapping. The slot is not created. "
+            f"Write {name}: {{type: physical}}"
+        )
         yield Finding(path, slot, text, "is not a dictionary", f"write {name}: {{type: physical}}", refused=False)
     if not schema.SLOT_NAME.fullmatch(name):
         text = f"{path}: Invalid permanent replication slot name '{name}'. Use {_SLOT_NAME}"

@@ -40,7 +40,7 @@ def _unusable(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             continue  # earlier versions start with it, too: what cannot be used is left out with a remark
         elif path in _WITHOUT_MEANING_ONCE:
             continue
-        elif key.kind in ("mapping", "list", "options", "address", "hosts", "names") and not key.fits(value):
+        elif key.kind in ("mapping", "list", "options", "address", "hosts", "names") and not key.is_valid(value):
             mistake = key.mistake(value)
             given = f"a {type(value).__name__}" if mistake is None else describe_value(value, path)
             remedy = f" {mistake[0].upper()}{mistake[1:]}." if mistake else ""

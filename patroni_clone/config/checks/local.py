@@ -31,7 +31,7 @@ _PLACES = ("scope", "name", "namespace", *(f"postgresql.{name}" for name in ("da
 def values(data: Mapping[str, Any]) -> Iterator[Finding]:
     """Report each value that is not valid for its key, or that contains curly quotes or a placeholder."""
     for path, key, value in schema.walk(data, schema.LOCAL):
-        if key is not None and not key.fits(value):
+        if key is not None and not key.is_valid(value):
             default = schema.shown_default(key) or "not set"
             mistake = key.mistake(value)
             reason = f"{key.expected}{f': {mistake}' if mistake else ''}"

@@ -118,7 +118,7 @@ def _judged(section: str, name: str, value: object, catalogue: Catalogue) -> Ite
             text = f"{path}: no effect, the daemon sets it from the configuration file of each member"
             yield Finding(path, value, text, "has no effect: the daemon sets it", refused=False)
     elif shared is not None:
-        if not shared.fits(value):
+        if not shared.is_valid(value):
             text = f"{path}: {value!r} is not {shared.expected}. It would have no effect, the default {shared.default} "
             message = (
                 "is not an integer"

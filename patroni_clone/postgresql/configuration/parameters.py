@@ -126,7 +126,7 @@ def _protected(settings: PgSettings, major: int, hot_standby: bool) -> dict[str,
             continue
         default = _default(name, key.default, major)
         value = dynamic.get(name, default)
-        if not key.fits(value):
+        if not key.is_valid(value):
             _refused(name, value, "hot_standby" if name == "wal_level" else text(default))  # as Patroni logs it
             value = default
         if key.kind == "integer":
