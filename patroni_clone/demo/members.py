@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import os
 import signal
@@ -14,6 +13,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import yaml
+
+from ..system.httpclient import ApiClient, ApiUnreachable
 
 T = TypeVar("T")
 LOCALHOST = "127.0.0.1"
@@ -140,17 +141,17 @@ class Member:
         timeout: float = 30.0,
         headers: Mapping[str, str] | None = None,
     ) -> tuple[int, str]:
-        """Status and text of a REST call; (0, reason) when nobody answers."""
-        connection = http.client.HTTPConnection(LOCALHOST, self.rest_port, timeout=timeout)
+        """Call the REST API, and return the status and the body. Return 0 and the reason if there is no response."""
+        client, url = ApiClient({}), f"http://{LOCALHOST}:{self.rest_port}{path}"
+        payload = None if body is None else json.dumps(body)
+        all_headers = {"connection": "close", **{name.lower(): value for name, value in (headers or {}).items()}}
         try:
-            payload = None if body is None else json.dumps(body)
-            connection.request(method, path, payload, dict(headers or {}))
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode("utf-8", "replace")
-        except (OSError, http.client.HTTPException) as error:
-            return 0, str(error) or type(error).__name__
+            response = client.request(method, url, payload, timeout, all_headers, connect=timeout)
+        except ApiUnreachable as error:
+            return 0, str(error)
         finally:
-            connection.close()
+            client.close()
+        return response.status, response.text
 
     def get(self, path: str, timeout: float = 30.0) -> Any:
         """The JSON value of a GET; None when nobody answers or it is no JSON."""

@@ -1,53 +1,63 @@
-"""The HTTP client for the REST APIs of members, shared by the daemon and the command line tool.
+"""The client for the members' REST APIs, used by the daemon and by patronictl.
 
-No retries, no redirects, no proxies from the environment. The library's own client does all of HTTP. What is added here
-are connections that are used again.
+urllib3 implements HTTP and reuses connections. This module adds the credentials, the TLS settings, a limit on the size
+of a response, and short error messages. It never retries, follows a redirect or uses a proxy from the environment.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import logging
 import platform
-import select
+import socket
 import ssl
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
-from http.client import HTTPConnection, HTTPException, HTTPSConnection, InvalidURL
+from contextvars import ContextVar
+from http.client import HTTPException, InvalidURL
 from typing import Any
-from urllib.parse import quote, urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from msgspec import Struct, field
+from urllib3 import BaseHTTPResponse, HTTPConnectionPool, HTTPSConnectionPool, disable_warnings
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.exceptions import HTTPError, InsecureRequestWarning
 
 from .. import __version__
 from ..domain.values import is_true
-from .tls import trusting
+from .tls import client_context, load_certificate
 
 MAX_ANSWER_BYTES = 16 << 20
 CERTIFICATE_WANTED = "client certificate required"
-"""The answer, with status 403, of members that want a certificate only for some requests."""
+"""The body of the 403 response of a member that requires a client certificate only for some requests."""
 ADDRESSEE, CLUSTER = "x-patroni-member", "x-patroni-cluster"
-"""Header with the name of the member that a request is meant for."""
+"""The headers that name the member and the cluster for which a request is meant."""
 CONNECT_SECONDS = 10.0
-"""For a connection, however long the answer may take: a machine that is gone says nothing."""
-_MOST_PLACES = 100
-_ALLOWED_IN_PATH = "/%?&=:@!$'()*+,;~#[]"
+"""The timeout for the TCP connection, even if the response may take longer. A host that is down sends no error."""
+_MAX_POOLS = 100
+
+_connect_timeout: ContextVar[float] = ContextVar("connect_timeout")
+"""The `connect` argument of this thread's request. urllib3 has no way to pass it on to `_Connection`."""
+
+# When more requests run at once than a pool keeps connections, urllib3 closes the extra ones. That is no problem.
+logging.getLogger("urllib3.connectionpool").addFilter(lambda record: "pool is full" not in str(record.msg))
 
 
 class ApiUnreachable(Exception):
-    """No HTTP answer, with the reason as one sentence. Also raised when a TLS file of the client cannot be used."""
+    """No HTTP response arrived, or a TLS file of the client cannot be used. The message is one sentence."""
 
 
 class Response(Struct, frozen=True):
-    """An HTTP answer, whatever its status."""
+    """An HTTP response with any status. Header names are in lower case."""
 
     status: int
     text: str
     headers: Mapping[str, str] = field(default_factory=dict)
 
     def json(self) -> Any:
-        """The body as JSON, None if it is none."""
+        """Return the parsed body, or None if it is not JSON."""
         try:
             return json.loads(self.text)
         except (ValueError, RecursionError):
@@ -55,9 +65,9 @@ class Response(Struct, frozen=True):
 
 
 def endpoint_url(api_url: str, endpoint: str) -> str:
-    """The member's URL with another path: `http://host:8008/patroni` and `cluster` give `http://host:8008/cluster`.
+    """Replace the path of a member's URL: `http://host:8008/patroni` and `cluster` give `http://host:8008/cluster`.
 
-    What a member has published may be no URL at all: that is given back as it is, and no request to it succeeds.
+    If the member has published something that is not a URL, return it unchanged. A request to it then fails.
     """
     try:
         parts = urlsplit(api_url)
@@ -67,15 +77,15 @@ def endpoint_url(api_url: str, endpoint: str) -> str:
 
 
 def basic_credentials(username: object, password: object) -> str:
-    """The value of the header Authorization, in UTF-8 as RFC 7617 recommends."""
+    """Return the value of the Authorization header, encoded in UTF-8 as RFC 7617 recommends."""
     return "Basic " + base64.b64encode(f"{username}:{password}".encode()).decode()
 
 
 class ApiClient:
-    """Requests to members, with the credentials and TLS settings of an effective configuration.
+    """Sends requests to members, with the credentials and TLS settings of an effective configuration. Thread-safe.
 
-    `connections`: how many are kept open for each member. `certified` false: the client certificate stays unused, and
-    `authenticated` false: the password. May be used by several threads.
+    Up to `connections` idle connections stay open for each member. With `certified=False`, the client presents no
+    certificate. With `authenticated=False`, it sends no password.
     """
 
     def __init__(
@@ -85,11 +95,11 @@ class ApiClient:
         self._certified, self._authenticated = certified, authenticated
         self._connections = connections
         self._lock = threading.Lock()
-        self._idle: dict[tuple[str, str], list[HTTPConnection]] = {}
-        """By scheme and address."""
+        self._pools: dict[tuple[str, str], HTTPConnectionPool] = {}
+        """The key is the scheme and the address."""
         self._context: ssl.SSLContext | None = None
-        self._twin: ApiClient | None = None
-        """Presents the certificate of the REST API to members that demand one for a request."""
+        self._with_server_certificate: ApiClient | None = None
+        """The client that repeats a request with the certificate of the REST API, if a member asks for one."""
         self._headers = {
             "user-agent": f"Patroni/{__version__} Python/{platform.python_version()} {platform.system()}",
             "connection": "keep-alive",
@@ -110,119 +120,134 @@ class ApiClient:
         *,
         connect: float = CONNECT_SECONDS,
     ) -> Response:
-        """`body`: a JSON value, or text to send as it is; None: no body. `timeout`: seconds for connecting (`connect`
-        at most) and for every wait for data. `headers`: more of them. Raises ApiUnreachable when there is no answer."""
+        """Send one request and return the response. Raises ApiUnreachable if none arrives.
+
+        `body` is a string to send as it is, any other JSON value, or None for no body. `timeout` limits each wait for
+        the network, in seconds. The wait for the TCP connection is also limited by `connect`.
+        """
         if not url.lower().startswith(("http://", "https://")):
             raise ApiUnreachable(f"{url!r} is not an http or https URL")
         data = body if body is None or isinstance(body, str) else json.dumps(body)
         encoded = data.encode() if data is not None else None
+        _connect_timeout.set(connect)
         try:
             parts = urlsplit(url)
-            place = parts.scheme.lower(), parts.netloc.rpartition("@")[2]
-            connection = self._connection(place, timeout, min(timeout, connect))
-            try:
-                target = parts._replace(scheme="", netloc="", fragment="").geturl() or "/"
-                connection.request(
-                    method, quote(target, safe=_ALLOWED_IN_PATH), encoded, {**self._headers, **(headers or {})}
-                )
-                answer = connection.getresponse()
-                content = answer.read(MAX_ANSWER_BYTES + 1)
-                if len(content) > MAX_ANSWER_BYTES:
-                    raise ApiUnreachable(f"the answer is larger than {MAX_ANSWER_BYTES} bytes")
-                if answer.length:
-                    raise ConnectionError
-            except BaseException:
-                connection.close()  # half read, it must not be used again
-                raise
-        except (HTTPException, OSError, ValueError) as error:
-            raise ApiUnreachable(_reason(error)) from error
-        self._keep(place, connection)
-        found = {name.lower(): value for name, value in answer.getheaders()}
-        response = Response(answer.status, content.decode("utf-8", "replace"), found)
-        if response.status == 403 and response.text == CERTIFICATE_WANTED and self._may_present_own():
-            own = {"ctl": self._ctl, "restapi": {**self._restapi, "verify_client": "required"}}
-            self._twin = self._twin or ApiClient(own, authenticated=self._authenticated)
-            return self._twin.request(method, url, body, timeout, headers, connect=connect)
+            answer = self._pool(parts).urlopen(
+                method,
+                (parts.path or "/") + (f"?{parts.query}" if parts.query else ""),
+                encoded,
+                {**self._headers, **(headers or {})},
+                timeout=timeout,
+                retries=False,
+                redirect=False,
+                assert_same_host=False,
+                preload_content=False,
+                decode_content=False,
+            )
+            response = _read(answer)
+        except (HTTPError, HTTPException, OSError, ValueError) as error:
+            raise ApiUnreachable(_describe(error)) from error
+        certificate_wanted = response.status == 403 and response.text == CERTIFICATE_WANTED
+        if certificate_wanted and self._needs_server_certificate("optional"):
+            config = {"ctl": self._ctl, "restapi": {**self._restapi, "verify_client": "required"}}
+            client = self._with_server_certificate or ApiClient(config, authenticated=self._authenticated)
+            self._with_server_certificate = client
+            return client.request(method, url, body, timeout, headers, connect=connect)
         return response
 
     def close(self) -> None:
-        if self._twin is not None:
-            self._twin.close()
+        """Close the idle connections. The client stays usable."""
+        if self._with_server_certificate is not None:
+            self._with_server_certificate.close()
         with self._lock:
-            idle, self._idle = self._idle, {}
-        for connection in (one for several in idle.values() for one in several):
-            connection.close()
+            pools, self._pools = self._pools, {}
+        for pool in pools.values():
+            pool.close()
 
-    def _connection(self, place: tuple[str, str], timeout: float, seconds: float) -> HTTPConnection:
-        """An open connection: one that is idle, unless the server has ended it, or a new one."""
-        while True:
-            with self._lock:
-                idle = self._idle.get(place)
-                connection = idle.pop() if idle else None
-            if connection is None:
-                break
-            if not _readable(connection):
-                connection.sock.settimeout(timeout)
-                return connection
-            connection.close()
-        scheme, address = place
-        if scheme == "https":
-            with self._lock:
-                context = self._context = self._context or self._tls_context()
-            connection = HTTPSConnection(address, timeout=seconds, context=context)
-        else:
-            context, connection = None, HTTPConnection(address, timeout=seconds)
-        HTTPConnection.connect(connection)
-        connection.sock.settimeout(timeout)
-        if context is not None:  # the other daemon takes part in the handshake, and may be as slow as with an answer
-            connection.sock = context.wrap_socket(connection.sock, server_hostname=connection.host)
-        return connection
-
-    def _keep(self, place: tuple[str, str], connection: HTTPConnection) -> None:
-        """For the next request, unless the answer has ended the connection."""
-        if connection.sock is None:
-            return
+    def _pool(self, url: SplitResult) -> HTTPConnectionPool:
+        """Return the connection pool for the URL's address, and create it if necessary."""
+        key = url.scheme, url.netloc
         with self._lock:
-            if place in self._idle or len(self._idle) < _MOST_PLACES:
-                idle = self._idle.setdefault(place, [])
-                if len(idle) < self._connections:
-                    idle.append(connection)
-                    return
-        connection.close()
+            if key not in self._pools:
+                if len(self._pools) >= _MAX_POOLS:
+                    self._pools.popitem()  # Its connections close when no request uses the pool any more.
+                self._pools[key] = self._new_pool(url)
+            return self._pools[key]
+
+    def _new_pool(self, url: SplitResult) -> HTTPConnectionPool:
+        host = (url.hostname or "").encode("idna").decode()  # urllib3 would need another package for this.
+        if url.scheme == "http":
+            return _Pool(host, url.port, maxsize=self._connections)
+        context = self._context = self._context or self._tls_context()
+        return _TlsPool(
+            host,
+            url.port,
+            maxsize=self._connections,
+            ssl_context=context,
+            cert_reqs=context.verify_mode,
+            assert_hostname=None if context.check_hostname else False,
+        )
 
     def _tls_context(self) -> ssl.SSLContext:
-        authorities = self._ctl.get("cacert") or self._restapi.get("cafile")
-        certificate = self._ctl.get("certfile")
-        step = "ctl.cacert (or restapi.cafile)"
+        """Build the context. If there is a client certificate, `ctl.insecure` turns off only the host name check."""
+        cafile = self._ctl.get("cacert") or self._restapi.get("cafile")
+        has_certificate, insecure = bool(self._ctl.get("certfile")), is_true(self._ctl.get("insecure"))
+        verify = has_certificate or not insecure
+        if not verify:
+            disable_warnings(InsecureRequestWarning)
+        setting = "ctl.cacert (or restapi.cafile)"
         try:
-            context = trusting(str(authorities) if authorities else None)
-            if is_true(self._ctl.get("insecure")):
-                context.check_hostname = False
-                if not certificate:
-                    context.verify_mode = ssl.CERT_NONE
-            if certificate and self._certified:
-                step = "ctl.certfile, keyfile or keyfile_password"
-                key, password = self._ctl.get("keyfile"), self._ctl.get("keyfile_password")
-                # without a password OpenSSL would ask on the terminal
-                context.load_cert_chain(str(certificate), str(key) if key else None, str(password or ""))
-            elif self._may_present_own("required"):
-                self._present_own(context)
+            context = client_context(str(cafile) if cafile else None, verify=verify, check_hostname=not insecure)
+            if has_certificate and self._certified:
+                setting = "ctl.certfile, keyfile or keyfile_password"
+                _load_certificate_of(self._ctl, context)
         except (OSError, ValueError) as error:
-            raise ApiUnreachable(f"{step} can not be used: {error}") from error
+            raise ApiUnreachable(f"{setting} can not be used: {error}") from error
+        if self._needs_server_certificate("required"):
+            with suppress(OSError, ValueError):  # An OS user who may not read the key connects without a certificate.
+                _load_certificate_of(self._restapi, context)
         return context
 
-    def _may_present_own(self, mode: str = "optional") -> bool:
-        """Whether there is no client certificate, and members demand one: always (`required`), or for what changes
-        something. There it is shown only on demand: a server's certificate may be refused as that of a client."""
-        verify = str(self._restapi.get("verify_client")).lower()
-        return self._certified and not self._ctl.get("certfile") and verify == mode
+    def _needs_server_certificate(self, verify_client: str) -> bool:
+        """Return True if `restapi.verify_client` has this value and there is no client certificate.
 
-    def _present_own(self, context: ssl.SSLContext) -> None:
-        """Without a client certificate of its own, use that of the REST API. Where one is required, no member could ask
-        another one otherwise. A user who may not read its key goes without."""
-        key, password = self._restapi.get("keyfile"), self._restapi.get("keyfile_password")
-        with suppress(OSError, ValueError):
-            context.load_cert_chain(str(self._restapi.get("certfile")), str(key) if key else None, str(password or ""))
+        The client then uses the certificate of the REST API, because the members could not query each other otherwise.
+        With `required`, it always presents that certificate. With `optional`, it does so only after a member has asked
+        for one, because a server certificate may be rejected as a client certificate.
+        """
+        configured = str(self._restapi.get("verify_client")).lower()
+        return self._certified and not self._ctl.get("certfile") and configured == verify_client
+
+
+class _Connection(HTTPConnection):
+    """A connection whose connect timeout applies to the TCP handshake only.
+
+    urllib3's own connect timeout also covers the TLS handshake and the sending of the request. The other daemon takes
+    part in both, so a busy member would be mistaken for a host that is down.
+    """
+
+    def _new_conn(self) -> socket.socket:
+        timeout = self.timeout
+        assert isinstance(timeout, int | float)
+        self.timeout = min(timeout, _connect_timeout.get())
+        try:
+            connected = super()._new_conn()
+        finally:
+            self.timeout = timeout
+        connected.settimeout(timeout)
+        return connected
+
+
+class _TlsConnection(_Connection, HTTPSConnection):
+    pass
+
+
+class _Pool(HTTPConnectionPool):
+    ConnectionCls = _Connection
+
+
+class _TlsPool(HTTPSConnectionPool):
+    ConnectionCls = _TlsConnection
 
 
 def _section(config: Mapping[str, Any], name: str) -> Mapping[str, Any]:
@@ -230,14 +255,33 @@ def _section(config: Mapping[str, Any], name: str) -> Mapping[str, Any]:
     return section if isinstance(section, Mapping) else {}
 
 
-def _readable(connection: HTTPConnection) -> bool:
-    """Whether an idle connection has something to read, which can only be its end."""
-    poller = select.poll()
-    poller.register(connection.sock, select.POLLIN)
-    return bool(poller.poll(0))
+def _load_certificate_of(section: Mapping[str, Any], context: ssl.SSLContext) -> None:
+    keyfile, password = (str(section.get(name) or "") for name in ("keyfile", "keyfile_password"))
+    load_certificate(context, str(section.get("certfile")), keyfile, password)
 
 
-def _reason(error: Exception) -> str:
+def _read(answer: BaseHTTPResponse) -> Response:
+    """Read the whole body. The connection is reused only if that succeeds."""
+    try:
+        content = answer.read(MAX_ANSWER_BYTES + 1)
+        if len(content) > MAX_ANSWER_BYTES:
+            raise ApiUnreachable(f"the answer is larger than {MAX_ANSWER_BYTES} bytes")
+        if answer.length_remaining:
+            raise ConnectionError
+    finally:
+        answer.close()  # After a complete body, urllib3 has already put the connection back into the pool.
+        answer.release_conn()
+    headers = {name.lower(): value for name, value in answer.headers.items()}
+    return Response(answer.status, content.decode("utf-8", "replace"), headers)
+
+
+def _describe(error: BaseException) -> str:
+    """Return a short message for the original error, without the details that urllib3 wraps around it."""
+    while isinstance(error, HTTPError):
+        cause = next((each for each in (*error.args, error.__cause__) if isinstance(each, Exception)), None)
+        if cause is None:
+            break
+        error = cause
     if isinstance(error, TimeoutError):
         return "timed out"
     if isinstance(error, HTTPException | ConnectionError) and not isinstance(
