@@ -10,6 +10,7 @@ from typing import Any
 
 import psycopg2
 
+from ..system.threads import Thread
 from .members import LOCALHOST
 
 _PATIENCE = 30  # seconds for a connection where no other server would do
@@ -33,7 +34,7 @@ class Writer:
         self._numbers: list[int] = []
         self._next = 0
         self._end = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="writer", daemon=True)
+        self._thread = Thread(target=self._run, name="writer")
         self.last_error = ""
 
     def start(self) -> None:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from ..domain.cluster import Cluster
 from ..system.addresses import resolve
 from ..system.httpclient import CERTIFICATE_WANTED
-from ..system.threads import Thread
+from ..system.threads import start_thread
 from .commands import new_commands
 from .http import HttpRequest, Response, json_object, text
 from .settings import Settings
@@ -37,9 +37,7 @@ class Access:
         self._settings = settings
         self._networks: tuple[Network, ...] = ()
         if settings.allowlist:
-            resolver = Thread(target=self._read_allowlist, name="allowlist")
-            resolver.start()
-            resolver.join(RESOLVE_SECONDS)
+            start_thread("allowlist", self._read_allowlist).join(RESOLVE_SECONDS)
 
     def _read_allowlist(self) -> None:
         for entry in sorted(self._settings.allowlist, key=lambda e: _address(e.partition("/")[0]) is None):

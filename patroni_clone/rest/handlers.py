@@ -21,6 +21,7 @@ from ..domain.model import PgState
 from ..domain.node import Node, Reload
 from ..domain.parameter import Catalogue
 from ..system.httpclient import ADDRESSEE, CLUSTER
+from ..system.log_once import LogOnce
 from . import fields, manual
 from .checks import bad_query, health, liveness, readiness
 from .documents import cluster_document, failsafe_ping, misdirected
@@ -53,7 +54,7 @@ class Handlers:
         self._page = Page()
         self._changed_at = float("-inf")
         """When the configuration was last changed here. Its client must not get an older view."""
-        self._query_warning_due = float("-inf")
+        self._bad_queries = LogOnce(logger, debug_repeats=False)
 
     # ---------------------------------------------------------------- answered from memory
 
@@ -68,10 +69,11 @@ class Handlers:
     def _warn_of_query(self, request: HttpRequest) -> None:
         """Log an unreadable limit. As in Patroni it is ignored, because an error would take every member out of the
         load balancer."""
-        problem = bad_query(request.path, request.query) if request.query else None
-        if problem and time.monotonic() >= self._query_warning_due:
-            self._query_warning_due = time.monotonic() + _QUERY_WARNING_SECONDS
-            logger.warning("The lag limit in a health check from %s is ignored: %.300s", request.client, problem)
+        if problem := bad_query(request.path, request.query):
+            message = "The lag limit in a health check from %s is ignored: %.300s"
+            self._bad_queries.log(
+                logging.WARNING, message, request.client, problem, key="lag", again_after=_QUERY_WARNING_SECONDS
+            )
 
     def _live(self) -> Facts:
         """Query the server, and return the published status with its answer. Only a worker thread may call this."""

@@ -9,7 +9,7 @@ import ssl
 import time
 
 from ..system.addresses import Names, resolve
-from ..system.tls import trusting
+from ..system.tls import load_certificate, trusting
 from .settings import RestConfigError, Settings, TlsSettings
 
 logger = logging.getLogger(__name__)
@@ -114,8 +114,7 @@ def tls_context(settings: TlsSettings | None) -> ssl.SSLContext | None:
     try:
         context = trusting(settings.cafile, ssl.Purpose.CLIENT_AUTH)
         step = "restapi.certfile, keyfile or keyfile_password"
-        # without a password OpenSSL would ask on the terminal and hang the daemon
-        context.load_cert_chain(settings.certfile, settings.keyfile, settings.keyfile_password or "")
+        load_certificate(context, settings.certfile, settings.keyfile, settings.keyfile_password)
         if settings.ciphers:
             step = "restapi.ciphers"
             context.set_ciphers(settings.ciphers)

@@ -8,7 +8,7 @@ import threading
 import time
 from typing import Any
 
-from .threads import Thread
+from .threads import try_start_thread
 
 _BAD_SECONDS = 5.0  # when to ask again after a failure: a member that boots before the name server waits for it
 _ALWAYS = {"localhost": ("127.0.0.1", "::1")}
@@ -53,12 +53,10 @@ class Names:
             return (host,)
         with self._changed:
             if time.monotonic() >= self._due.get(host, 0.0) and host not in self._asking:
-                try:
-                    Thread(target=self._ask, args=(host,), name=f"lookup of {host}").start()
+                if try_start_thread(f"lookup of {host}", self._ask, host):
                     self._asking.add(host)
-                except RuntimeError:  # no thread to be had: who needs the address tries again at once
-                    if host in self._known:
-                        self._due[host] = time.monotonic() + _BAD_SECONDS
+                elif host in self._known:  # For an unknown host, the next caller tries again at once.
+                    self._due[host] = time.monotonic() + _BAD_SECONDS
             if host not in self._known:
                 self._changed.wait_for(lambda: host not in self._asking, seconds)
             found = self._known.get(host)

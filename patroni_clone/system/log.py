@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 from ..config.schema import LOCAL
 from ..domain.values import is_true, parse_int
 from .logger_names import logger_names
-from .threads import Thread
+from .threads import Thread, start_thread
 
 logger = logging.getLogger(__name__)
 
@@ -170,8 +170,7 @@ class Logs:
     def start(self) -> None:
         """From now on the writer thread writes."""
         if self._thread is None:
-            self._thread = Thread(target=self._write, name="log")
-            self._thread.start()
+            self._thread = start_thread("log", self._write)
             self._entry.direct = None
 
     def reload(self, section: Mapping[str, Any]) -> None:

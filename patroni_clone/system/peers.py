@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 import queue
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -18,7 +18,8 @@ from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState, Role
 from ..domain.upgrading import Examination, read_examination, unexamined
 from ..domain.values import is_true, parse_int
 from .httpclient import ApiClient, ApiUnreachable, endpoint_url
-from .threads import Thread
+from .log_once import LogOnce
+from .threads import try_start_thread
 from .worker_pool import WorkerPool
 
 logger = logging.getLogger(__name__)
@@ -56,8 +57,7 @@ class Peers:
         self._client = ApiClient(config)
         self._scope: str | None = config.get("scope")
         self._lane = WorkerPool("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
-        self._lock = threading.Lock()
-        self._told: dict[str, tuple[str, float]] = {}
+        self._failures = LogOnce(logger)
         self._lane.start()
 
     def reload(self, config: Mapping[str, Any]) -> None:
@@ -133,10 +133,7 @@ class Peers:
         def ask(member: Member) -> None:
             found[member.name] = _examine(client, member, body)
 
-        threads = [Thread(target=ask, args=(m,), name="examine") for m in members]
-        for thread in threads:
-            with suppress(RuntimeError):  # the machine can start no more
-                thread.start()
+        threads = [thread for member in members if (thread := try_start_thread("examine", ask, member))]
 
         def answers(enough: Callable[[], bool]) -> dict[str, Examination]:
             for thread in threads:
@@ -155,8 +152,7 @@ class Peers:
         except ApiUnreachable as error:
             self._tell_failure(member.name, f"GET {url} ({error})", repeated=level == logging.DEBUG)
             return PeerAnswer(member.name, error=str(error))
-        with self._lock:
-            self._told.pop(member.name, None)
+        self._failures.forget(member.name)
         logger.log(level, "Got response from %s %s: %s", member.name, url, response.text)
         document = response.json()
         if stranger := self._stranger(member, document):
@@ -173,13 +169,8 @@ class Peers:
         return "" if (name, scope) == (member.name, self._scope) else f"member {name} of cluster {scope}"
 
     def _tell_failure(self, name: str, what: str, *, repeated: bool) -> None:
-        now = time.monotonic()
-        with self._lock:
-            told, at = self._told.get(name, ("", now))
-            known = told == what and (repeated or now - at < _REPEAT_SECONDS)
-            if not known:
-                self._told[name] = (what, now)
-        logger.log(logging.DEBUG if known else logging.WARNING, "Request failed to %s: %s", name, what)
+        again_after = inf if repeated else _REPEAT_SECONDS
+        self._failures.log(logging.WARNING, "Request failed to %s: %s", name, what, topic=name, again_after=again_after)
 
     def _in_parallel(
         self,

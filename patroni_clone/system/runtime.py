@@ -12,7 +12,7 @@ from datetime import datetime
 
 from ..domain.python310 import UTC
 from ..domain.timing import milliseconds
-from .threads import Thread
+from .threads import start_thread
 
 
 class EventAlarm:
@@ -49,7 +49,7 @@ class SystemRuntime:
         time.sleep(seconds)
 
     def spawn(self, name: str, function: Callable[[], None]) -> None:
-        Thread(target=function, name=name).start()
+        start_thread(name, function)
 
     def lock(self) -> AbstractContextManager[object]:
         return threading.RLock()

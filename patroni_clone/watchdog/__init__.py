@@ -19,6 +19,7 @@ from msgspec import Struct
 
 from ..domain.timing import Timing
 from ..domain.values import parse_int
+from ..system.log_once import LogOnce
 from .devices import DRIVERS, Device, nowayout
 from .guardian_client import Guard
 
@@ -102,7 +103,7 @@ class Watchdog:
         self._unusable = False  # automatic: not tried again before the settings change
         self._armed_timeout = 0
         self._given = 0  # seconds; less than the armed timeout after a late answer
-        self._told = False
+        self._warning = LogOnce(logger, debug_repeats=False)
         self._since: float | None = None
         self._device_acts_at: float | None = None
         self._health = self._wanted.mode is not Mode.REQUIRED, False
@@ -185,7 +186,8 @@ class Watchdog:
                 self._section, self._postponed = section, None
             if new != self._wanted:
                 self._wanted = new
-                self._unusable = self._told = False
+                self._unusable = False
+                self._warning.forget()
             if new.mode is Mode.OFF:
                 self.disable()
                 self._settings = new
@@ -284,9 +286,9 @@ class Watchdog:
             return
         settings = self._settings
         if self._device is not None or not self._guardable or settings.slack < 0:
-            if settings.slack < 0 and self._guardable and not self._told:
-                self._told = True
-                logger.warning(
+            if settings.slack < 0 and self._guardable:
+                self._warning.log(
+                    logging.WARNING,
                     "The guardian cannot be used: ttl less watchdog.safety_margin is shorter than loop_wait. "
                     "Raise ttl, or lower loop_wait or watchdog.safety_margin."
                 )

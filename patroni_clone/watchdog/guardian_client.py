@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 
 from ..system import helper
+from ..system.log_once import LogOnce
 from . import guardian
 
 logger = logging.getLogger(__name__)
@@ -34,7 +35,7 @@ class Guard:
         as that is noticed; by whichever thread calls."""
         self._data_dir, self._program, self._on_kill = data_dir, program, on_kill
         self._path = os.path.join(data_dir, guardian.FILE)
-        self._reported = ""
+        self._kills = LogOnce(logger, debug_repeats=False)
         self._memory: mmap.mmap | None = None
         self._pidfd: int | None = None
         self._process: subprocess.Popen[bytes] | None = None
@@ -300,9 +301,7 @@ class Guard:
         """Tell why the last one killed, if it did; once, though its file may be looked at again."""
         if self._memory is not None:
             text = self._memory[guardian.REASON_AT :].split(b"\0")[0].decode(errors="replace")
-            if text and text != self._reported:
-                self._reported = text
-                logger.critical("The guardian has acted. %s", text)
+            if text and self._kills.log(logging.CRITICAL, "The guardian has acted. %s", text):
                 self._on_kill(text)
 
     def _forget(self) -> None:
