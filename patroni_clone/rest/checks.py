@@ -100,7 +100,7 @@ def _replica(query: Query, facts: Facts) -> bool:
         return False
     if (facts.standby_cluster and facts.lease) or facts.status.server.role is Role.PRIMARY:
         return False  # just promoted: what the server has answered is older
-    wanted = _parameter(query, "replication_state") if query else None
+    wanted = _parameter(query, "replication_state")
     if wanted is not None and wanted.lower() != facts.status.server.replication_state:
         return False
     limit = _limit(query)
@@ -109,7 +109,7 @@ def _replica(query: Query, facts: Facts) -> bool:
 
 def _limit(query: Query) -> int | None:
     """The largest lag that the client accepts, in bytes."""
-    lag = _parameter(query, "lag") if query else None
+    lag = _parameter(query, "lag")
     return None if lag is None else _bytes(lag)
 
 

@@ -6,11 +6,11 @@ A client that asks with `Connection: keep-alive` gets a `Content-Length` and may
 
 from __future__ import annotations
 
+import html
 import json
 import logging
 import math
 import re
-import time
 from collections.abc import Mapping
 from email.utils import formatdate
 from http import HTTPStatus
@@ -111,13 +111,9 @@ BARE: Mapping[int, Response] = {status: Response(status, bare=True) for status i
 def error_page(status: int, explain: str | None = None, phrase: str | None = None) -> Response:
     """A small HTML page, which says what that of Python's http.server says. `explain`: one sentence for the reader."""
     short, long = _PHRASES.get(status, ("???", "???"))
-    page = _ERROR_PAGE.format(code=status, message=_escaped(phrase or short), explain=_escaped(explain or long))
+    message, explanation = html.escape(phrase or short, quote=False), html.escape(explain or long, quote=False)
+    page = _ERROR_PAGE.format(code=status, message=message, explain=explanation)
     return Response(status, page.encode("utf-8", "replace"), ERROR_PAGE, phrase=phrase or short)
-
-
-def _escaped(words: str) -> str:
-    """For the text of an HTML page. The module html would take 0.5 MB."""
-    return words.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
 
 
 def refuse(status: int, body: str) -> NoReturn:
@@ -249,8 +245,6 @@ def parse_head(raw: bytes) -> Head:
 
 
 def _printable(value: str) -> str:
-    if value.isascii() and value.isprintable() and len(value) <= 200:
-        return value
     return "".join(c if " " <= c <= "~" else "?" for c in value[:200])
 
 
@@ -263,7 +257,6 @@ class Encoder:
     def __init__(self, server: str, extra: Mapping[str, str]) -> None:
         self._server = server
         self._extra = "".join(f"{name}: {value}\r\n" for name, value in extra.items())
-        self._date = 0, ""
 
     def encode(self, response: Response, *, keep_alive: bool = False) -> bytes:
         status = response.status
@@ -277,14 +270,9 @@ class Encoder:
         after = length if page else self._extra
         if keep_alive:
             after += f"Connection: keep-alive\r\n{length}"
+        date = formatdate(usegmt=True)
         head = (
-            f"HTTP/1.0 {status} {phrase}\r\nServer: {self._server}\r\nDate: {self._now()}\r\n{before}{special}"
+            f"HTTP/1.0 {status} {phrase}\r\nServer: {self._server}\r\nDate: {date}\r\n{before}{special}"
             f"Content-Type: {response.content_type}\r\n{after}\r\n"
         )
         return head.encode("latin-1", "replace") + response.body
-
-    def _now(self) -> str:
-        second = int(time.time())
-        if second != self._date[0]:
-            self._date = second, formatdate(second, usegmt=True)
-        return self._date[1]

@@ -7,10 +7,7 @@ import os
 import sys
 from collections.abc import Callable
 
-_INTERRUPTED, _PIPE_CLOSED = (
-    128 + 2,
-    128 + 13,
-)  # as a shell reports SIGINT and SIGPIPE; the module `signal` is slow to import
+_INTERRUPTED, _PIPE_CLOSED = 130, 141  # A shell reports SIGINT and SIGPIPE with these exit codes.
 _OUTPUT_FAILED = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EROFS)
 
 

@@ -12,17 +12,16 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 from ..config.schema import LOCAL
 from ..domain.values import is_true, parse_int
+from .log_file import LogFile
 from .logger_names import logger_names
 from .threads import Thread, start_thread
 
 logger = logging.getLogger(__name__)
 
-FILE = "patroni.log"
 _LEVELS = ("CRITICAL", "FATAL", "ERROR", "WARN", "WARNING", "INFO", "DEBUG", "NOTSET")
 _HEARTBEATS = ("no action. ", "PAUSE: no action")
 _LOCK_OWNER = "Lock owner: "
 _STOP: Any = object()
-_SOURCE_FILE = logging._srcfile
 
 
 def _default(name: str) -> Any:
@@ -241,8 +240,6 @@ class Logs:
             mode = None if section.get("mode") is None else parse_int(section["mode"])
             wanted = (str(directory), _number(section, "file_size"), _number(section, "file_num"), mode)
             if getattr(target, "made_from", None) != wanted:
-                from .log_file import LogFile  # its base class brings 0.4 MB
-
                 try:
                     target = LogFile(*wanted)
                 except OSError as error:
@@ -255,20 +252,11 @@ class Logs:
         elif self.in_file:
             target = _Stream(self._stream)
         target.setFormatter(_formatter(section))
-        _collect(str(section.get("format") or _default("format")))
         old, self._target = self._target, target
         if self._entry.direct is not None:
             self._entry.direct = target
         if old is not target and self._thread is None:  # else the writer closes it: it may hang in the middle of a line
             old.close()
-
-
-def _collect(form: str) -> None:
-    """Have records hold what the lines show of their origin, and no more: "Optimization" in Python's Logging HOWTO."""
-    logging.logThreads, logging.logProcesses = "thread" in form, "process" in form
-    logging.logMultiprocessing = "processName" in form
-    called_from = ("pathname", "filename", "module", "lineno", "funcName")
-    logging._srcfile = _SOURCE_FILE if any(name in form for name in called_from) else None
 
 
 def _notice(text: str) -> logging.LogRecord:

@@ -8,7 +8,7 @@ import sys
 from logging.handlers import RotatingFileHandler
 from typing import Any
 
-from .log import FILE
+FILE = "patroni.log"
 
 
 class LogFile(RotatingFileHandler):

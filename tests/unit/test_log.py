@@ -360,7 +360,7 @@ def test_a_reload_does_not_wait_for_a_writer_that_hangs(logs: Logs, output: Outp
         ("patroni.postmaster", "postgresql.server.postmaster"),
         ("patroni.postgresql.rewind", "postgresql.copies.rewind"),
         ("patroni.postgresql.config", "postgresql.configuration.recovery"),
-        ("patroni.watchdog.base", "watchdog"),
+        ("patroni.watchdog.base", "watchdog.controller"),
     ],
 )
 def test_the_logger_names_of_patroni_apply(logs: Logs, configured: str, module: str) -> None:

@@ -14,10 +14,9 @@ from typing import Any
 
 import pytest
 
-from patroni_clone import watchdog as watchdog_module
 from patroni_clone.domain.ports import Watchdog as Port
 from patroni_clone.domain.timing import Timing
-from patroni_clone.watchdog import Watchdog, devices
+from patroni_clone.watchdog import Watchdog, controller, devices
 from patroni_clone.watchdog.devices import LinuxDevice
 
 TIMING = Timing(ttl=30, loop_wait=10, retry_timeout=10)
@@ -49,7 +48,7 @@ NOW = 1000.0
 @pytest.fixture(autouse=True)
 def _clock(monkeypatch: pytest.MonkeyPatch) -> None:
     """It stands still: a second later the device would be told of another timeout."""
-    monkeypatch.setattr(watchdog_module, "time", SimpleNamespace(monotonic=lambda: NOW))
+    monkeypatch.setattr(controller, "time", SimpleNamespace(monotonic=lambda: NOW))
 
 
 @pytest.fixture
@@ -300,7 +299,7 @@ class Stubborn(LinuxDevice):
 def test_device_with_a_fixed_timeout(
     device: Device, mode: str, activated: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setitem(__import__("patroni_clone.watchdog", fromlist=["DRIVERS"]).DRIVERS, "testing", Stubborn)
+    monkeypatch.setitem(devices.DRIVERS, "testing", Stubborn)
     dog = watchdog(device.path, mode)
     assert dog.activate() is activated
     assert dog.running is activated
