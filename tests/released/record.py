@@ -1,7 +1,8 @@
-"""Makes the files of a released commit: `python -m tests.released.record TREE OUT`, not as root.
+"""Makes the files of a released commit: `python -m tests.released.record TREE OUT [etcd|raft]`, not as root.
 
 Real members that run the released code in TREE go through a bootstrap, a copy and a rewind that are killed halfway,
-a switchover and a failover, once on etcd and once on raft. What they stored is copied to OUT.
+a switchover and a failover, once on etcd and once on raft. What they stored is copied to OUT, which is named
+after the commit.
 """
 
 from __future__ import annotations
@@ -25,6 +26,9 @@ from tests.support.released import run_from
 VOTER = "127.73.3.5:1973"
 RAFT = [VOTER + number for number in "123"]
 """The voters know each other by these addresses, so the test has to listen there, too."""
+
+REWIND_ARGUMENTS = {"73cc3a5": "pg_rewind -D"}
+"""A part of the command line of the pg_rewind that changes files. Later commits pass `--no-sync`."""
 
 DUMP_SOON = """from pysyncobj.config import SyncObjConf
 made = SyncObjConf.__init__
@@ -113,13 +117,15 @@ def on_etcd(tree: Path, out: Path) -> None:
         assert cluster.etcd
         etcdctl(cluster.etcd, "del", f"/service/{cluster.scope}/leader")
         cluster.leader(60, other_than=old)
-        steps.arm(old, "pg_rewind", "after", "pg_rewind -D")
+        steps.arm(old, "pg_rewind", "after", REWIND_ARGUMENTS.get(out.parent.name, "--no-sync"))
         steps.start(old)
         steps.start_again(old)
         cluster.settle(120)
         keys.keep("after a failover")
         end_all(cluster.members)  # in order, so that the recordings are complete
         keep_recordings(cluster, out / "recordings")
+        for path in cluster.where.glob(f"{first.name}*.members"):
+            shutil.copy(path, out / "notes" / f"{first.name}.members")
     (out / "keys.json").write_text(json.dumps(keys.moments, indent=1) + "\n")
 
 

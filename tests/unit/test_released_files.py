@@ -1,4 +1,4 @@
-"""What the released program stored is read by today's: files of real members, made by `tests/released/record.py`."""
+"""Today's code reads what each release stored. `tests/released/record.py` collected them from real members."""
 
 from __future__ import annotations
 
@@ -7,30 +7,52 @@ import json
 import shutil
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 import yaml
 
 from patroni_clone.config import Config
-from patroni_clone.domain.cluster import Cluster, Failover, RawKey, SyncState, ViewBuilder
+from patroni_clone.domain.cluster import Cluster, Failover, RawKey, SyncState, ViewBuilder, encode_upgrade
 from patroni_clone.domain.model import HistoryLine, RemotePosition, Unfinished
 from patroni_clone.loop.recorder import Recorder
 from patroni_clone.postgresql.copies import rewind
 from patroni_clone.postgresql.directory import rewind_marker, unfinished
-from patroni_clone.replay import replay
+from patroni_clone.replay import journals, replay
 from patroni_clone.rules.steps import Decision, Reason, Remember
 
-FILES = Path(__file__).parents[1] / "released" / "73cc3a5" / "etcd"
-RECORDINGS = sorted(path.name.removesuffix(".jsonl.gz") for path in FILES.glob("recordings/*.jsonl.gz"))
+RELEASED = Path(__file__).parents[1] / "released"
+COMMITS = ("73cc3a5", "fd71c4f")
+RECORDINGS = [f"n{number}.{kind}" for number in (1, 2, 3) for kind in ("flight", "idle", "journal")]
 ADDRESSES = ("listen", "connect_address")
 DECIDES_OTHERWISE: dict[str, str] = {}
-"""`n1.flight:17` -> why today's rules decide otherwise than the released ones did there."""
+"""Maps a place such as `73cc3a5/n1.flight:17` to the reason why today's rules decide differently there."""
 
 
-def unpacked(name: str, directory: Path) -> Path:
+class Run(NamedTuple):
+    """The values that differ between the recorded runs."""
+
+    system_identifier: str
+    switchpoints: tuple[int, int]
+    optime: int
+    slot_of_n3: int
+    first_port: int
+
+
+RUNS = {
+    "73cc3a5": Run("7721218793063898797", (100761952, 100762448), 100762944, 100663296, 27608),
+    "fd71c4f": Run("7723477036729528086", (100762008, 100770456), 100770912, 100770912, 22818),
+}
+
+
+@pytest.fixture(params=COMMITS)
+def files(request: pytest.FixtureRequest) -> Path:
+    return RELEASED / str(request.param) / "etcd"
+
+
+def unpacked(files: Path, name: str, directory: Path) -> Path:
     path = directory / f"{name}.jsonl"
-    path.write_bytes(gzip.decompress((FILES / "recordings" / f"{name}.jsonl.gz").read_bytes()))
+    path.write_bytes(gzip.decompress((files / "recordings" / f"{name}.jsonl.gz").read_bytes()))
     return path
 
 
@@ -42,19 +64,19 @@ def steps(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("name", [name for name in RECORDINGS if "journal" not in name])
-def test_a_flight_recording_replays_alike(name: str, tmp_path: Path) -> None:
+def test_a_flight_recording_replays_alike(files: Path, name: str, tmp_path: Path) -> None:
     differing, count = [], 0
-    for count, found in enumerate(replay(unpacked(name, tmp_path)), 1):
+    for count, found in enumerate(replay(unpacked(files, name, tmp_path)), 1):
         then, now = ((steps(d.get("steps")), "message" in d) for d in (found.recorded, found.now))
-        if then != now and f"{name}:{count}" not in DECIDES_OTHERWISE:
+        if then != now and f"{files.parent.name}/{name}:{count}" not in DECIDES_OTHERWISE:
             differing.append((f"{name}:{count}", found.recorded, found.now))
     assert differing == []
-    assert count > 2
+    assert count == len((tmp_path / f"{name}.jsonl").read_text().splitlines()) > 0
 
 
-def test_a_journal_and_a_recording_are_continued(tmp_path: Path) -> None:
+def test_a_journal_and_a_recording_are_continued(files: Path, tmp_path: Path) -> None:
     """The first start after an upgrade."""
-    before = {name: unpacked(name, tmp_path).read_text() for name in RECORDINGS if name.startswith("n1.")}
+    before = {name: unpacked(files, name, tmp_path).read_text() for name in RECORDINGS if name.startswith("n1.")}
     observation = next(replay(tmp_path / "n1.flight.jsonl")).obs
     recorder = Recorder(tmp_path, "n1")
     recorder.decided(observation, Decision((Remember(observation.memory),), "upgraded", (Reason("test", "a reason"),)))
@@ -69,51 +91,54 @@ def test_a_journal_and_a_recording_are_continued(tmp_path: Path) -> None:
     assert [found.decision for found in replay(flight)]
 
 
-def cluster(moment: str) -> Cluster:
+def cluster(files: Path, moment: str) -> Cluster:
     """The view that a back end makes of the keys."""
-    keys = json.loads((FILES / "keys.json").read_text())[moment]
+    keys = json.loads((files / "keys.json").read_text())[moment]
     return ViewBuilder().build({name: RawKey(text, 1) for name, text in keys.items()})
 
 
-def test_the_keys_of_a_bootstrap_are_read() -> None:
-    view = cluster("bootstrap")
+def test_the_keys_of_a_bootstrap_are_read(files: Path) -> None:
+    view = cluster(files, "bootstrap")
     assert (view.initialize, view.initialized, view.problems) == ("", False, ())
     assert [(m.name, m.state, m.role, m.checkpoint_after_promote) for m in view.members] == [
         ("n1", "running", "primary", False)
     ]
 
 
-def test_a_scheduled_switchover_is_read() -> None:
-    view = cluster("a scheduled switchover")
+def test_a_scheduled_switchover_is_read(files: Path) -> None:
+    view = cluster(files, "a scheduled switchover")
     assert view.problems == ()
     assert view.failover == Failover("n1", "n3", datetime(2099, 1, 2, 3, 4, 5, tzinfo=UTC), 1)
     assert view.sync == SyncState("n1", ("n3",), 0, 1)
 
 
-def test_the_keys_after_a_failover_are_read() -> None:
-    view = cluster("after a failover")
+def test_the_keys_after_a_failover_are_read(files: Path) -> None:
+    view, run = cluster(files, "after a failover"), RUNS[files.parent.name]
     assert view.problems == ()
-    assert (view.leader_name, view.initialize, view.initialized) == ("n2", "7721218793063898797", True)
+    assert (view.leader_name, view.initialize, view.initialized) == ("n2", run.system_identifier, True)
     assert view.config
     assert view.config.data["synchronous_mode"] is True
     assert view.history
-    assert [(row[0], row[1], row[4]) for row in view.history.rows] == [(1, 100761952, "n3"), (2, 100762448, "n2")]
+    assert [(row[0], row[1], row[4]) for row in view.history.rows] == [
+        (1, run.switchpoints[0], "n3"),
+        (2, run.switchpoints[1], "n2"),
+    ]
     assert view.timeline == 3
-    assert (view.status.optime, view.status.retain_slots, view.status.announced) == (100762944, ("n1", "n2", "n3"), 3)
-    assert view.status.slots == {"n1": 100762944, "n2": 100762944, "n3": 100663296}
+    assert (view.status.optime, view.status.retain_slots, view.status.announced) == (run.optime, ("n1", "n2", "n3"), 3)
+    assert view.status.slots == {"n1": run.optime, "n2": run.optime, "n3": run.slot_of_n3}
     assert (view.failover, view.sync.voters) == (None, ("n1",))
-    assert view.failsafe == {f"n{i}": f"http://127.0.0.1:{27607 + 2 * i}/patroni" for i in (1, 2, 3)}
+    assert view.failsafe == {f"n{i}": f"http://127.0.0.1:{run.first_port - 1 + 2 * i}/patroni" for i in (1, 2, 3)}
     assert [(m.name, m.role, m.state, m.timeline, m.lsn, m.version) for m in view.members] == [
-        (f"n{i}", role, "running", 3, 100762944, (4, 1, 5))
+        (f"n{i}", role, "running", 3, run.optime, (4, 1, 5))
         for i, role in enumerate(("replica", "primary", "replica"), 1)
     ]
-    assert view.members[0].conn_kwargs == {"host": "127.0.0.1", "port": 27608, "dbname": "postgres"}
+    assert view.members[0].conn_kwargs == {"host": "127.0.0.1", "port": run.first_port, "dbname": "postgres"}
 
 
-def test_the_saved_dynamic_configuration_is_used(tmp_path: Path) -> None:
+def test_the_saved_dynamic_configuration_is_used(files: Path, tmp_path: Path) -> None:
     data = tmp_path / "data"
     data.mkdir()
-    shutil.copy(FILES / "recordings" / "n1.patroni.dynamic.json", data / "patroni.dynamic.json")
+    shutil.copy(files / "recordings" / "n1.patroni.dynamic.json", data / "patroni.dynamic.json")
     logins = {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}}
     server = {"data_dir": str(data), "authentication": logins, **dict.fromkeys(ADDRESSES, "127.0.0.1:5432")}
     local: dict[str, Any] = {"scope": "batman", "name": "n1", "restapi": dict.fromkeys(ADDRESSES, "127.0.0.1:8008")}
@@ -126,13 +151,13 @@ def test_the_saved_dynamic_configuration_is_used(tmp_path: Path) -> None:
     assert config.dynamic["failsafe_mode"] is True
 
 
-def test_the_note_of_an_interrupted_rewind_holds_and_can_be_repeated(tmp_path: Path) -> None:
-    (note,) = FILES.glob("notes/*.rewinding")
+def test_the_note_of_an_interrupted_rewind_holds_and_can_be_repeated(files: Path, tmp_path: Path) -> None:
+    (note,) = files.glob("notes/*.rewinding")
     shutil.copy(note, tmp_path / "data.rewinding")
     data = str(tmp_path / "data")
     assert rewind_marker.marked(data)
     # it is repeated only from the history that it names
-    history = (HistoryLine(1, 0x6018160), HistoryLine(2, 0x6018350))
+    history = tuple(HistoryLine(*line) for line in enumerate(RUNS[files.parent.name].switchpoints, 1))
     assert rewind_marker.marked_source(data) == rewind._origin(RemotePosition(3, False, history))
     rewind_marker.unmark(data)
     assert not rewind_marker.marked(data)
@@ -142,8 +167,34 @@ def test_the_note_of_an_interrupted_rewind_holds_and_can_be_repeated(tmp_path: P
     ("name", "kind"),
     [("copy", Unfinished.COPY), ("bootstrap", Unfinished.BOOTSTRAP), ("initialize-key", Unfinished.KEY)],
 )
-def test_the_note_of_unfinished_work_counts(name: str, kind: Unfinished, tmp_path: Path) -> None:
-    shutil.copy(FILES / "notes" / f"{name}.unfinished", tmp_path / "data.unfinished")
+def test_the_note_of_unfinished_work_counts(files: Path, name: str, kind: Unfinished, tmp_path: Path) -> None:
+    shutil.copy(files / "notes" / f"{name}.unfinished", tmp_path / "data.unfinished")
     (tmp_path / "data" / "base").mkdir(parents=True)
     assert unfinished.noted(str(tmp_path / "data"))
     assert unfinished.left(str(tmp_path / "data")) is kind
+
+
+def test_the_note_of_the_other_members_is_read(tmp_path: Path) -> None:
+    from patroni_clone.loop.fellows import Fellows  # the names of the release that wrote the note
+
+    from patroni_clone.postgresql.directory.sidecar_notes import Note
+
+    shutil.copy(RELEASED / "fd71c4f" / "etcd" / "notes" / "n1.members", tmp_path / "data.members")
+    assert Fellows("n1", Note(str(tmp_path / "data"), "members"), lambda members: {}).names == {"n2", "n3"}
+
+
+def test_the_decision_logs_are_merged_whole(files: Path, tmp_path: Path) -> None:
+    paths = [unpacked(files, name, tmp_path) for name in RECORDINGS if "journal" in name]
+    written = [json.loads(line) for path in paths for line in path.read_text().splitlines()]
+    assert len(written) > 20
+    assert journals(paths) == sorted(written, key=lambda entry: entry["time"])
+
+
+def test_status_and_upgrade_keys_are_written_back_whole() -> None:
+    """`tests/released/record_simulated.py` collected these values, which cover upgrades and standby clusters."""
+    lines = (RELEASED / "fd71c4f" / "simulated.keys.jsonl").read_text().splitlines()
+    assert {json.loads(line)[0] for line in lines} == {"status", "upgrade"}
+    for key, value in map(json.loads, lines):
+        view = ViewBuilder().build({key: RawKey(value, 1)})
+        again = encode_upgrade(view.upgrade) if view.upgrade else view.status.encode()
+        assert json.loads(value).items() <= json.loads(again).items()
