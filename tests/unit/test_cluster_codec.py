@@ -508,7 +508,7 @@ def test_a_thread_that_is_overtaken_does_not_leave_the_others_with_an_old_view(m
             go_on.wait(30)
         return parse_config(raw)
 
-    monkeypatch.setitem(codec._PARSERS, "config", slow)
+    monkeypatch.setitem(codec.builder._PARSERS, "config", slow)
     old = {"leader": RawKey("n1", 1), "config": RawKey("{}", 1)}
     new = {"leader": RawKey("n2", 2), "config": RawKey("{}", 2)}
     threads = [threading.Thread(target=builder.build, args=(k,), name=n) for k, n in ((old, "slow"), (new, "loop"))]

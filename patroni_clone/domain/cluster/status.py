@@ -1,0 +1,169 @@
+"""The key `/status`, in which the leader publishes the state of its WAL."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec import Struct
+
+from ..demotion import Demotion, encode_demotion, parse_demotion
+from ..values import parse_int
+from .raw import RawKey, encode_often, parse_json
+
+
+class CleanStop(Struct, frozen=True):
+    """The end of the WAL of a primary that stopped cleanly and released the lock; see `rules.failover.clean_stop`."""
+
+    position: int
+    """The end of its data, in bytes."""
+    timeline: int = 0
+    """0 if unknown."""
+    members: tuple[str, ...] = ()
+    """The members that have all of it: the leader, then those that had confirmed it when the lock was released."""
+    begun: int = 0
+    """Where its timeline began, in bytes; 0 on the first timeline, or if unknown."""
+    committed: int = 0
+    """The end of its last commit, in bytes; 0 if unknown."""
+
+    @property
+    def needed(self) -> int:
+        """The position that a standby must reach to have every commit."""
+        return self.committed or self.position
+
+    def within(self, timeline: int, position: int, begun: int = 0) -> bool:
+        """Return True if a server at this position, on a timeline that began at `begun`, has every commit."""
+        if 0 < timeline < self.timeline:
+            return False  # WAL past the end of an older timeline has diverged
+        if timeline == self.timeline and begun and self.begun and begun != self.begun:
+            return False  # the remote server and a member of its standby cluster have used the same timeline number
+        return position >= self.needed or 0 < self.timeline < timeline
+
+
+class Followed(Struct, frozen=True):
+    """A position on a timeline of the remote server of a standby cluster."""
+
+    timeline: int
+    position: int
+    begun: int = 0
+    """Where the timeline began; 0 on the first timeline, or if unknown."""
+
+
+class Status(Struct, frozen=True):
+    """What the leader publishes about its WAL. If a field is None, its last known value remains in effect."""
+
+    optime: int = 0
+    """The leader's last known position, in bytes."""
+    slots: Mapping[str, int] | None = None
+    """The positions of the leader's slots, by name."""
+    retain_slots: tuple[str, ...] | None = None
+    """The names of the slots that are kept for absent members."""
+    announced: int | None = None
+    """The newest timeline that a promotion was about to begin. It is written before the promotion and is kept, because
+    a leader may fail before it writes `/history`. Patroni does not write it."""
+    clean_stop: CleanStop | None = None
+    """None unless the most recent primary stopped cleanly. Patroni does not write it."""
+    announced_by: str | None = None
+    """The member that was about to begin the timeline `announced`."""
+    followed: Followed | None = None
+    """How far the last standby leader has followed the remote server. It is kept. Patroni does not write it."""
+    demotion: Demotion | None = None
+    """Where the last primary of this standby cluster stopped. It is kept until the cluster has a primary again."""
+
+    def encode(self) -> str:
+        content: dict[str, Any] = {"optime": self.optime}
+        if self.announced_by:
+            content["announced_by"] = self.announced_by
+        if self.slots:
+            content["slots"] = dict(self.slots)
+        if self.retain_slots:
+            content["retain_slots"] = sorted(self.retain_slots)
+        if self.announced:
+            content["announced_timeline"] = self.announced
+        if self.followed:
+            content["followed"] = [self.followed.timeline, self.followed.position, self.followed.begun]
+        if self.demotion and self.demotion.timeline:
+            content["demotion"] = encode_demotion(self.demotion)
+        if self.clean_stop:
+            stop = self.clean_stop
+            content["clean_stop"] = {
+                "position": stop.position,
+                "timeline": stop.timeline,
+                "members": list(stop.members),
+            }
+            if stop.begun:
+                content["clean_stop"]["begun"] = stop.begun
+            if stop.committed:
+                content["clean_stop"]["committed"] = stop.committed
+        return encode_often(content)
+
+    def filled_from(self, last: Status) -> Status:
+        """Return this status with the fields that are None filled in from the last known status."""
+        return Status(
+            self.optime,
+            last.slots if self.slots is None else self.slots,
+            last.retain_slots if self.retain_slots is None else self.retain_slots,
+            last.announced if self.announced is None else self.announced,
+            self.clean_stop,
+            last.announced_by if self.announced is None else self.announced_by,
+            last.followed if self.followed is None else self.followed,
+            last.demotion if self.demotion is None else self.demotion if self.demotion.timeline else None,
+        )
+
+    def shared(self, timeline: int, position: int, begun: int) -> tuple[int, int, int]:
+        """Return how much of a standby's WAL belongs to the cluster, as timeline, position and start of that timeline.
+
+        The cluster may have been promoted for a while and then demoted again. A member that was down during the
+        demotion still has the WAL of that period, on a timeline that all others have abandoned. A later leader's
+        timeline is different: it never begins before `followed`, because each promotion lowers `followed` to the new
+        leader's position."""
+        last = self.followed
+        if last is None:
+            return timeline, position, begun
+        if timeline > last.timeline:
+            apart = timeline <= (self.announced or 0) and 0 < begun < last.position
+        else:
+            apart = 0 < last.begun < position and (timeline < last.timeline or begun not in (0, last.begun))
+        if not apart or not timeline:
+            return timeline, position, begun
+        return last.timeline, min(filter(None, (position, begun, last.begun))), last.begun
+
+
+def parse_status(raw: RawKey) -> tuple[Status, str | None]:
+    """Parse `/status`, or the `/optime/leader` of Patroni before 2.1. A position that is not a number counts as 0."""
+    data = parse_json(raw.value)
+    if isinstance(data, int) and not isinstance(data, bool):
+        return Status(data), None
+    if not isinstance(data, dict):
+        return Status(), "status: neither a JSON object nor a number, read as position 0"
+    optime = parse_int(data.get("optime") or 0)
+    slots, retain = data.get("slots"), data.get("retain_slots")
+    if isinstance(slots, str):
+        slots = parse_json(slots)
+    if isinstance(retain, str):
+        retain = parse_json(retain)
+    positions = None
+    if isinstance(slots, dict):
+        numbers = {str(k): parse_int(v) for k, v in slots.items()}
+        positions = {k: v for k, v in numbers.items() if v is not None}
+    names, announced = tuple(map(str, retain)) if isinstance(retain, list) else None, data.get("announced_timeline")
+    known = parse_int(announced) if announced else None
+    stop, by = _parse_clean_stop(data.get("clean_stop")), data.get("announced_by")
+    by, followed = by if isinstance(by, str) else None, _parse_followed(data.get("followed"))
+    return Status(optime or 0, positions, names, known, stop, by, followed, parse_demotion(data.get("demotion"))), None
+
+
+def _parse_followed(data: object) -> Followed | None:
+    numbers = [parse_int(value) or 0 for value in data] if isinstance(data, list) else []
+    return Followed(*numbers) if len(numbers) == 3 and numbers[0] > 0 and numbers[1] > 0 else None
+
+
+def _parse_clean_stop(data: object) -> CleanStop | None:
+    """Return None for an invalid record, too, so that it cannot prevent a promotion."""
+    position = parse_int(data.get("position")) if isinstance(data, dict) else None
+    if not isinstance(data, dict) or not position:
+        return None
+    members = data.get("members")
+    names = tuple(str(name) for name in members) if isinstance(members, list) else ()
+    timeline, begun, committed = (parse_int(data.get(key) or 0) or 0 for key in ("timeline", "begun", "committed"))
+    return CleanStop(position, timeline, names, begun, committed) if names else None
