@@ -410,14 +410,11 @@ class Observation(Struct, frozen=True):
 
 
 def upstream_of(member: Member) -> Upstream:
-    """A member as a server to follow. It is computed once, and kept with the member."""
-    known: Upstream | None = member.__dict__.get("upstream")
-    if known is None:
-        known = member.__dict__["upstream"] = Upstream(
-            member.name,
-            member.conn_kwargs,
-            api_url=member.api_url,
-            checkpoint_after_promote=member.checkpoint_after_promote,
-            position=member.lsn or 0,
-        )
-    return known
+    """Return a member as a server to follow."""
+    return Upstream(
+        member.name,
+        member.conn_kwargs,
+        api_url=member.api_url,
+        checkpoint_after_promote=member.checkpoint_after_promote,
+        position=member.lsn or 0,
+    )
