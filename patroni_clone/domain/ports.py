@@ -129,14 +129,8 @@ class KeptVerdict(Protocol):
         ...
 
 
-class Server(Protocol):
-    """The local PostgreSQL. `ha` is the only caller, but for `live_status`.
-
-    No method raises for what can go wrong with a server: results say so, and the reason is logged where it happened,
-    with the remedy. *Long* methods are called on the thread of a long action and end early after `cancel`.
-    """
-
-    # -- facts
+class ServerStatus(Protocol):
+    """Reads the state of the local server."""
 
     def observe(self) -> ServerSnapshot:
         """What is known now: at most one SQL statement, within retry_timeout / 2. Also notices that a starting server
@@ -165,15 +159,13 @@ class Server(Protocol):
 
     def control_data(self) -> ControlData: ...
 
-    def set_role(self, role: Role) -> None: ...
-
-    def set_state(self, state: PgState) -> None: ...
-
     def timeline_history(self, timeline: int) -> tuple[HistoryLine, ...]:
         """The local `.history` file of a timeline; empty if there is none."""
         ...
 
-    # -- creating and removing the data directory (long)
+
+class DataDirectory(Protocol):
+    """Creates and removes the data directory."""
 
     def bootstrap(self, task: CriticalTask | None = None) -> bool:
         """initdb (or the custom method), pg_hba, configuration files, start. The task can prevent the start."""
@@ -210,7 +202,13 @@ class Server(Protocol):
         initialize key is remembered, see `initialize_key_settled`."""
         ...
 
-    # -- running it
+
+class ServerControl(Protocol):
+    """Starts and stops the server, and cancels long actions."""
+
+    def set_role(self, role: Role) -> None: ...
+
+    def set_state(self, state: PgState) -> None: ...
 
     def start(
         self,
@@ -255,6 +253,40 @@ class Server(Protocol):
         is not stopped."""
         ...
 
+    def archives_wal(self) -> bool:
+        """Whether this server, as a primary, hands its WAL to an archive_command."""
+        ...
+
+    def archive_shutdown_checkpoint(self) -> bool:
+        """Long. Archive what a cleanly stopped primary has left, at last the segment that its shutdown checkpoint is
+        in: whoever restores from the archive needs it to know that nothing follows."""
+        ...
+
+    def checkpoint(self, timeout: float | None = None) -> str | None:
+        """CHECKPOINT, waited for as long as it takes, or for `timeout` seconds; then the server goes on with it. The
+        error text if it is not done. Runs on a thread of its own."""
+        ...
+
+    def crash_recovery(self) -> bool:
+        """Long. Clean shutdown state of a crashed data directory by a single-user server."""
+        ...
+
+    def abort_start(self) -> None:
+        """End a server that is being started, at once."""
+        ...
+
+    def begin_action(self) -> None:
+        """A long action begins: forget that an earlier one was cancelled. Once, before its first step."""
+        ...
+
+    def cancel(self) -> None:
+        """End the child commands of the running long action; its further steps fail at once."""
+        ...
+
+
+class Standby(Protocol):
+    """Points a standby at its upstream, and promotes it."""
+
     def follow(
         self,
         upstream: Upstream | None,
@@ -288,37 +320,9 @@ class Server(Protocol):
         of. Two servers that give the same number to different timelines could not be told apart afterwards."""
         ...
 
-    def archives_wal(self) -> bool:
-        """Whether this server, as a primary, hands its WAL to an archive_command."""
-        ...
 
-    def archive_shutdown_checkpoint(self) -> bool:
-        """Long. Archive what a cleanly stopped primary has left, at last the segment that its shutdown checkpoint is
-        in: whoever restores from the archive needs it to know that nothing follows."""
-        ...
-
-    def checkpoint(self, timeout: float | None = None) -> str | None:
-        """CHECKPOINT, waited for as long as it takes, or for `timeout` seconds; then the server goes on with it. The
-        error text if it is not done. Runs on a thread of its own."""
-        ...
-
-    def crash_recovery(self) -> bool:
-        """Long. Clean shutdown state of a crashed data directory by a single-user server."""
-        ...
-
-    def abort_start(self) -> None:
-        """End a server that is being started, at once."""
-        ...
-
-    def begin_action(self) -> None:
-        """A long action begins: forget that an earlier one was cancelled. Once, before its first step."""
-        ...
-
-    def cancel(self) -> None:
-        """End the child commands of the running long action; its further steps fail at once."""
-        ...
-
-    # -- divergence
+class Divergence(Protocol):
+    """Compares the local WAL with that of the primary, and rewinds a diverged server."""
 
     def rewind_support(self) -> RewindSupport: ...
 
@@ -342,7 +346,9 @@ class Server(Protocol):
         """Long. Archive what is left to archive, then pg_rewind from `source`; the server is stopped."""
         ...
 
-    # -- slots and synchronous replication
+
+class Replication(Protocol):
+    """Manages replication slots and synchronous replication."""
 
     def apply_slots(self, plan: SlotPlan) -> Sequence[str]:
         """Create, advance and drop slots; gives the names of logical slots that `copy_slots` could get."""
@@ -358,6 +364,15 @@ class Server(Protocol):
     def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
         """Write and reload; None: remove the parameter. `prevail`: reset what `ALTER SYSTEM` has set instead."""
         ...
+
+
+class Server(ServerStatus, DataDirectory, ServerControl, Standby, Divergence, Replication, Protocol):
+    """The whole local PostgreSQL server. Code that needs only one part should accept that part's protocol.
+
+    Only the loop and its long actions call these methods, unless a method says otherwise. A failure of the server
+    raises no exception: the result shows it, and the cause is logged together with a remedy. Methods marked *Long* run
+    on the thread of a long action, and return early after `cancel`.
+    """
 
 
 class Peers(Protocol):

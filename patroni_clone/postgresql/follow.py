@@ -29,12 +29,11 @@ from .server import cut_off
 from .server.callbacks import Action
 from .server.connection import QueryError, run_once
 from .server.runtime import Runtime
-from .server.settings import CONNECT_TIMEOUT, PgSettings
+from .server.settings import CONNECT_TIMEOUT
 
 logger = logging.getLogger(__name__)
 
 _TARGET = "recovery_target_timeline"
-_TIMELINE_SECONDS = 2.0  # the loop waits for it
 
 
 class Follower:
@@ -48,7 +47,6 @@ class Follower:
         self.upstream: Upstream | None = None
         self._timeline = 0  # the number that the running standby was started with, 0: the latest
         self._rows: tuple[tuple[Any, ...], Sequence[SettingRow]] | None = None
-        self._paths: tuple[PgSettings | None, tuple[str, ...]] = None, ()  # that `_files_key` looks at
         self._as_wanted: tuple[Any, ...] | None = None
         """All that the last comparison was made of, if there was nothing to change."""
         self.login = ReplicationLogin(runtime)
@@ -108,11 +106,10 @@ class Follower:
 
     def _files_key(self) -> tuple[Any, ...]:
         settings = self.runtime.settings
-        if self._paths[0] is not settings:
-            inside = (os.path.join(settings.data_dir, name) for name in ("postgresql.auto.conf", *recovery.MARKERS))
-            self._paths = settings, (settings.postgresql_conf, settings.pgpass, *inside)
+        inside = (os.path.join(settings.data_dir, name) for name in ("postgresql.auto.conf", *recovery.MARKERS))
+        paths = (settings.postgresql_conf, settings.pgpass, *inside)
         postmaster = self.runtime.postmaster()
-        return (postmaster and postmaster.pid, *map(_changed_at, self._paths[1]))
+        return (postmaster and postmaster.pid, *map(_changed_at, paths))
 
     # -- doing it
 
@@ -198,7 +195,7 @@ class Follower:
             upstream, self.runtime.settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT
         )
         try:
-            return int(run_once(conn, "IDENTIFY_SYSTEM", timeout=_TIMELINE_SECONDS)[0][1])
+            return int(run_once(conn, "IDENTIFY_SYSTEM", timeout=self.runtime.settings.limits.upstream_timeline)[0][1])
         except QueryError as error:
             logger.debug("%s did not report its timeline: %s", upstream.name, error)
             return 0

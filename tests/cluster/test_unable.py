@@ -20,7 +20,6 @@ import pytest
 from patroni_clone.demo.members import LOCALHOST, Member
 from patroni_clone.demo.writer import Writer
 from patroni_clone.domain.health import Proof, Trouble, Watch
-from patroni_clone.postgresql.fitness import prober
 from patroni_clone.rules import leading
 from tests.postgresql.test_fitness import Probed
 from tests.support import postgres
@@ -101,10 +100,8 @@ def test_a_new_daemon_promotes_no_server_on_a_full_disk() -> None:
         cluster.leader(120)
 
 
-def test_a_disk_is_probed_as_soon_as_it_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disk_is_probed_as_soon_as_it_is_full(tmp_path: Path) -> None:
     """No regular probe is due during this test."""
-    for period in ("DOUBT_SECONDS", "OTHER_SECONDS"):
-        monkeypatch.setattr(prober, period, 3600.0)
     script = f"mount -t tmpfs -o size=4m tmpfs {tmp_path} && echo mounted && cat"
     config, standby = postgres.member_config(tmp_path, plain=True), Watch(leads=False, after=60.0)
     with subprocess.Popen([*OWN_MOUNTS, "sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
@@ -114,7 +111,7 @@ def test_a_disk_is_probed_as_soon_as_it_is_full(tmp_path: Path, monkeypatch: pyt
         (disk / "global").mkdir()
         (disk / "global/pg_control").touch()
         config["postgresql"]["data_dir"] = str(disk)
-        probed = Probed(postgres.Member.of(config))
+        probed = Probed(postgres.Member.of(config).set_limits(probe_interval=3600.0, failing_probe_interval=3600.0))
         try:
             postgres.eventually(lambda: probed.tried(Proof.DATA, standby).row)
             with pytest.raises(OSError, match="No space left"):

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.postgresql.server.settings import PLAIN
 from tests.support.postgres import bin_dir, close_all, programs_in, short_directory
 from tests.support.versions import BINARIES, OLDER, ONLY, chosen
 
@@ -105,25 +104,8 @@ def _default_version() -> Iterator[None]:
         yield
 
 
-PATIENT = {
-    "postgresql._SOON_SECONDS": 30.0,
-    "postgresql.configuration._REFUSAL_SECONDS": 30.0,
-    "postgresql.configuration._RELOAD_SECONDS": 30.0,
-    "postgresql.copies.rehearsal._SECONDS": 30.0,
-    "postgresql.copies.replica._QUESTION_SECONDS": 30.0,
-    "postgresql.copies.rewind._SECONDS": 30.0,
-    "postgresql.copies.tablespaces._SECONDS": 30.0,
-    "postgresql.follow._TIMELINE_SECONDS": 30.0,
-    "postgresql.lifecycle.start._COLLECTOR_SECONDS": 30.0,
-    "postgresql.server.runtime.Runtime.query_seconds": 30.0,
-    "postgresql.server.settings._SESSION_OPTIONS": f"-c statement_timeout=30000 {PLAIN}",
-    "postgresql.slots.logical_slots._REPLAY_SECONDS": 60.0,
-    "postgresql.slots.slot_copy._SECONDS": 30.0,
-    "system.threads._SECONDS": 30.0,
-    "watchdog.guardian_client.START_SECONDS": 30.0,
-}
-"""Limits after which the loop goes on without an answer, to ask again in its next cycle. A test asks once, and on a
-busy machine any answer may take seconds. Tests of what happens without an answer set a limit of their own."""
+PATIENT = {"system.threads._SECONDS": 30.0, "watchdog.guardian_client.START_SECONDS": 30.0}
+"""Time limits outside `TimeLimits` that a busy machine may exceed."""
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -11,7 +11,7 @@ from patroni_clone.domain.model import StopMode
 from patroni_clone.postgresql import PgSettings
 from patroni_clone.postgresql.lifecycle import archive_gap
 from patroni_clone.postgresql.server.commands import Commands
-from tests.support.postgres import eventually, member_config, primary, settings_of, standby
+from tests.support.postgres import eventually, member_config, primary, settings_of, standby, with_limits
 
 SIZE = 1 << 20
 
@@ -79,13 +79,10 @@ def test_nothing_is_fetched_to_a_disk_that_is_nearly_full(leader: PgSettings, mo
     assert not asked.exists()
 
 
-def test_no_lost_timeline_is_archived_before_the_one_that_followed(
-    leader: PgSettings, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_no_lost_timeline_is_archived_before_the_one_that_followed(leader: PgSettings) -> None:
     """A standby would take it for the latest one, and not start."""
-    monkeypatch.setattr(archive_gap, "_HISTORY_SECONDS", 0.2)
     (Path(leader.data_dir) / "pg_wal" / "archive_status" / "00000003.history.ready").touch()
-    assert archive_gap.close(leader, Commands()) == ["00000003.history"]
+    assert archive_gap.close(with_limits(leader, history_archived=0.2), Commands()) == ["00000003.history"]
     assert not list((Path(leader.data_dir).parent / "archive").iterdir())
 
 

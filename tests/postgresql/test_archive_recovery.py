@@ -29,6 +29,7 @@ from tests.support.postgres import (
     primary,
     settings_of,
     standby,
+    with_limits,
 )
 
 
@@ -345,16 +346,13 @@ def test_pgbackrest_takes_a_file_at_once(waiting: tuple[PgSettings, list[str]]) 
     assert archive.hand_over(settings, names[0], Commands())
 
 
-def test_an_archive_that_is_away_holds_up_nothing_for_long(
-    waiting: tuple[PgSettings, list[str]], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_archive_that_is_away_holds_up_nothing_for_long(waiting: tuple[PgSettings, list[str]]) -> None:
     """After a power cut a member may have hundreds of segments to archive, and be the only one that can lead."""
-    monkeypatch.setattr(archive, "_SECONDS", 0.5)
     settings, names = waiting
     hangs = "archive_mode = on\narchive_command = 'echo %f >> tried; sleep 1000'\n"
     Path(settings.data_dir, "postgresql.conf").write_text(hangs)
     (tried := Path(settings.data_dir, "tried")).touch()
-    archive.archive_ready_segments(settings, Commands())
+    archive.archive_ready_segments(with_limits(settings, archive_command=0.5), Commands())
     assert names[1] not in tried.read_text()  # nor has a busy machine always begun with the first one
     assert len(list(Path(settings.data_dir, "pg_wal", "archive_status").glob("*.ready"))) == 2
 

@@ -19,7 +19,7 @@ from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.directories import moved_aside, removed
 from patroni_clone.postgresql.server.commands import Commands
 from tests.support import layout
-from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby, with_limits
 
 
 @pytest.fixture
@@ -38,14 +38,12 @@ def first_failure_then_cancel(member: Member, source: Upstream, caplog: pytest.L
     """The error of the first try; the pause before the second one ends by cancelling."""
     commands = Commands()
     results: list[bool] = []
-    builder = ReplicaBuilder(member.settings, commands)
+    builder = ReplicaBuilder(with_limits(member.settings, basebackup_retry=200), commands)
     worker = threading.Thread(target=lambda: results.append(builder.create(source)))
-    with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("patroni_clone.postgresql.copies.replica._PAUSE_SECONDS", 200)
-        worker.start()
-        text: str = eventually(lambda: next((m for m in caplog.messages if "failed with code" in m), None))
-        commands.cancel()
-        worker.join(60)
+    worker.start()
+    text: str = eventually(lambda: next((m for m in caplog.messages if "failed with code" in m), None))
+    commands.cancel()
+    worker.join(60)
     assert not worker.is_alive()
     assert results == [False]
     assert layout.vacant(member.settings.data_dir)
@@ -101,10 +99,7 @@ def test_missing_replication_line(tmp_path: Path, caplog: pytest.LogCaptureFixtu
     assert "rep-pass" not in caplog.text
 
 
-def test_second_try_after_a_pause_succeeds(
-    leader: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr("patroni_clone.postgresql.copies.replica._PAUSE_SECONDS", 0.01)
+def test_second_try_after_a_pause_succeeds(leader: Member, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     real = os.path.join(leader.settings.bin_dir, "pg_basebackup")
     once = script(
         tmp_path / "flaky", f'test -e {tmp_path}/tried || {{ touch {tmp_path}/tried; exit 9; }}; exec {real} "$@"'
@@ -115,7 +110,7 @@ def test_second_try_after_a_pause_succeeds(
         if name != "pg_basebackup":
             os.symlink(os.path.join(leader.settings.bin_dir, name), tmp_path / name)
     os.rename(once, tmp_path / "pg_basebackup")
-    replica = Member.of(config)
+    replica = Member.of(config).set_limits(basebackup_retry=0.01)
     assert replica.server.clone(leader.upstream)
     assert "failed with code 9" in caplog.text
     assert os.path.exists(os.path.join(replica.settings.data_dir, "PG_VERSION"))
@@ -279,11 +274,8 @@ def test_nothing_is_copied_into_a_volume_that_is_mounted_meanwhile(
         assert old.query("SELECT n FROM only_here") == [(1,)]
 
 
-def test_a_failed_copy_empties_no_place_that_is_mounted_meanwhile(
-    leader: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_failed_copy_empties_no_place_that_is_mounted_meanwhile(leader: Member, tmp_path: Path) -> None:
     """The volumes of a tablespace and of the WAL are mounted after the copy has begun there, and have older data."""
-    monkeypatch.setattr("patroni_clone.postgresql.copies.replica._PAUSE_SECONDS", 0.01)
     data = tmp_path / "n2" / "data"
     space, wal = places = [tmp_path / "space", tmp_path / "wal"]
     for place in places:
@@ -298,7 +290,11 @@ def test_a_failed_copy_empties_no_place_that_is_mounted_meanwhile(
     mount = "; ".join(f"test -e {place}/older || {{ rmdir {place}; mv {place}.volume {place}; }}" for place in places)
     tool = script(tmp_path / "pg_basebackup", f"{begin}; {mount}; exit 1")
     section = {"bin_name": {"pg_basebackup": tool}, "basebackup": [{"waldir": str(wal)}]}
-    assert not Member.of(member_config(tmp_path, "n2", **section)).server.clone(leader.upstream)
+    assert (
+        not Member.of(member_config(tmp_path, "n2", **section))
+        .set_limits(basebackup_retry=0.01)
+        .server.clone(leader.upstream)
+    )
     assert [path.read_text() for path in tmp_path.glob("*/older")] == ["row\n", "row\n"]
     assert layout.vacant(str(data))
 
@@ -391,11 +387,8 @@ def test_a_wrong_clock_does_not_make_a_foreign_cluster_ours(
         assert os.path.exists(os.path.join(data, "global", "pg_control"))
 
 
-def test_data_that_are_moved_into_a_running_copy_are_kept(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_data_that_are_moved_into_a_running_copy_are_kept(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """An operator puts data back by `mv away data`, not knowing that a copy has made a new `data`: they land in it."""
-    monkeypatch.setattr("patroni_clone.postgresql.copies.replica._PAUSE_SECONDS", 0.01)
     with (
         primary(member_config(tmp_path, "n2", plain=True), start=False) as old,
         primary(member_config(tmp_path, plain=True)) as leader,
@@ -406,7 +399,7 @@ def test_data_that_are_moved_into_a_running_copy_are_kept(
         tool = script(tmp_path / "pg_basebackup", f"mkdir base; mv {away} {data}; exit 1")
         old.config["postgresql"]["bin_name"] = {"pg_basebackup": tool}
         for _ in ("this daemon", "the next one"):
-            assert not Member.of(old.config).server.clone(leader.upstream)
+            assert not Member.of(old.config).set_limits(basebackup_retry=0.01).server.clone(leader.upstream)
             assert (data / "away" / "global" / "pg_control").exists()
         assert f"{data / 'away'} is a database cluster that this copy did not create" in caplog.text
         del old.config["postgresql"]["bin_name"]
@@ -442,8 +435,7 @@ def test_half_a_copy_of_a_source_that_has_a_cluster_in_it_is_replaced(tmp_path: 
         assert Member.of(config).server.clone(leader.upstream)
 
 
-def test_leftover_of_the_first_try_is_replaced(leader: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("patroni_clone.postgresql.copies.replica._PAUSE_SECONDS", 0.01)
+def test_leftover_of_the_first_try_is_replaced(leader: Member, tmp_path: Path) -> None:
     data = tmp_path / "n2" / "data"
     leftover = f"mkdir -p {data}/global; echo x > {data}/global/pg_control; exit 1"
     real = os.path.join(leader.settings.bin_dir, "pg_basebackup")
@@ -451,7 +443,9 @@ def test_leftover_of_the_first_try_is_replaced(leader: Member, tmp_path: Path, m
         tmp_path / "pg_basebackup",
         f'test -e {tmp_path}/tried || {{ touch {tmp_path}/tried; {leftover}; }}; exec {real} "$@"',
     )
-    member = Member.of(member_config(tmp_path, "n2", bin_name={"pg_basebackup": tool}))
+    member = Member.of(member_config(tmp_path, "n2", bin_name={"pg_basebackup": tool})).set_limits(
+        basebackup_retry=0.01
+    )
     assert member.server.clone(leader.upstream)
 
 

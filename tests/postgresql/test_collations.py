@@ -8,7 +8,6 @@ import psycopg2
 import pytest
 
 from patroni_clone.domain.model import StartResult
-from patroni_clone.postgresql.fitness import collations
 from patroni_clone.postgresql.fitness.collations import complaint
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
@@ -29,14 +28,12 @@ def test_another_version_of_the_collations_is_told_after_each_start(
         eventually(lambda: member.server.observe().collation_mismatch)
 
 
-def test_a_standby_notices_when_the_primary_changes_the_recorded_version(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(collations, "RECHECK_SECONDS", 0.1)
+def test_a_standby_notices_when_the_primary_changes_the_recorded_version(tmp_path: Path) -> None:
     with (
         primary(member_config(tmp_path), NO_SLOTS) as one,
         standby(member_config(tmp_path, "n2"), one, NO_SLOTS) as two,
     ):
+        two.set_limits(collation_interval=0.1)
         try:
             one.query("CREATE DATABASE app TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en'")
         except psycopg2.Error as error:

@@ -24,7 +24,7 @@ from patroni_clone.postgresql.directory import reserve
 from patroni_clone.postgresql.fitness import Fitness
 from patroni_clone.postgresql.fitness.commit import commit
 from patroni_clone.postgresql.fitness.connect import ConnectProver
-from patroni_clone.postgresql.fitness.trial import LATE_SECONDS
+from patroni_clone.postgresql.server.time_limits import DEFAULT_LIMITS
 from patroni_clone.postgresql.fitness.wal_end import wal_end
 from patroni_clone.postgresql.server import controldata, processes
 from patroni_clone.watchdog.guardian_client import Guard
@@ -33,6 +33,7 @@ from tests.support.devices import directory_on_a_device
 from tests.support.postgres import NO_SLOTS, Member, connect, ended, eventually, member_config, primary, standby
 
 NO_MORE = (1 << 31) - 1000  # a transaction ID after which the server gives none, if the oldest one is young
+LATE_SECONDS = DEFAULT_LIMITS.probe_late
 LEADER = Watch(leads=True, after=10.0)
 
 
@@ -271,24 +272,24 @@ def test_neither_a_read_only_default_nor_a_missing_synchronous_standby_is_a_reas
         eventually(lambda: member.query("SHOW default_transaction_read_only") == [("off",)])
 
 
-def test_a_lock_that_keeps_new_sessions_out_is_no_reason(shared: Probed, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lock_that_keeps_new_sessions_out_is_no_reason(shared: Probed) -> None:
     """Old sessions work. Some WAL waits, as nobody commits, and the message to prove the disk has no session."""
-    monkeypatch.setattr("patroni_clone.postgresql.fitness.trial.LATE_SECONDS", late := 0.5)
-    shared.look()
-    with contextlib.closing(connect(shared.member.settings)) as session, session.cursor() as cursor:
-        cursor.execute("CREATE TABLE IF NOT EXISTS kept_out ()")
-        cursor.execute("BEGIN; LOCK TABLE pg_authid, pg_class; INSERT INTO kept_out DEFAULT VALUES")
+    with shared.member.limited(probe_late=(late := 0.5)):
+        shared.look()
+        with contextlib.closing(connect(shared.member.settings)) as session, session.cursor() as cursor:
+            cursor.execute("CREATE TABLE IF NOT EXISTS kept_out ()")
+            cursor.execute("BEGIN; LOCK TABLE pg_authid, pg_class; INSERT INTO kept_out DEFAULT VALUES")
 
-        def waiting() -> int:
-            shared.look()
-            cursor.execute("SELECT 1 FROM pg_locks WHERE NOT granted")
-            return cursor.rowcount
+            def waiting() -> int:
+                shared.look()
+                cursor.execute("SELECT 1 FROM pg_locks WHERE NOT granted")
+                return cursor.rowcount
 
-        eventually(waiting, what="the session of the message waits")
-        began = time.monotonic()
-        while time.monotonic() < began + 4 * late:
-            assert shared.tried(Proof.COMMIT).trouble is None
-        cursor.execute("COMMIT")
+            eventually(waiting, what="the session of the message waits")
+            began = time.monotonic()
+            while time.monotonic() < began + 4 * late:
+                assert shared.tried(Proof.COMMIT).trouble is None
+            cursor.execute("COMMIT")
 
 
 def test_transaction_ids_that_are_used_up_are_an_answer(tmp_path: Path) -> None:

@@ -18,7 +18,6 @@ import pytest
 from patroni_clone.domain.model import DataDir, PgState, RecoveryChange, Role, ShutdownLsns, StartResult, StopMode
 from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.postgresql.server import controldata
-from patroni_clone.postgresql.server.runtime import Runtime
 from tests.support import standstill
 from tests.support.certificates import Authority
 from tests.support.postgres import NO_SLOTS, Member, connect, ended, eventually, member_config, primary, standby
@@ -168,12 +167,11 @@ def test_a_recovery_after_the_crash_of_a_session_lasts_until_the_server_accepts(
         assert starter.accepting(postmaster)
 
 
-def test_frozen_server_costs_bounded_time(server: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frozen_server_costs_bounded_time(server: Member) -> None:
     server.server.observe()
     stopped = standstill.stop(server.pid())
     try:
-        with monkeypatch.context() as patched:
-            patched.setattr(Runtime, "query_seconds", 1.0)
+        with server.limited(local_query=1.0):
             snapshot = server.server.observe()  # it would not return
     finally:
         standstill.go_on(stopped)

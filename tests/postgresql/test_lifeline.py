@@ -10,11 +10,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.model import Role, StartResult
-from patroni_clone.postgresql.lifecycle import replication_monitor
 from patroni_clone.postgresql.lifecycle.replication_monitor import SILENT_SECONDS
 from tests.support import standstill
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
@@ -87,15 +85,15 @@ def test_a_connection_that_carries_nothing_is_replaced(tmp_path: Path) -> None:
             os.kill(sender, signal.SIGCONT)
 
 
-def test_a_diverged_standby_does_not_keep_the_loop_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_diverged_standby_does_not_keep_the_loop_busy(tmp_path: Path) -> None:
     """Its upstream answers but refuses it: for a moment each attempt looks as if it streamed."""
-    for name in ("TELL_SECONDS", "STEADY_SECONDS", "_ANSWER_SECONDS"):  # on a busy machine all takes longer
-        monkeypatch.setattr(replication_monitor, name, 100.0)
     with (
         primary(member_config(tmp_path)) as leader,
         standby(member_config(tmp_path, "n2"), leader, NO_SLOTS) as member,
         standby(member_config(tmp_path, "n3"), leader, NO_SLOTS) as other,
     ):
+        for each in (member, other):  # everything takes longer on a busy machine
+            each.set_limits(stream_report_interval=100.0, steady_walreceiver=100.0, replication_query=100.0)
         eventually(streams(member))
         eventually(streams(other))
         assert member.server.promote(wait_seconds=60)

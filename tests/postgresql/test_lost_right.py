@@ -14,7 +14,6 @@ import pytest
 
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.copies.rewind import Rewinder
-from patroni_clone.postgresql.lifecycle import promote
 from tests.support.postgres import NO_SLOTS, bin_dir, connect, eventually, member_config, primary, standby
 
 
@@ -87,12 +86,10 @@ def test_pg_rewind_that_failed_once_is_tried_again(tmp_path: Path) -> None:
         assert rewinder.support(member.server.control_data()).usable
 
 
-def test_a_promotion_does_not_wait_for_a_disk_that_hangs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_promotion_does_not_wait_for_a_disk_that_hangs(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """The loop renews the lock during a promotion, so nobody would lead. Nobody reads this pipe."""
-    monkeypatch.setattr("patroni_clone.postgresql.lifecycle.promote._DISK_SECONDS", 0.2)
     with primary(member_config(tmp_path)) as leader, standby(member_config(tmp_path, "n2"), leader, NO_SLOTS) as member:
+        member.set_limits(promote_file=0.2)
         order = os.path.join(member.settings.data_dir, "promote")
         os.mkfifo(order)
         assert not member.server.promote(wait_seconds=60)
@@ -149,13 +146,13 @@ def test_a_promotion_ends_the_queries_that_hold_up_replay(tmp_path: Path, shown:
             assert member.server.observe().in_recovery is False
 
 
-def test_a_promotion_does_not_wait_for_an_archive_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_promotion_does_not_wait_for_an_archive_that_hangs(tmp_path: Path) -> None:
     """It was on the machine that is lost."""
-    monkeypatch.setattr(promote, "_RESTORE_SECONDS", 1.0)
     lost = tmp_path / "lost"
     restore = _program(tmp_path / "restore", f"while test -e {lost}; do sleep 0.1; done; exit 1")
     config = member_config(tmp_path, "n2", recovery_conf={"restore_command": restore})
     with primary(member_config(tmp_path)) as leader, standby(config, leader, NO_SLOTS) as member:
+        member.set_limits(restore_command=1.0)
         eventually(lambda: member.server.observe().replication_state == "streaming")
         lost.touch()
         assert leader.server.stop(StopMode.IMMEDIATE)

@@ -17,10 +17,7 @@ from tests.support.certificates import Authority
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 
 
-def test_a_copy_lands_behind_the_link_and_an_interrupted_one_begins_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("patroni_clone.postgresql.copies.replica._PAUSE_SECONDS", 0.01)
+def test_a_copy_lands_behind_the_link_and_an_interrupted_one_begins_again(tmp_path: Path) -> None:
     disk, wal, old, new = (tmp_path / name for name in ("disk", "wal", "old", "new"))
     for path in (disk, wal, old, new):
         path.mkdir(mode=0o700)
@@ -38,7 +35,7 @@ def test_a_copy_lands_behind_the_link_and_an_interrupted_one_begins_again(
         config = member_config(tmp_path, "n2", plain=True, basebackup=options, bin_name={"pg_basebackup": str(tool)})
         data = Path(config["postgresql"]["data_dir"])
         data.symlink_to(disk)
-        replica = Member.of(config, NO_SLOTS)
+        replica = Member.of(config, NO_SLOTS).set_limits(basebackup_retry=0.01)
         try:
             for _ in range(2):  # a first copy, and a reinitialization
                 assert replica.server.clone(leader.upstream)

@@ -14,6 +14,7 @@ import pytest
 
 from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.postgresql.server.orphans import end_orphans, workers
+from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import eventually, member_config, primary
 
 _DAEMON = """
@@ -54,9 +55,8 @@ def test_of_a_daemon_that_lives(tmp_path: Path, caplog: pytest.LogCaptureFixture
         assert member.server.start(Role.PRIMARY) is StartResult.UP
 
 
-def test_of_a_killed_daemon(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_of_a_killed_daemon(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """Also what ignores the polite signal, and what a script has left in the background with its files closed."""
-    monkeypatch.setattr("patroni_clone.postgresql.server.orphans.TERM_SECONDS", 0.2)
     background = f'{sys.executable} -c \'import subprocess; subprocess.run(["sleep", "600"])\''
     with daemon(str(tmp_path / "data"), f"trap '' TERM; {background} & sleep 600; wait") as other:
         eventually(lambda: len([w for w in workers(str(tmp_path / "data")) if w.name == "sleep"]) == 2)
@@ -64,7 +64,7 @@ def test_of_a_killed_daemon(tmp_path: Path, caplog: pytest.LogCaptureFixture, mo
         other.send_signal(signal.SIGKILL)
         other.wait()
         assert workers(str(tmp_path / "elsewhere")) == []
-        assert end_orphans(str(tmp_path / "data")) == ""
+        assert end_orphans(str(tmp_path / "data"), TimeLimits(orphan_exit=0.2)) == ""
     assert not any(os.path.exists(f"/proc/{w.pid}") and w in workers(str(tmp_path / "data")) for w in found)
     assert f"but the daemon that started it (pid {other.pid}) is gone" in caplog.text
 

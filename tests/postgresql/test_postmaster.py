@@ -15,7 +15,8 @@ import psutil
 import pytest
 
 from patroni_clone.domain.model import PgState, Role, SlotPlan, StartResult
-from patroni_clone.postgresql import configuration, monitor
+from patroni_clone.postgresql import monitor
+from patroni_clone.postgresql.configuration import manager
 from patroni_clone.postgresql.server import postmaster
 from patroni_clone.postgresql.server.commands import Commands, child_environment, user_options
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, running_with, standby
@@ -65,7 +66,7 @@ def test_commits_go_on_waiting_for_standbys_when_a_server_is_adopted(
             config["postgresql"]["data_dir"] = str(tmp_path / "link")
         else:
             slow = "SET statement_timeout = 100; SELECT pg_sleep(100)::text, %s, %s"
-            monkeypatch.setattr(configuration, "_READ_BACK", slow)
+            monkeypatch.setattr(manager, "_READ_BACK", slow)
         second = Member.of(config, dynamic)
         assert second.server.observe().synchronous_standby_names == "n2"
         second.server.apply_slots(SlotPlan({}, feedback=True))

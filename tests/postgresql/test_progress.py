@@ -25,12 +25,11 @@ def watched(member: Member, work: threading.Thread) -> list[Progress]:
     return seen
 
 
-def test_a_copy(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("patroni_clone.postgresql.server.progress._EVERY_SECONDS", 1000.0)
+def test_a_copy(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     with primary(member_config(tmp_path)) as leader:
         config = member_config(tmp_path, "n2", basebackup=[{"max-rate": "4M"}, {"checkpoint": "fast"}])
-        member, made = Member.of(config, NO_SLOTS), list[bool]()
+        member, made = Member.of(config, NO_SLOTS).set_limits(progress_interval=1000.0), list[bool]()
         seen = watched(member, threading.Thread(target=lambda: made.append(member.server.clone(leader.upstream))))
     assert made == [True]
     assert {p.what for p in seen} == {"pg_basebackup from n1"}

@@ -175,18 +175,18 @@ def test_logical_slot_in_its_database(server: Member, caplog: pytest.LogCaptureF
     assert "Replication slot l was created again: its client misses all changes after 0/3000060" in caplog.messages
 
 
-def test_a_logical_slot_waits_for_transactions_beside_the_loop(server: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_logical_slot_waits_for_transactions_beside_the_loop(server: Member) -> None:
     """PostgreSQL makes none before all that write have ended. Each cycle gave up after two seconds."""
-    monkeypatch.setattr("patroni_clone.postgresql.server.settings._SESSION_OPTIONS", "-c statement_timeout=1100")
-    writer = connect(server.settings)
-    writer.cursor().execute("BEGIN; CREATE TABLE t ()")
-    plan = SlotPlan({}, logical={"stream": LOGICAL})
-    apply(server, plan)
-    apply(server, plan)
-    assert "stream" not in {name for name, slot in slots(server).items() if slot.confirmed_flush_lsn}
-    writer.cursor().execute("COMMIT")
-    eventually(lambda: (made := slots(server).get("stream")) and made.confirmed_flush_lsn)
-    writer.close()
+    with server.limited(statement=1.1):
+        writer = connect(server.settings)
+        writer.cursor().execute("BEGIN; CREATE TABLE t ()")
+        plan = SlotPlan({}, logical={"stream": LOGICAL})
+        apply(server, plan)
+        apply(server, plan)
+        assert "stream" not in {name for name, slot in slots(server).items() if slot.confirmed_flush_lsn}
+        writer.cursor().execute("COMMIT")
+        eventually(lambda: (made := slots(server).get("stream")) and made.confirmed_flush_lsn)
+        writer.close()
 
 
 def test_slot_of_another_kind_gives_way(server: Member) -> None:

@@ -15,7 +15,6 @@ import pytest
 
 from patroni_clone.domain.model import Role, SlotPlan, StopMode
 from patroni_clone.domain.ports import CriticalTask
-from patroni_clone.postgresql.slots import logical_slots
 from tests.support import decoding
 from tests.support.decoding import SLOT, WANTED
 from tests.support.postgres import Member, eventually, member_config, primary, standby
@@ -152,44 +151,42 @@ def test_needed_wal_that_the_standby_never_had(tmp_path: Path, caplog: pytest.Lo
             pair.copy()
 
 
-def test_never_beyond_what_is_replayed(
-    pair: Pair, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_never_beyond_what_is_replayed(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
     pair.lead()
     pair.copy()
-    monkeypatch.setattr(logical_slots, "_REPLAY_SECONDS", 0.3)
-    pair.replica.query("SELECT pg_wal_replay_pause()")
-    decoding.insert(pair.leader.query, 1, 10)
-    assert decoding.read(pair.leader.settings.port, 10) == list(range(1, 11))
-    eventually(lambda: pair.replica.server.observe().receive_lsn >= (pair.confirmed(pair.leader) or 0))
-    for _ in range(3):
-        pair.cycle()
-        snapshot = pair.replica.server.observe()
-        assert (snapshot.slots[SLOT].confirmed_flush_lsn or 0) <= snapshot.replay_lsn
-    assert not pair.replica.server.copy_slots(pair.leader.upstream, {SLOT: WANTED})
-    pair.replica.server.resume_replay()
-    eventually(pair.in_step)
+    with pair.replica.limited(slot_replay=0.3):
+        pair.replica.query("SELECT pg_wal_replay_pause()")
+        decoding.insert(pair.leader.query, 1, 10)
+        assert decoding.read(pair.leader.settings.port, 10) == list(range(1, 11))
+        eventually(lambda: pair.replica.server.observe().receive_lsn >= (pair.confirmed(pair.leader) or 0))
+        for _ in range(3):
+            pair.cycle()
+            snapshot = pair.replica.server.observe()
+            assert (snapshot.slots[SLOT].confirmed_flush_lsn or 0) <= snapshot.replay_lsn
+        assert not pair.replica.server.copy_slots(pair.leader.upstream, {SLOT: WANTED})
+        pair.replica.server.resume_replay()
+        eventually(pair.in_step)
 
 
-def test_copying_is_given_up_until_the_restart_begins(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logical_slots, "_REPLAY_SECONDS", 200.0)
-    pair.lead()
-    eventually(lambda: pair.cycle() == [SLOT])
-    pair.replica.query("SELECT pg_wal_replay_pause()")
-    decoding.insert(pair.leader.query, 1, 10)
-    assert decoding.read(pair.leader.settings.port, 10) == list(range(1, 11))
-    pid, task = pair.replica.pid(), CriticalTask()
-    with ThreadPoolExecutor(1) as threads:
-        copying = threads.submit(pair.replica.server.copy_slots, pair.leader.upstream, {SLOT: WANTED}, task=task)
-        time.sleep(0.5)
-        assert not copying.done(), "it waits for the replay"
-        assert task.cancel()
-        assert copying.result(100) is False
-    assert pair.replica.pid() == pid
-    pair.replica.server.resume_replay()
-    done = CriticalTask()
-    assert pair.replica.server.copy_slots(pair.leader.upstream, {SLOT: WANTED}, task=done)
-    assert not done.cancel()
+def test_copying_is_given_up_until_the_restart_begins(pair: Pair) -> None:
+    with pair.replica.limited(slot_replay=200.0):
+        pair.lead()
+        eventually(lambda: pair.cycle() == [SLOT])
+        pair.replica.query("SELECT pg_wal_replay_pause()")
+        decoding.insert(pair.leader.query, 1, 10)
+        assert decoding.read(pair.leader.settings.port, 10) == list(range(1, 11))
+        pid, task = pair.replica.pid(), CriticalTask()
+        with ThreadPoolExecutor(1) as threads:
+            copying = threads.submit(pair.replica.server.copy_slots, pair.leader.upstream, {SLOT: WANTED}, task=task)
+            time.sleep(0.5)
+            assert not copying.done(), "it waits for the replay"
+            assert task.cancel()
+            assert copying.result(100) is False
+        assert pair.replica.pid() == pid
+        pair.replica.server.resume_replay()
+        done = CriticalTask()
+        assert pair.replica.server.copy_slots(pair.leader.upstream, {SLOT: WANTED}, task=done)
+        assert not done.cancel()
 
 
 def test_promotion_tells_of_slots_that_are_not_proven(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
@@ -280,16 +277,15 @@ def test_the_servers_own_synchronization_is_left_alone(tmp_path: Path) -> None:
             assert SLOT not in leader.server.observe().slots
 
 
-def test_a_copy_gives_way_when_its_slot_gets_failover(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_copy_gives_way_when_its_slot_gets_failover(tmp_path: Path) -> None:
     """PostgreSQL would synchronize no slot at all while a copy of the same name is there."""
-    monkeypatch.setattr(logical_slots, "_FAILOVER_SECONDS", 0.0)
     synchronized = {"sync_replication_slots": "on"}
     with primary(member_config(tmp_path), LOGICAL) as leader:
         leader.server.observe()
         leader.server.apply_slots(SlotPlan({"n2": None}))
         with standby(member_config(tmp_path, "n2", parameters=synchronized), leader, LOGICAL) as replica:
             assert replica.query("SHOW hot_standby_feedback") == [("on",)]
-            pair = Pair(leader, replica)
+            pair = Pair(leader, replica.set_limits(slot_failover_interval=0.0))
             decoding.prepare(leader.query)
             pair.lead()
             pair.copy()

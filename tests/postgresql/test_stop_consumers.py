@@ -13,10 +13,10 @@ from tests.support.postgres import member_config, primary
 
 
 def test_a_consumer_that_confirms_nothing_does_not_hold_up_a_switchover(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(stop, "_CONSUMER_SECONDS", 0.3)
     with silent_consumer(tmp_path) as member:
+        member.set_limits(logical_consumers=0.3)
         member.server.observe()
         ends: list[ShutdownLsns] = []
         assert member.server.stop(on_shutdown=ends.append)

@@ -97,12 +97,12 @@ def test_immediate_stop_ends_a_fast_one_that_waits_for_the_archiver(tmp_path: Pa
 
 @pytest.mark.parametrize("command", ["sleep 1000", "trap '' TERM; while true; do sleep 1; done"])
 def test_a_restart_does_not_wait_for_an_archive_that_hangs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, command: str
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, command: str
 ) -> None:
     """Nobody can write meanwhile. The last checkpoint is on disk, and the server archives the rest when it is up."""
-    monkeypatch.setattr("patroni_clone.postgresql.lifecycle.stop._ARCHIVER_SECONDS", 0.5)
     parameters = {"archive_mode": "on", "archive_command": command}
     with primary(member_config(tmp_path, parameters=parameters)) as member:
+        member.set_limits(archiver_exit=0.5)
         member.query("CREATE TABLE t AS SELECT 1 AS n")
         member.query("SELECT pg_switch_wal()")
         assert member.server.restart() is StartResult.UP
@@ -112,14 +112,14 @@ def test_a_restart_does_not_wait_for_an_archive_that_hangs(
         assert list(status.glob("*.ready"))
 
 
-def test_a_restart_lets_an_archive_that_works_finish_its_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restart_lets_an_archive_that_works_finish_its_file(tmp_path: Path) -> None:
     """Many commands refuse a file that is there, as the manual of PostgreSQL advises: half a file would stay for good,
     and no later one would be archived."""
-    monkeypatch.setattr("patroni_clone.postgresql.lifecycle.stop._ARCHIVER_SECONDS", 0.6)
     archive = tmp_path / "archive"
     archive.mkdir()
     command = f"test ! -f {archive}/%f && head -c 1000 %p > {archive}/%f && sleep 0.4 && cp %p {archive}/%f"
     with primary(member_config(tmp_path, parameters={"archive_mode": "on", "archive_command": command})) as member:
+        member.set_limits(archiver_exit=0.6)
         for number in range(4):
             member.query(f"CREATE TABLE t{number} ()")
             member.query("SELECT pg_switch_wal()")

@@ -184,7 +184,9 @@ def test_half_a_cluster_stays_half_made_when_it_cannot_be_moved(
     config = member_config(tmp_path, "n2", plain=True)
     left_over(tmp_path, Unfinished.BOOTSTRAP)
     member = Member.of(config)
-    monkeypatch.setattr("patroni_clone.postgresql.moved_aside", lambda path: False)  # as where it is a mount point
+    monkeypatch.setattr(
+        "patroni_clone.postgresql.provisioning.moved_aside", lambda path: False
+    )  # as where it is a mount point
     member.server.move_data_directory_aside()
     member.server.initialize_key_settled()
     assert Member.of(config).server.observe().unfinished is Unfinished.COPY

@@ -50,11 +50,11 @@ def silent_consumer(tmp_path: Path) -> Iterator[Member]:
 
 
 def test_a_logical_consumer_that_does_not_answer_is_named_and_ends_with_the_time(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(stop, "_REPORT_EVERY", 0.3)
     caplog.set_level("INFO")
     with silent_consumer(tmp_path) as member:
+        member.set_limits(stop_report_interval=0.3)
         safe: list[bool] = []
         waiting = threading.Thread(
             target=member.server.stop, kwargs={"on_safe": lambda: safe.append(waiting.is_alive())}, daemon=True
@@ -108,8 +108,8 @@ def test_telling_standbys_of_a_new_requirement_waits_for_none_of_them(tmp_path: 
 
 def test_a_long_stop_does_not_look_at_a_disk_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Who opens a pipe waits for a writer, as with a file on a network file system whose server is gone."""
-    monkeypatch.setattr(stop, "_REPORT_EVERY", 0.3)
     with primary(member_config(tmp_path)) as member:
+        member.set_limits(stop_report_interval=0.3)
         runtime, control = member.server.runtime, Path(member.settings.data_dir) / "global" / "pg_control"
         postmaster = runtime.postmaster()
         assert postmaster is not None

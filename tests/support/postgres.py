@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -29,6 +29,7 @@ from patroni_clone.demo.programs import preloaded
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode, Upstream
 from patroni_clone.domain.timing import adjusted
 from patroni_clone.postgresql import PgSettings, Postgresql
+from patroni_clone.postgresql.server.time_limits import TimeLimits
 
 from . import layout
 from .ports import free_ports
@@ -140,11 +141,32 @@ def member_config(
     return config
 
 
+PATIENT = TimeLimits(
+    local_query=30.0,
+    statement=30.0,
+    query_before_promotion=30.0,
+    source_query=30.0,
+    upstream_timeline=30.0,
+    reload=30.0,
+    login_refusal=30.0,
+    log_collector=30.0,
+    slot_query=30.0,
+    slot_replay=60.0,
+)
+"""After these limits the loop goes on without an answer and asks again in its next cycle. A test asks only once, and on
+a busy machine any answer may take seconds. Tests of what happens without an answer set their own limits."""
+
+
+def with_limits(settings: PgSettings, **limits: float) -> PgSettings:
+    """Return the settings with some of their time limits changed."""
+    return replace(settings, limits=replace(settings.limits, **limits))
+
+
 def settings_of(config: Mapping[str, Any], dynamic: Mapping[str, Any] | None = None) -> PgSettings:
     """The settings of a member in a cluster with this dynamic configuration."""
     dynamic = dynamic or {}
     timing = adjusted(dynamic)[0]
-    return PgSettings.read(merge(config, dynamic, timing), dynamic, timing)
+    return PgSettings.read(merge(config, dynamic, timing), dynamic, timing, PATIENT)
 
 
 @contextmanager
@@ -260,6 +282,21 @@ class Member:
         """Put this dynamic configuration and `config` (default: the member's, changed meanwhile) in force."""
         timing = self.settings.timing
         self.server.reload(merge(config or self.config, dynamic or {}, timing), dynamic or {}, timing)
+
+    def set_limits(self, **limits: float) -> Member:
+        """Change some of the time limits, and return the member."""
+        self.server.runtime.settings = with_limits(self.settings, **limits)
+        return self
+
+    @contextmanager
+    def limited(self, **limits: float) -> Iterator[None]:
+        """Change some of the time limits temporarily, for a member that other tests use, too."""
+        before = self.settings.limits
+        self.set_limits(**limits)
+        try:
+            yield
+        finally:
+            self.server.runtime.settings = replace(self.settings, limits=before)
 
     def pid(self) -> int:
         """Of the running postmaster."""

@@ -15,6 +15,7 @@ from patroni_clone.postgresql.directory import filled_places
 from patroni_clone.postgresql.directory.directories import vacated
 from patroni_clone.postgresql.directory.filled_places import FilledPlaces, missing_places, user_of
 from patroni_clone.postgresql.directory.sidecar_notes import Note
+from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import eventually
 
 
@@ -130,11 +131,10 @@ def test_a_server_whose_disk_hangs_holds_up_no_copy(tmp_path: Path, monkeypatch:
     wal.mkdir()
     monkeypatch.setattr(filled_places, "_served", lambda _: [str(hung)])
     assert user_of(str(wal)) == ""
-    monkeypatch.setattr(filled_places, "_DISK_SECONDS", 0.05)
     fifo = tmp_path / "gate"
     os.mkfifo(fifo)
     monkeypatch.setattr(filled_places, "linked_directories", lambda _: {"": fifo.read_text()})
-    assert user_of(str(wal)) == str(hung)
+    assert user_of(str(wal), limits=TimeLimits(foreign_directory=0.05)) == str(hung)
     fifo.write_text("")  # the thread ends
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from patroni_clone.postgresql.server import installed
 from patroni_clone.postgresql.server.installed import InstalledVersion
+from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import eventually
 
 
@@ -18,10 +18,9 @@ def install(path: Path, version: str, before: str = "") -> None:
     new.replace(path)
 
 
-def test_a_replaced_program_is_noticed(tmp_path: Path, monkeypatch) -> None:  # type: ignore[no-untyped-def]
-    monkeypatch.setattr(installed, "OFTEN_SECONDS", 0.0)
+def test_a_replaced_program_is_noticed(tmp_path: Path) -> None:
     program = tmp_path / "postgres"
-    version = InstalledVersion(lambda: str(program))
+    version = InstalledVersion(lambda: str(program), TimeLimits(installed_version_age=0.0))
     assert version.now() == 0
     install(program, "15.18 (Debian 15.18-0+deb12u1)")
     assert eventually(version.now) == 150018

@@ -14,6 +14,7 @@ from patroni_clone.postgresql.configuration import Configuration, guc, shared_me
 from patroni_clone.postgresql.configuration.guc import GucCheck, quoted
 from patroni_clone.postgresql.server.runtime import Runtime
 from patroni_clone.postgresql.server.settings import PgSettings
+from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import bin_dir
 from tests.unit.test_config import MINIMAL, write
 
@@ -169,12 +170,11 @@ def test_a_former_name_of_a_time_zone_gives_way_to_the_present_one(tmp_path: Pat
 
 def test_a_program_that_hangs_is_waited_for_once(tmp_path, monkeypatch):
     """The loop of a leader asks it up to a dozen times for one change, and has a lock to renew."""
-    monkeypatch.setattr(guc, "_ANSWER_SECONDS", 0.2)
     asked, hangs, program = tmp_path / "asked", tmp_path / "hangs", tmp_path / "postgres"
     hangs.touch()
     program.write_text(f"#!/bin/sh\necho >> {asked}\ntest ! -e {hangs} || exec sleep 10\necho nonsense >&2; exit 1\n")
     program.chmod(0o755)
-    check = guc.GucCheck(str(program))
+    check = guc.GucCheck(str(program), limits=TimeLimits(parameter_check=0.2))
     for number in range(5):
         wanted = {"shared_buffers": str(number), "session_preload_libraries": "auto_explain"}
         assert check.connectable(check.accepted(wanted), str(tmp_path)) == wanted
@@ -185,9 +185,8 @@ def test_a_program_that_hangs_is_waited_for_once(tmp_path, monkeypatch):
     assert len(asked.read_text()) > 1, "what was not checked is not remembered"
 
 
-def test_a_start_is_checked_also_after_a_late_answer(tmp_path, monkeypatch):
+def test_a_start_is_checked_also_after_a_late_answer(tmp_path):
     """After a power cut the first run reads a cold disk. Each start would fail for a minute."""
-    monkeypatch.setattr(guc, "_ANSWER_SECONDS", 0.5)
     program, warm = tmp_path / "postgres", tmp_path / "warm"
     program.write_text(
         f"#!/bin/sh\ntest -e {warm} || {{ touch {warm}; exec sleep 10; }}\n"
@@ -196,6 +195,6 @@ def test_a_start_is_checked_also_after_a_late_answer(tmp_path, monkeypatch):
         "echo 'FATAL:  unrecognized configuration parameter \"wal_keep_segments\"' >&2; exit 1\n"
     )
     program.chmod(0o755)
-    check = guc.GucCheck(str(program))
+    check = guc.GucCheck(str(program), limits=TimeLimits(parameter_check=0.5))
     wanted = check.accepted({"work_mem": "4MB", "wal_keep_segments": "8"})
     assert "wal_keep_segments" not in check.startable(wanted, str(tmp_path))

@@ -34,6 +34,7 @@ from ...config.schema import Suggestions
 from ...domain.values import parse_bool, parse_int
 from ..server.commands import Completed
 from ..server.controldata import run_tool
+from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from . import io_uring, time_zones
 from .libraries import loadable
 from .pgpass import secret_file
@@ -103,7 +104,6 @@ class SettingRow(Struct, frozen=True):
     sourcefile: str | None = None
 
 
-_ANSWER_SECONDS = 5.0  # it takes milliseconds, unless its disk hangs or the machine has no memory
 _PAUSE_SECONDS = 60.0
 _late: dict[str, float] = {}
 """Programs that have not answered, and until when they are not asked again (monotonic seconds)."""
@@ -137,15 +137,15 @@ def quoted(value: str) -> str:
     return "'" + value.replace("\\", "\\\\").replace("'", "''").replace("\n", "\\n") + "'"
 
 
-def _asked(program: str, *arguments: str) -> Completed:
+def _asked(program: str, timeout: float, *arguments: str) -> Completed:
     """Its answer. After a late one it is not asked for a while: the loop waits, and a change takes up to a dozen runs,
     in which the lock of a leader would end. Parameters then pass as they are, as without the program."""
     if time.monotonic() < _late.get(program, 0.0):
         return Completed(None, "", f"{program} has not answered in time")
     began = time.monotonic()
-    done = run_tool([program, *arguments], timeout=_ANSWER_SECONDS)
-    if done.code is None and time.monotonic() >= began + _ANSWER_SECONDS:
-        logger.warning("%s has not answered within %g s: the parameters are not checked", program, _ANSWER_SECONDS)
+    done = run_tool([program, *arguments], timeout=timeout)
+    if done.code is None and time.monotonic() >= began + timeout:
+        logger.warning("%s has not answered within %g s: the parameters are not checked", program, timeout)
         _late[program] = time.monotonic() + _PAUSE_SECONDS
     return done
 
@@ -156,8 +156,10 @@ class GucCheck:
     `tell` gets each correction.
     """
 
-    def __init__(self, program: str, tell: Callable[[Correction], None] = _logged) -> None:
-        self._program, self._tell = program, tell
+    def __init__(
+        self, program: str, tell: Callable[[Correction], None] = _logged, limits: TimeLimits = DEFAULT_LIMITS
+    ) -> None:
+        self._program, self._tell, self._limits = program, tell, limits
         self._known: list[str] = []
         self._suggestions = Suggestions()
         self._answers: dict[str, tuple[object, dict[str, str]]] = {}
@@ -270,7 +272,7 @@ class GucCheck:
         path = next((value for name, value in settings.items() if name.lower() == _LIBRARY_PATH), None)
         if path is None:  # another file of the server may set it
             file = (f"--config-file={config_file}",) if config_file else ()
-            done = _asked(self._program, "-C", _LIBRARY_PATH, "-D", data_dir, *file)
+            done = _asked(self._program, self._limits.parameter_check, "-C", _LIBRARY_PATH, "-D", data_dir, *file)
             if done.code != 0:
                 raise _Unchecked(f"PostgreSQL does not tell its {_LIBRARY_PATH}: {done.tail()}")
             path = done.stdout.strip()
@@ -445,7 +447,15 @@ class GucCheck:
         try:
             with secret_file(text) as path:
                 reporting = [part for name, value in _REPORTING.items() for part in ("-c", f"{name}={value}")]
-                return _asked(self._program, *asking, "-D", data_dir, f"--config-file={path}", *reporting)
+                return _asked(
+                    self._program,
+                    self._limits.parameter_check,
+                    *asking,
+                    "-D",
+                    data_dir,
+                    f"--config-file={path}",
+                    *reporting,
+                )
         except (OSError, UnicodeError) as error:
             return Completed(None, "", str(error))
 

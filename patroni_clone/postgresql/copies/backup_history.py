@@ -26,7 +26,7 @@ def astray(settings: PgSettings, conn: Mapping[str, Any]) -> str:
     try:
         timeline = int(labels["Latest checkpoint's TimeLineID"])
         position = parse_lsn(labels["Latest checkpoint location"])
-        now, history, _, end = identify(conn, with_history=True)
+        now, history, _, end = identify(conn, with_history=True, limits=settings.limits)
     except (KeyError, ValueError, QueryError):
         return ""
     if timeline >= now and _standby(conn):

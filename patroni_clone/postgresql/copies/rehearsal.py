@@ -7,8 +7,8 @@ import re
 import shutil
 
 from ..server.connection import Connection
+from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 
-_SECONDS = 5.0  # one question to the leader
 _MB = 1 << 20
 _PLAN = re.compile(r"need to copy (\d+) MB \(total source directory size is (\d+) MB\)", re.I)
 _BLOCKS = "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)"
@@ -20,9 +20,9 @@ def planned(line: str) -> bool:
     return _PLAN.search(line) is not None
 
 
-def missing_right(session: Connection, user: str) -> str:
+def missing_right(session: Connection, user: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
     """Why the leader would not hand out blocks; '' if it would. The plan itself needs the other rights."""
-    if session.query(_MAY_READ, timeout=_SECONDS)[0][0]:
+    if session.query(_MAY_READ, timeout=limits.source_query)[0][0]:
         return ""
     return f"user {user} may not read blocks on the leader. Run there: GRANT EXECUTE ON function {_BLOCKS} TO {user}"
 

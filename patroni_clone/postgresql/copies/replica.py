@@ -38,8 +38,7 @@ logger = logging.getLogger(__name__)
 BASEBACKUP = "basebackup"
 DEBIANS_COPY = "/usr/share/patroni/pg_clonecluster_patroni"
 """A wrapper of pg_basebackup that is in Debian's package of Patroni, and in each configuration made with it."""
-_TRIES, _PAUSE_SECONDS = 2, 5.0  # a source that restarts is back by then; longer trouble is for the next cycles
-_QUESTION_SECONDS = 5.0  # to the source
+_TRIES = 2  # later cycles deal with a longer outage of the source
 _CLOCK_SECONDS = 0.05  # by which the time stamp of a file may lie before its making
 _REFUSED = (
     *("pgdata", "format", "wal-method", "xlog-method", "gzip", "version", "dbname", "host", "port", "username"),
@@ -156,7 +155,7 @@ class ReplicaBuilder:
             argv.append("--no-clean")  # it would also empty a directory for WAL that has been mounted meanwhile
         spaces = TablespaceCopies(self._settings, source, arguments)
         for attempt in range(_TRIES):
-            if attempt and not self._commands.pause(_PAUSE_SECONDS):
+            if attempt and not self._commands.pause(self._settings.limits.basebackup_retry):
                 break
             if not self._discarded(spaces) or not spaces.prepare():
                 self._give_up(spaces)
@@ -254,7 +253,7 @@ class ReplicaBuilder:
             return 0
         conn = source_conn(source, self._settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT)
         try:
-            return int(run_once(conn, "SHOW server_version_num", timeout=_QUESTION_SECONDS)[0][0])
+            return int(run_once(conn, "SHOW server_version_num", timeout=self._settings.limits.source_query)[0][0])
         except QueryError as error:
             logger.warning("%s did not report its version: %s", source.name, error)
             return 0
@@ -335,7 +334,7 @@ class ReplicaBuilder:
     ) -> Completed:
         if self._began is None:
             self._began = time.time(), time.monotonic()
-        reader = ProgressReader(what, self._publish)
+        reader = ProgressReader(what, self._publish, self._settings.limits)
         with contextlib.closing(reader), secret_environment(conn) as secrets:
             env = {**secrets, **_kerberos(self._settings), **badge(self._settings.data_dir)}
             done = self._commands.run(argv, env=env, c_locale=c_locale, listener=reader.line, script=script, cwd=cwd)

@@ -54,13 +54,13 @@ from ..server.durable import make_durable
 from ..server.orphans import badge
 from ..server.progress import ProgressReader, without_counts
 from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials, PgSettings
+from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from ..server.timelines import local_history, newest_segment, parse_history
 from . import lineage, rehearsal
 from .missing_wal import MissingWal, missing_segment
 
 logger = logging.getLogger(__name__)
 
-_SECONDS = 5.0  # one question to the leader; a dead network costs no more
 _CHECKPOINT_SECONDS = 300.0  # the default of checkpoint_timeout: a leader under load writes that long
 _SIZE_SECONDS = 60.0  # the leader looks at every file of every database
 _SIZE = "SELECT sum(pg_catalog.pg_database_size(oid))::bigint FROM pg_catalog.pg_database"
@@ -159,7 +159,7 @@ class Rewinder:
         """Of the running standby; when it refuses the replication login, what pg_control and the segments in pg_wal
         agree on: it has replayed at least the one and at most the other. 0 while it cannot be told."""
         try:
-            timeline = identify(replication_kwargs)[0]
+            timeline = identify(replication_kwargs, limits=self._settings.limits)[0]
             self._complaints.clear()
             return timeline
         except QueryError as error:
@@ -211,7 +211,9 @@ class Rewinder:
             try:
                 in_recovery = self._in_recovery(server)
                 conn = {**_address(server, self._settings.replication), "replication": "1"}
-                timeline, history, system_identifier, position = identify(conn, with_history=True)
+                timeline, history, system_identifier, position = identify(
+                    conn, with_history=True, limits=self._settings.limits
+                )
             except QueryError as error:
                 errors.append(str(error))
                 continue
@@ -251,7 +253,9 @@ class Rewinder:
 
     def _in_recovery(self, source: Upstream) -> bool:
         with _session(self._sql_conn(source)) as session:
-            return bool(session.query("SELECT pg_catalog.pg_is_in_recovery()", timeout=_SECONDS)[0][0])
+            return bool(
+                session.query("SELECT pg_catalog.pg_is_in_recovery()", timeout=self._settings.limits.source_query)[0][0]
+            )
 
     # -- the repair
 
@@ -350,7 +354,7 @@ class Rewinder:
         """Whether the leader would hand out blocks. A refusal is logged."""
         try:
             with _session(self._sql_conn(source)) as session:
-                refused = rehearsal.missing_right(session, self._login().username or "")
+                refused = rehearsal.missing_right(session, self._login().username or "", self._settings.limits)
         except QueryError as error:
             logger.warning("No rewind yet: %s could not be asked for the rights of a rewind: %s", source.name, error)
             return RewindResult.RETRY
@@ -436,7 +440,7 @@ class Rewinder:
             return False
 
     def _checkpointed(self, session: Connection, source: Upstream) -> bool:
-        if session.query("SELECT pg_catalog.pg_is_in_recovery()", timeout=_SECONDS)[0][0]:
+        if session.query("SELECT pg_catalog.pg_is_in_recovery()", timeout=self._settings.limits.source_query)[0][0]:
             logger.info("No rewind yet: %s is still in recovery", source.name)
             return False
         current = "pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn())"
@@ -445,7 +449,7 @@ class Rewinder:
         sql = f"SELECT timeline_id, {current} FROM pg_catalog.pg_control_checkpoint()"
 
         def checkpointed() -> bool:
-            timeline, wal_file = session.query(sql, timeout=_SECONDS)[0]
+            timeline, wal_file = session.query(sql, timeout=self._settings.limits.source_query)[0]
             return bool(timeline == int(wal_file[:8], 16))
 
         if checkpointed():
@@ -472,7 +476,9 @@ class Rewinder:
         if syncing:
             argv.append("--no-sync")  # see make_durable
         fetched: set[str] = set()
-        reader = ProgressReader(f"pg_rewind from {source.name}{' (rehearsal)' if more else ''}", self._publish)
+        reader = ProgressReader(
+            f"pg_rewind from {source.name}{' (rehearsal)' if more else ''}", self._publish, self._settings.limits
+        )
         with contextlib.closing(reader), secret_environment(conn) as secrets:
             env = {**secrets, "PGOPTIONS": self._session_options(), **badge(self._settings.data_dir)}
             for _ in range(_SEGMENT_ROUNDS):
@@ -563,14 +569,16 @@ def _address(source: Upstream, login: Credentials) -> dict[str, Any]:
     return source_conn(source, login, connect_timeout=CONNECT_TIMEOUT)
 
 
-def identify(conn: Mapping[str, Any], *, with_history: bool = False) -> tuple[int, str, str, int]:
+def identify(
+    conn: Mapping[str, Any], *, with_history: bool = False, limits: TimeLimits = DEFAULT_LIMITS
+) -> tuple[int, str, str, int]:
     """Timeline, (if asked for) its history, system identifier and the end of the WAL, over the replication protocol.
     Raises QueryError."""
     with _session(conn) as session:
-        row = session.query("IDENTIFY_SYSTEM", timeout=_SECONDS)[0]
+        row = session.query("IDENTIFY_SYSTEM", timeout=limits.source_query)[0]
         timeline, identifier, position = int(row[1]), str(row[0]), parse_lsn(str(row[2]))
         if not with_history or timeline <= 1:
             return timeline, "", identifier, position
-        content = session.query(f"TIMELINE_HISTORY {timeline}", timeout=_SECONDS)[0][1]
+        content = session.query(f"TIMELINE_HISTORY {timeline}", timeout=limits.source_query)[0][1]
     text = content if isinstance(content, str) else bytes(content).decode(errors="replace")
     return timeline, text, identifier, position

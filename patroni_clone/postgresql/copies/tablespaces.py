@@ -16,7 +16,6 @@ from ..server.settings import CONNECT_TIMEOUT, PgSettings
 
 logger = logging.getLogger(__name__)
 
-_SECONDS = 5.0  # one question to the source, as for its timeline
 _LOCATIONS = (
     "SELECT pg_catalog.pg_tablespace_location(oid), oid FROM pg_catalog.pg_tablespace"
     " WHERE pg_catalog.pg_tablespace_location(oid) <> ''"
@@ -64,7 +63,9 @@ def _is_empty(path: str) -> bool:
 def _locations(settings: PgSettings, source: Upstream) -> list[tuple[str, int]]:
     """Return the directory and the OID of each tablespace of the source. Raises QueryError."""
     conn = source_conn(source, settings.rewind, connect_timeout=CONNECT_TIMEOUT, dbname=settings.database)
-    return [(str(location), int(oid)) for location, oid in run_once(conn, _LOCATIONS, timeout=_SECONDS)]
+    return [
+        (str(location), int(oid)) for location, oid in run_once(conn, _LOCATIONS, timeout=settings.limits.source_query)
+    ]
 
 
 class TablespaceCopies:

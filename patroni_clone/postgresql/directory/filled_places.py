@@ -23,6 +23,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...system.threads import Thread
+from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from .directories import empty_directory, forget, linked_directories, renamed, unmounted
 from .sidecar_notes import Note
 
@@ -30,7 +31,6 @@ logger = logging.getLogger(__name__)
 
 _WAL = ("pg_wal", "pg_xlog")
 _PROGRAMS = frozenset(("postgres", "postmaster", "edb-postgres", "pg_basebackup"))
-_DISK_SECONDS = 5.0
 _HALF = "half-a-copy."  # before the name of a directory
 ASIDE = ".failed"  # after the name of a directory for WAL
 
@@ -150,12 +150,12 @@ def missing_places(data_dir: str) -> str:
     return unmounted(data_dir)
 
 
-def user_of(path: str, programs: Collection[str] = ()) -> str:
+def user_of(path: str, programs: Collection[str] = (), limits: TimeLimits = DEFAULT_LIMITS) -> str:
     """The data directory of a server here, or of a copy that is being made, that has its WAL or a tablespace there; ''
     if there is none. One whose disk does not answer may be it."""
     place = os.path.realpath(path)
     for data_dir in _served(programs):
-        links = _links(data_dir)
+        links = _links(data_dir, limits.foreign_directory)
         if links is None or place in links:
             return data_dir
     return ""
@@ -171,7 +171,7 @@ def _served(programs: Collection[str]) -> Collection[str]:
     return sorted(found)
 
 
-def _links(data_dir: str) -> Collection[str] | None:
+def _links(data_dir: str, timeout: float) -> Collection[str] | None:
     """Where its WAL and its tablespaces are; None if its disk does not answer. It may be on a file system that hangs,
     which is no matter of ours: so a thread looks."""
     found, looked = set[str](), Event()
@@ -186,7 +186,7 @@ def _links(data_dir: str) -> Collection[str] | None:
         Thread(target=look, name="places of a server").start()
     except RuntimeError:  # no thread to be had
         return None
-    return found if looked.wait(_DISK_SECONDS) else None
+    return found if looked.wait(timeout) else None
 
 
 def _filled(path: str, record: _Record, before: tuple[int, int | None] | None, programs: Collection[str]) -> bool:

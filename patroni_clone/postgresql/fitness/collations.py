@@ -28,7 +28,6 @@ SELECT datname, datcollversion, pg_catalog.pg_database_collation_actual_version(
 LOCALES = """
 SELECT datname, datcollate, datctype FROM pg_catalog.pg_database WHERE datallowconn AND datcollate <> '' ORDER BY 1
 """
-RECHECK_SECONDS = 60.0  # REFRESH COLLATION VERSION on the primary changes the result on every standby
 _SHOWN = 3
 
 
@@ -51,7 +50,7 @@ class CollationCheck:
 
     def mismatch(self, *, standby: bool) -> bool:
         """Return the last result, and on a standby start the next check if it is due."""
-        if standby and time.monotonic() >= self._checked_at + RECHECK_SECONDS:
+        if standby and time.monotonic() >= self._checked_at + self._runtime.settings.limits.collation_interval:
             self._checked_at = time.monotonic()
             with suppress(RuntimeError):  # no thread is available
                 Thread(target=self._check_versions, args=(standby,), name="rest session").start()

@@ -35,11 +35,11 @@ from .commit import WalProgress, commit
 from .connect import ConnectProver, waits
 from .disk import DiskAnswer, DiskProver
 from .signs import Children, Writes
-from .trial import LATE_SECONDS, Trial, trouble_of, words
+from .trial import Trial, trouble_of, words
 
 logger = logging.getLogger(__name__)
 
-LEADER_SECONDS, OTHER_SECONDS, DOUBT_SECONDS = 30.0, 60.0, 5.0
+LEADER_SECONDS = 30.0
 SETTLED_SECONDS = 30.0  # of success, until the proofs are as rare as before
 _SILENT_SECONDS = 1.0  # without an answer of the disk: from then on nobody else looks at it
 _CRASH_SECONDS = 0.5  # between two looks whether the server has a new checkpointer
@@ -58,7 +58,9 @@ class Prober:
         self._lock = threading.Lock()
         self._asking = threading.Lock()
         self._watch: Watch | None = None
-        self._trials = {proof: Trial() for proof in (Proof.COMMIT, *DISKS, Proof.CONNECT)}
+        self._trials = {
+            proof: Trial(lambda: runtime.settings.limits) for proof in (Proof.COMMIT, *DISKS, Proof.CONNECT)
+        }
         self._disks = {Proof.DATA: DiskProver(runtime.settings.data_dir, watch_space=True)}
         self._answers: dict[Proof, DiskAnswer] = {}
         self._spaces = DiskProver(runtime.settings.data_dir)  # apart: a tablespace that hangs proves nothing
@@ -281,7 +283,7 @@ class Prober:
                 trial.goes_on(now)
                 busy = True
             elif proof in DISKS and self._takes_wal(proof, trial.silent_since):
-                trial.goes_on(now - LATE_SECONDS)  # it is late all the same
+                trial.goes_on(now - self._runtime.settings.limits.probe_late)  # it is late all the same
             elif proof is Proof.COMMIT and self._session is not None:
                 socket = self._session.descriptor  # no message is sent before it is accepted
                 if socket is not None and waits(socket) and self._signs[proof].seen():
@@ -412,27 +414,32 @@ class Prober:
         young = any(t.row_since is not None and now - t.row_since < SETTLED_SECONDS for t in tried)
         unknown = not self._trials[Proof.DATA].known  # the data directory may just be made
         doubt = young or unknown or any(t.trouble is not None for t in tried)
-        period = min(LEADER_SECONDS, self._watch.after / 2) if self._watch.leads else OTHER_SECONDS
+        limits = self._runtime.settings.limits
+        period = min(LEADER_SECONDS, self._watch.after / 2) if self._watch.leads else limits.probe_interval
         times = [now + _CRASH_SECONDS] if self._crashed_at is not None else []
         for proof, prover in tuple(self._disks.items()):
             trial, looking = self._trials[proof], prover.looking_since
             silent = looking is not None and now >= looking + _SILENT_SECONDS
             urgent = silent or prover.became_full or trial.started < self._crash_seen
-            if trial.begun is None and (urgent or trial.due(DOUBT_SECONDS if doubt else period) <= now):
+            if trial.begun is None and (urgent or trial.due(limits.failing_probe_interval if doubt else period) <= now):
                 trial.begin(looking if silent and looking is not None else now)
                 self._signs[proof] = Writes(prover.device)
                 if not prover.begin():
                     trial.skipped(now)
-            times.append(trial.due(DOUBT_SECONDS if doubt else period))
+            times.append(trial.due(limits.failing_probe_interval if doubt else period))
         connect = self._trials[Proof.CONNECT]
         if self._address and self._runtime.state is PgState.RUNNING and not self._stopped:
             full = connect.begun is not None and self._connect.descriptor is None
-            if full or connect.due(DOUBT_SECONDS if doubt else OTHER_SECONDS) <= now:
+            if full or connect.due(limits.failing_probe_interval if doubt else limits.probe_interval) <= now:
                 self._begin_connect(now)
             full = connect.begun is not None and self._connect.descriptor is None
-            times.append(now + _AGAIN_SECONDS if full else connect.due(DOUBT_SECONDS if doubt else OTHER_SECONDS))
+            times.append(
+                now + _AGAIN_SECONDS
+                if full
+                else connect.due(limits.failing_probe_interval if doubt else limits.probe_interval)
+            )
         late = [trial.late_at for trial in self._trials.values()]
-        times += [at if now < at else now + DOUBT_SECONDS for at in late]
+        times += [at if now < at else now + limits.failing_probe_interval for at in late]
         return min(now + _FOREVER, *times)
 
     def _follow_data(self, now: float) -> None:

@@ -1,15 +1,16 @@
-"""What is known of one proof: how a try begins, succeeds, fails, or gets no answer."""
+"""Tracks one health probe: each attempt begins, and then succeeds, fails or gets no answer."""
 
 from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
 from ...domain.health import Tried, Trouble
+from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 
-LATE_SECONDS = 5.0  # a try without an answer counts as failed from then on, until the answer comes
 _TROUBLES = {
     **dict.fromkeys((errno.ENOSPC, errno.EDQUOT), Trouble.NO_ROOM),
     errno.EROFS: Trouble.READ_ONLY,
@@ -18,7 +19,7 @@ _TROUBLES = {
 
 
 def trouble_of(number: int) -> Trouble | None:
-    """What an error says of a disk. None: nothing, as with a directory that is missing or belongs to somebody else."""
+    """Classify an errno as a disk fault. Return None if it is none, such as a missing directory or a denied access."""
     return _TROUBLES.get(number)
 
 
@@ -27,27 +28,28 @@ def words(number: int) -> str:
 
 
 class Trial:
-    """One proof. Times are monotonic seconds. Not thread-safe."""
+    """The history of one probe. Times are monotonic seconds. Not thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, limits: Callable[[], TimeLimits] = lambda: DEFAULT_LIMITS) -> None:
+        self._limits = limits
         self.tried = Tried()
         self.begun: float | None = None
-        """When the running try began; None: none is running."""
+        """When the running attempt began, or None if no attempt is running."""
         self.ended = float("-inf")
-        """When the last one was over."""
+        """When the last attempt ended."""
         self.started = float("-inf")
-        """When the last one began."""
+        """When the last attempt began."""
         self._before = self.tried
-        """What was known then."""
+        """The probe's state when the last attempt began."""
         self.silent_since = 0.0
-        """The beginning of the running try, or the last sign that the answer is only late."""
+        """The start of the running attempt, or the last sign that its answer is merely slow."""
 
     @property
     def known(self) -> bool:
         return self.tried != Tried()
 
     def due(self, period: float) -> float:
-        """When the next try is to begin; infinite while one is running."""
+        """Return when the next attempt is due, or infinity while one is running."""
         return self.ended + period if self.begun is None else float("inf")
 
     def begin(self, now: float) -> None:
@@ -56,11 +58,11 @@ class Trial:
 
     @property
     def late_at(self) -> float:
-        """When the running try is late, or became so; infinite while none is running."""
-        return float("inf") if self.begun is None else self.silent_since + LATE_SECONDS
+        """When the running attempt counts as late, or infinity if none is running."""
+        return float("inf") if self.begun is None else self.silent_since + self._limits().probe_late
 
     def goes_on(self, now: float) -> None:
-        """The running try has no answer yet, but what is tried was seen to work: the silence begins again."""
+        """Restart the timeout of the running attempt, because the probed resource was seen to make progress."""
         self.silent_since, self.tried = now, self._before
         if self.tried.trouble is Trouble.SILENT:
             self.tried = replace(self.tried, failing_since=None, trouble=None, error="")
@@ -71,23 +73,26 @@ class Trial:
         self.tried = Tried(succeeded_at=now, row=old.row + 1, row_since=since)
 
     def failed(self, now: float, trouble: Trouble, error: str = "") -> None:
-        """The running try, or what was found without one, has failed."""
+        """Record the failure of the running attempt, or a fault that was found without an attempt."""
         begun, self.begun, self.ended = self.begun, None, now
         self._fail(now if begun is None else begun, trouble, error)
 
     def skipped(self, now: float) -> None:
-        """No try could be made, which says nothing, however long it took to find that out."""
+        """Record that no attempt could be made. That proves nothing, however long it took to find out."""
         if self.begun is not None:
             self.tried = self._before
         self.begun, self.ended = None, now
 
     def forget(self) -> None:
-        """The proof does not apply."""
+        """Reset the state, because the probe does not apply."""
         self.begun, self.tried = None, Tried()
 
     def look(self, now: float) -> Tried:
-        """What is known now. Without an answer for `LATE_SECONDS`, the running try counts as failed. It may still
-        succeed, so it does not end the row of successes: else a slow disk could never prove itself."""
+        """Return the current state. An attempt without an answer counts as failed after `TimeLimits.probe_late`.
+
+        It may still succeed, so it does not end the run of successes. Otherwise a slow disk could never count as
+        healthy.
+        """
         if now >= self.late_at:
             old = self.tried
             self._fail(self.silent_since, Trouble.SILENT, "")

@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 _READY = re.compile(r"^([0-9A-F]{24}(?:\.partial)?|[0-9A-F]{8}\.history)\.ready$")
 _SEGMENT = re.compile(r"^[0-9A-F]{24}$")
-_SECONDS, _QUICK_SECONDS = 120.0, 5.0  # for one segment, and for a refusal
+_QUICK_SECONDS = 5.0  # a reachable archive refuses or returns a file within this time
 _SPARE_BYTES = 64 << 20  # for the server, and for the notes of a rewind
 _OLDEST_SEGMENT = "000000010000000000000001"
 _PRIMARY = ("in production", "shutting down", "shut down", "in crash recovery")  # by pg_control
@@ -74,8 +74,8 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, seconds: fl
         if time.monotonic() >= until:
             logger.warning("%d WAL segments have to wait: the archive is slow", len(segments) - number)
             return
-        end = time.monotonic() + min(_QUICK_SECONDS, _SECONDS)
-        if not _archive(command, settings, segment, commands, _SECONDS):
+        end = time.monotonic() + min(_QUICK_SECONDS, settings.limits.archive_command)
+        if not _archive(command, settings, segment, commands, settings.limits.archive_command):
             known = time.monotonic() < end and _is_archived(settings, segment, commands)
             if not known:
                 if time.monotonic() >= end:
@@ -139,7 +139,7 @@ def fetches(settings: PgSettings, name: str, commands: Commands, fits: Callable[
 def hand_over(settings: PgSettings, name: str, commands: Commands) -> bool:
     """Have archive_command take a file of the WAL directory; trouble is logged."""
     command = _command(settings)
-    return bool(command) and _archive(command, settings, name, commands, _SECONDS)
+    return bool(command) and _archive(command, settings, name, commands, settings.limits.archive_command)
 
 
 def all_segments(directory: str) -> list[str]:

@@ -32,7 +32,6 @@ from . import archive
 logger = logging.getLogger(__name__)
 
 _ENOUGH = 3  # files in a row that are there, until all before count as archived: tools send several at once
-_HISTORY_SECONDS = 60.0
 _ROOM = 8  # times the file that is fetched for comparison: the server must not lack it for its own WAL
 _TRIES = 6  # every 5 minutes: the slot of a lost leader holds its WAL for half an hour
 
@@ -98,7 +97,7 @@ def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = 
     newest = newest_segment(directory)
     own = file_name(newest)
     # a standby that found the history of a lost timeline, but not yet this one, would not start
-    if not wait_until(lambda: not (_waits(directory, own) and go_on()), _HISTORY_SECONDS, 0.1):
+    if not wait_until(lambda: not (_waits(directory, own) and go_on()), settings.limits.history_archived, 0.1):
         return [own]
     archive.forget_archived(settings, commands, newest, go_on)
     histories = [file_name(number) for number in range(newest - 1, 1, -1)]

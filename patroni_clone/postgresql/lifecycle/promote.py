@@ -26,7 +26,6 @@ from . import stop
 logger = logging.getLogger(__name__)
 
 _ORDER = "promote"  # the file that the server looks for when it gets SIGUSR1
-_DISK_SECONDS = 5.0  # for an empty file
 _POLL_SECONDS = 0.01  # every writer waits for the promotion
 _WAKE_SECONDS = 0.05  # an idle standby is promoted by then; then twice as long each time
 _STARTUP = re.compile(r"postgres: (?:.*: )?startup\b")
@@ -34,7 +33,6 @@ _SLOT_SYNC = re.compile(r"postgres: (?:.*: )?slotsync worker\b")
 _CONFLICT_SECONDS = 1.0  # between two looks whether queries hold up the replay
 _QUERY_SECONDS = 2.0
 _SCRIPT_SECONDS = 3600.0  # for pre_promote, which may rightly take long: then another member tries it
-_RESTORE_SECONDS = 30.0  # for one file from the archive: that may have been on the machine which is lost
 _END_QUERIES = """
 SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(session.pid))
   FROM pg_catalog.pg_stat_get_activity(NULL) AS session, pg_catalog.pg_stat_get_activity(NULL) AS startup
@@ -92,7 +90,7 @@ def _order(runtime: Runtime) -> str:
     if postmaster is None or postmaster.single_user or state != "in archive recovery":
         return f"there is no running standby, pg_control says '{state}'"
     try:
-        if not _written(data_dir):
+        if not _written(data_dir, runtime.settings.limits.promote_file):
             return "the disk of its data directory does not answer"
         postmaster.signal(signal.SIGUSR1)
     except (OSError, RuntimeError) as error:
@@ -101,7 +99,7 @@ def _order(runtime: Runtime) -> str:
     return ""
 
 
-def _written(data_dir: str) -> bool:
+def _written(data_dir: str, timeout: float) -> bool:
     """Make the file of the order, on a thread of its own: on a disk that hangs this never ends, and the loop would
     renew the lock for a server that is not promoted. Raises OSError."""
     made, given_up, errors = Event(), Event(), list[OSError]()
@@ -116,7 +114,7 @@ def _written(data_dir: str) -> bool:
             withdraw(data_dir)
 
     Thread(target=make, name="order").start()
-    if not made.wait(_DISK_SECONDS):
+    if not made.wait(timeout):
         given_up.set()
         if made.is_set():
             withdraw(data_dir)
@@ -186,16 +184,17 @@ def _end_restore(runtime: Runtime, postmaster: Postmaster) -> None:
     primary, and has no limit for that. It ends with the command, and starts again without an archive."""
     if "recovery_end_command" in {str(name).lower() for name in runtime.settings.recovery_conf}:
         return  # that runs in the same place, and may take long
+    timeout = runtime.settings.limits.restore_command
     for child in postmaster.children():
         with contextlib.suppress(psutil.Error, IndexError):
             if not _STARTUP.match(child.cmdline()[0]):
                 continue
-            hanging = [p for p in child.children() if time.time() - p.create_time() >= _RESTORE_SECONDS]
+            hanging = [p for p in child.children() if time.time() - p.create_time() >= timeout]
             if hanging:
                 logger.error(
                     "restore_command has not ended for %d seconds, and holds up the promotion: it is killed, and the "
                     "server starts again without the archive",
-                    _RESTORE_SECONDS,
+                    timeout,
                 )
                 runtime.without_archive = True
                 kill_all([*hanging, *(below for p in hanging for below in p.children(recursive=True))])

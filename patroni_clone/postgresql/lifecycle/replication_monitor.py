@@ -35,9 +35,6 @@ SOON_SECONDS, SOON_FOR = 0.1, 2.0  # a crashed primary is back in a moment, and 
 SILENT_SECONDS = 4.0  # without a message, of an upstream that has published more WAL than has arrived
 UNACKNOWLEDGED = 5  # retransmission timeouts in a row: 0.2 + 0.4 + 0.8 + 1.6 + 3.2 = 6.2 seconds
 PATIENCE, MOST_PATIENCE = 0.3, 5.0  # between two attempts to wake a standby; PostgreSQL's own interval is 5 seconds
-STEADY_SECONDS = 5.0  # a walreceiver that has heard nothing and ends sooner was refused, whatever was displayed
-TELL_SECONDS = 10.0  # between two reports that the standby streams again
-_ANSWER_SECONDS = 2.0  # of the local server and its upstream; the next look comes in a second
 _STATEMENT = (
     "SELECT (SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'walreceiver'), "
     "COALESCE(status IN ('streaming', 'waiting'), false), "
@@ -157,7 +154,11 @@ class Lifeline:
                         self._forget()
                         self._lost, self._behind = True, False
                         self._soon_until = time.monotonic() + SOON_FOR
-                        if self._accepted or time.monotonic() >= self._received_since + STEADY_SECONDS:
+                        if (
+                            self._accepted
+                            or time.monotonic()
+                            >= self._received_since + self._runtime.settings.limits.steady_walreceiver
+                        ):
                             self._patience, self._wake_at, self._tell_at = PATIENCE, 0.0, 0.0
                 continue  # a takeover may need the processor now
             try:
@@ -200,7 +201,7 @@ class Lifeline:
         """A diverged standby seems to stream again and again, and each report costs a cycle of the loop."""
         now = time.monotonic()
         if now >= self._tell_at:
-            self._tell_at = now + TELL_SECONDS
+            self._tell_at = now + self._runtime.settings.limits.stream_report_interval
             self._on_stream()
 
     def _ask(self) -> Receiving | None:
@@ -208,7 +209,9 @@ class Lifeline:
         if self._runtime.postmaster() is None or self._runtime.major < 120000:
             return None
         try:
-            found = Receiving(*self._session.query(_STATEMENT, timeout=_ANSWER_SECONDS)[0])
+            found = Receiving(
+                *self._session.query(_STATEMENT, timeout=self._runtime.settings.limits.replication_query)[0]
+            )
         except QueryError as error:
             logger.debug("The standby does not answer: %s", error)
             return None
@@ -243,7 +246,11 @@ class Lifeline:
             return False
         conn = {key: value for key, value in conn.items() if key not in ("dbname", "application_name")}
         try:
-            run_once({**conn, "replication": "true"}, "IDENTIFY_SYSTEM", timeout=_ANSWER_SECONDS)
+            run_once(
+                {**conn, "replication": "true"},
+                "IDENTIFY_SYSTEM",
+                timeout=self._runtime.settings.limits.replication_query,
+            )
         except QueryError as error:
             logger.debug("The upstream does not answer: %s", error)
             return False

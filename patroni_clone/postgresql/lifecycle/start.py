@@ -38,7 +38,6 @@ logger = logging.getLogger(__name__)
 _POLL_SECONDS = 0.015  # clients wait for this server
 _PROBE_EVERY = 0.25  # pg_isready is a process: ten times the cost of reading the pid file
 _LOG_LINES = 5
-_COLLECTOR_SECONDS = 0.5  # the logging collector writes the last lines after the postmaster has ended
 _STANDBY_STATES = ("in archive recovery", "shut down in recovery", "")
 _FAILURE_WORDS = ("FATAL", "PANIC", "ERROR")
 
@@ -98,7 +97,7 @@ class Starter:
             raise ConfigError(rewind_marker.refusal(settings.data_dir))
         if upgrading(settings.data_dir):
             raise ConfigError("an upgrade to another major version is in progress, or is being undone")
-        if problem := orphans.end_orphans(settings.data_dir):
+        if problem := orphans.end_orphans(settings.data_dir, settings.limits):
             raise ConfigError(problem)
         end_backends(settings.data_dir)
         remove_unusable_pid_file(settings.data_dir)
@@ -245,7 +244,7 @@ class Starter:
         reasons = self._server_log()
         if not reasons and parse_bool(self.configuration.written.get("logging_collector")):
             # the collector may write the last lines after the server's end
-            wait_until(lambda: bool(self._server_log()), _COLLECTOR_SECONDS)
+            wait_until(lambda: bool(self._server_log()), settings.limits.log_collector)
             reasons = self._server_log()
         if not reasons:
             # all checks of a start, without one; not to be run as a server, so it touches nothing

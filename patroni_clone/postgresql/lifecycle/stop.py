@@ -24,6 +24,7 @@ from ..server.connection import QueryError, run_once
 from ..server.postmaster import Postmaster
 from ..server.runtime import Runtime
 from ..server.settings import as_reported
+from ..server.time_limits import TimeLimits
 
 logger = logging.getLogger(__name__)
 
@@ -33,9 +34,6 @@ _BACKENDS_EVERY = 0.05  # listing the server's processes takes 1 ms for each hun
 _CLIENTS_EVERY = 1.0  # the same while nobody waits for their end
 _END_SECONDS = 1.0  # that a killed process needs, unless it waits for a disk
 _BUSY_SECONDS = 5.0
-_REPORT_EVERY = 10.0  # log lines of a long stop
-_CONSUMER_SECONDS = 15.0  # for clients of logical decoding to confirm the last changes; nobody can write meanwhile
-_ARCHIVER_SECONDS = 15.0  # for the archiver, and for receivers of the last checkpoint, before a restart goes on
 _QUESTION_SECONDS = 1.0
 _QUIT_SECONDS = 5.0  # that an immediate shutdown may take before the server is killed
 
@@ -107,12 +105,16 @@ class Stopping:
     """Replaces `timeout` while only the shutdown checkpoint is left to do."""
     _spared: bool = field(default=False, init=False)
 
+    @property
+    def _limits(self) -> TimeLimits:
+        return self.runtime.settings.limits
+
     def wait(self) -> bool:
         """Wait for the postmaster's end. After `timeout` order an immediate shutdown, some seconds later kill it: a
         former leader that still runs takes writes that get lost."""
         quit_at = self.began if self.mode is StopMode.IMMEDIATE else None
         patience = _QUIT_SECONDS if self.timeout is None else min(self.timeout, _QUIT_SECONDS)
-        next_look, next_report = self.began + _BACKENDS_EVERY, self.began + _REPORT_EVERY
+        next_look, next_report = self.began + _BACKENDS_EVERY, self.began + self._limits.stop_report_interval
         next_doubt, idle = self.began + 1.0, 0
         while not self.postmaster.wait(_POLL_SECONDS):
             now = time.monotonic()
@@ -123,7 +125,7 @@ class Stopping:
                 next_look = now + (_BACKENDS_EVERY if self.on_safe else _CLIENTS_EVERY) if left else float("inf")
                 if not left:
                     self._tell_safe()
-            if self.consumers and now - self.began >= _CONSUMER_SECONDS:
+            if self.consumers and now - self.began >= self._limits.logical_consumers:
                 self._end_consumers()
             if quit_at is None and now >= next_doubt:
                 next_doubt, idle = now + 1.0, idle + 1 if self._forgotten() else 0
@@ -136,7 +138,7 @@ class Stopping:
                 logger.warning("PostgreSQL does not finish its shutdown; stopping it immediately")
                 self._quit()
             if now >= next_report:
-                next_report = now + _REPORT_EVERY
+                next_report = now + self._limits.stop_report_interval
                 self._report(now)
             if quit_at is None:
                 if self.timeout is not None and now - self.began > self.timeout and not self._checkpointing(now):
@@ -186,7 +188,7 @@ class Stopping:
             logger.warning(
                 "The server is shut down, but its archiver or a receiver of WAL has not finished for %g seconds: it is "
                 "told to end, as the server starts again. That archives the rest",
-                _ARCHIVER_SECONDS,
+                self._limits.archiver_exit,
             )
         for child in self.postmaster.children():
             with contextlib.suppress(psutil.Error, IndexError):
@@ -207,7 +209,7 @@ class Stopping:
         if self.complete_since is None:
             state = controldata.read_head(self.runtime.settings.data_dir).state
             self.complete_since = now if state in (_COMPLETE, _COMPLETE_STANDBY) else None
-        return self.complete_since is not None and now - self.complete_since >= _ARCHIVER_SECONDS
+        return self.complete_since is not None and now - self.complete_since >= self._limits.archiver_exit
 
     def _end_consumers(self) -> None:
         """PostgreSQL shuts down only when each client of logical decoding has confirmed all changes. It sets no
@@ -218,7 +220,7 @@ class Stopping:
                 logger.warning(
                     "A client of logical decoding has not confirmed the last changes for %g seconds, and holds up the "
                     "shutdown: its connection is ended (pid %d)",
-                    *(_CONSUMER_SECONDS, child.pid),
+                    *(self._limits.logical_consumers, child.pid),
                 )
                 with contextlib.suppress(psutil.Error):
                     child.terminate()
@@ -400,7 +402,7 @@ def stop(
     stopping = Stopping(
         runtime, postmaster, mode, timeout, on_shutdown, on_safe, restarting, checkpoint_timeout=checkpoint_timeout
     )
-    if mode is StopMode.FAST and (timeout is None or timeout > _CONSUMER_SECONDS):
+    if mode is StopMode.FAST and (timeout is None or timeout > runtime.settings.limits.logical_consumers):
         stopping.consumers = _consumers(runtime)  # in less time nobody waits for them, nor for this answer
     try:
         if postmaster.single_user:

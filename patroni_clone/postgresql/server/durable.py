@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import stat
@@ -70,8 +71,6 @@ def _failed(error: OSError) -> NoReturn:
 def flush_disks(places: Iterable[str]) -> None:
     """Flush the whole file systems of these directories. After thousands of new files that takes a moment, while one
     file after the other takes a minute; `make_durable` then finds little to do. Raises OSError."""
-    import ctypes  # 0.4 MB, for the beginning of a member alone
-
     syncfs = getattr(ctypes.CDLL(None, use_errno=True), "syncfs", None)
     for place in {os.stat(place).st_dev: place for place in places}.values():
         descriptor = os.open(place, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

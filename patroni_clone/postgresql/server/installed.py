@@ -12,11 +12,12 @@ from collections.abc import Callable
 
 from ...system.threads import Thread
 from .controldata import parse_version, run_tool
+from .time_limits import DEFAULT_LIMITS, TimeLimits
 
 logger = logging.getLogger(__name__)
 
-OFTEN_SECONDS, SELDOM_SECONDS = 1.0, 60.0
-"""How old the answer may be for a client that asks for it, and for the loop: each look takes a new thread."""
+SELDOM_SECONDS = 60.0
+"""The maximum age of the version that the loop sees, because each check needs a new thread."""
 PATIENCE_SECONDS = 0.5
 """How long a client waits for a new answer: other members ask for the same document before an election."""
 
@@ -27,9 +28,10 @@ class InstalledVersion:
     A thread of its own looks at the file: its disk may hang, and neither the loop nor the REST API may wait for that.
     """
 
-    def __init__(self, program: Callable[[], str]) -> None:
+    def __init__(self, program: Callable[[], str], limits: TimeLimits = DEFAULT_LIMITS) -> None:
         """`program`: the path of `postgres`, or its name if PATH is to be searched."""
         self._program = program
+        self._limits = limits
         self._lock = threading.Lock()
         self._looked = threading.Event()
         self._looked.set()
@@ -45,7 +47,7 @@ class InstalledVersion:
 
     def now(self) -> int:
         """The same, after a new look if that is quick."""
-        self._look(OFTEN_SECONDS)
+        self._look(self._limits.installed_version_age)
         self._looked.wait(max(0.0, self._began + PATIENCE_SECONDS - time.monotonic()))
         return self._version
 

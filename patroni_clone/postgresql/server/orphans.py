@@ -13,8 +13,8 @@ import signal
 
 from msgspec import Struct
 
-from .commands import TERM_SECONDS
 from .postmaster import Postmaster, read_pid_file
+from .time_limits import DEFAULT_LIMITS, TimeLimits
 
 logger = logging.getLogger(__name__)
 
@@ -78,7 +78,7 @@ def _parent(pid: int) -> int:
         return -1
 
 
-def end_orphans(data_dir: str) -> str:
+def end_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
     """End what earlier daemons have left at work; why the data directory still is not ours alone, '' when it is."""
     found = workers(data_dir)
     mine = (os.getpid(), _started(os.getpid()))
@@ -96,7 +96,7 @@ def end_orphans(data_dir: str) -> str:
             "Terminating %s (pid %d): it still works on %s, but the daemon that started it (pid %d) is gone",
             *(orphan.name, orphan.pid, data_dir, orphan.daemon[0]),
         )
-    for number, seconds in ((signal.SIGTERM, TERM_SECONDS), (signal.SIGKILL, _KILL_SECONDS)):
+    for number, seconds in ((signal.SIGTERM, limits.orphan_exit), (signal.SIGKILL, _KILL_SECONDS)):
         for held in [_held(orphan, data_dir) for orphan in orphans]:
             if held:
                 with contextlib.suppress(ProcessLookupError, PermissionError):

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 from ...domain.model import Progress
+from .time_limits import DEFAULT_LIMITS, TimeLimits
 
 logger = logging.getLogger(__name__)
 
@@ -23,14 +24,17 @@ _PHASES = (
     ("need to copy", "copying"),
     ("creating backup label", "writing pg_control"),
 )
-_EVERY_SECONDS, _EVERY_PERCENT = 10.0, 10
+_EVERY_PERCENT = 10
 
 
 class ProgressReader:
     """Reads a tool's output lines (C locale) and publishes the progress."""
 
-    def __init__(self, what: str, publish: Callable[[Progress | None], None]) -> None:
+    def __init__(
+        self, what: str, publish: Callable[[Progress | None], None], limits: TimeLimits = DEFAULT_LIMITS
+    ) -> None:
         self._publish = publish
+        self._limits = limits
         self._now = Progress(what, "starting")
         self._logged, self._logged_at = -_EVERY_PERCENT, 0.0
         publish(self._now)
@@ -52,7 +56,7 @@ class ProgressReader:
 
     def _log_sometimes(self) -> None:
         percent, now = self._now.percent or 0, time.monotonic()
-        soon = percent - self._logged < _EVERY_PERCENT and now < self._logged_at + _EVERY_SECONDS
+        soon = percent - self._logged < _EVERY_PERCENT and now < self._logged_at + self._limits.progress_interval
         if percent == self._logged or (soon and percent < 100):
             return
         self._logged, self._logged_at = percent, now

@@ -258,4 +258,4 @@ class Runtime:
     @property
     def query_seconds(self) -> float:
         """Budget of one question to the local server."""
-        return self.settings.timing.retry_timeout / 2
+        return self.settings.limits.local_query or self.settings.timing.retry_timeout / 2

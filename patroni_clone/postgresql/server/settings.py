@@ -12,6 +12,7 @@ from ...domain.dynamic import Dynamic
 from ...domain.timing import Timing
 from ...domain.values import computed_once, is_true, join_host_port, parse_int, split_host_port
 from ...system import programs
+from .time_limits import DEFAULT_LIMITS, TimeLimits
 
 _EMPTY: Mapping[str, Any] = MappingProxyType({})
 _TLS_KEYS = (
@@ -24,7 +25,6 @@ _ANY_ADDRESS = frozenset(("*", "localhost", "0.0.0.0", "127.0.0.1"))
 UNTRACKED = "-c pg_stat_statements.track=none"
 # A hot standby refuses each statement of a session that is serializable by default, and a login takes the default.
 PLAIN = "-c default_transaction_isolation=read\\ committed -c default_transaction_read_only=off"
-_SESSION_OPTIONS = f"-c statement_timeout=2000 {PLAIN}"
 _TIMEOUTS = {
     "idle_in_transaction_session_timeout": 90600,
     "idle_session_timeout": 140000,
@@ -103,9 +103,12 @@ class PgSettings:
     superuser: Credentials
     replication: Credentials
     rewind: Credentials
+    limits: TimeLimits = field(default=DEFAULT_LIMITS, repr=False)
 
     @classmethod
-    def read(cls, config: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing) -> PgSettings:
+    def read(
+        cls, config: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing, limits: TimeLimits = DEFAULT_LIMITS
+    ) -> PgSettings:
         """The settings of a merged configuration (scope, name, bootstrap, postgresql) and the raw dynamic one.
 
         Raises ValueError with a sentence that names the key at fault.
@@ -146,6 +149,7 @@ class PgSettings:
             superuser=superuser,
             replication=replication,
             rewind=rewind if rewind.username else superuser,
+            limits=limits,
         )
 
     # -- places
@@ -248,7 +252,7 @@ class PgSettings:
             **self.superuser.conn_kwargs(),
             "connect_timeout": CONNECT_TIMEOUT,
             "fallback_application_name": APPLICATION,
-            "options": f"{_SESSION_OPTIONS} -c search_path=pg_catalog {UNTRACKED}",
+            "options": f"{self._session_options} -c search_path=pg_catalog {UNTRACKED}",
         }
 
     def local_replication_kwargs(self, address: PgSettings | None = None, port: int | None = None) -> dict[str, Any]:
@@ -260,8 +264,12 @@ class PgSettings:
             "replication": "1",
             "connect_timeout": CONNECT_TIMEOUT,
             "fallback_application_name": APPLICATION,
-            "options": _SESSION_OPTIONS,
+            "options": self._session_options,
         }
+
+    @property
+    def _session_options(self) -> str:
+        return f"-c statement_timeout={round(self.limits.statement * 1000)} {PLAIN}"
 
     def _local_address(self, by_socket: bool, port: int | None) -> dict[str, Any]:
         host = self.socket_host() if by_socket else None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from functools import lru_cache
 from types import MappingProxyType
 from typing import Any
 
@@ -100,7 +99,6 @@ _NOT_PUBLISHED = {
 }
 
 
-@lru_cache(maxsize=8)
 def monitoring_statement(major: int, *, published: bool = False) -> str:
     """One row with all fields of `ServerSnapshot`, on primaries and standbys alike. `major`: 150000 for 15.
     `published`: only those that GET /patroni shows, in two thirds of the time."""
@@ -228,15 +226,11 @@ class StatusRow(Struct, frozen=True):
         )
 
 
-@lru_cache(maxsize=4)
 def _rows(text: str | None) -> list[dict[str, Any]]:
-    """Read once in each cycle, though several parts of it ask."""
     return json.loads(text) if text else []
 
 
-@lru_cache(maxsize=1)
 def _slot_infos(text: str) -> Mapping[str, SlotInfo]:
-    """In a cluster at rest they are the same again and again."""
     return MappingProxyType({row["name"]: SlotInfo(**row) for row in _rows(text)})
 
 

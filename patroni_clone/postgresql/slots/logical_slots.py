@@ -40,10 +40,8 @@ from .slot_copy import LeaderSlot, leader_slots, place, places_left, prepare, wa
 
 logger = logging.getLogger(__name__)
 
-_FAILOVER_SECONDS = 30.0  # between two looks whether the leader's slots have got `failover`
 _APPLICATION = "Patroni slots"
 _HALT_SECONDS = 2.0  # a promotion waits no longer for the end of a statement that moves a slot
-_REPLAY_SECONDS = 10.0  # for this standby to replay what the leader's client has confirmed already
 # a statement that moves a slot reads all WAL in between, and has achieved nothing if it is ended early
 _STRIDE, _STRIDE_SECONDS = 1 << 30, 600
 _GONE = ("58P01", "55000")  # undefined_file: the WAL is not there; object_not_in_prerequisite_state: invalidated
@@ -202,7 +200,7 @@ class LogicalSlots:
             absent = {name for name in absent if plan.logical[name].get("lsn") is not None}
             uncertain = (found.present - found.safe) | found.broken | absent
             if snapshot.server_version >= 170000 and time.monotonic() >= self._look_at:
-                self._look_at = time.monotonic() + _FAILOVER_SECONDS
+                self._look_at = time.monotonic() + self._runtime.settings.limits.slot_failover_interval
                 uncertain |= found.present  # the client may have turned on `failover` for its slot
             uncertain = {n for n in uncertain if n not in snapshot.slots or not snapshot.slots[n].failover}
             if uncertain and plan.leader is not None and not self._halted:
@@ -348,7 +346,7 @@ class LogicalSlots:
             except QueryError:
                 return False
 
-        if wait_until(lambda: task.cancelled or reached(), _REPLAY_SECONDS, 0.2):
+        if wait_until(lambda: task.cancelled or reached(), self._runtime.settings.limits.slot_replay, 0.2):
             return not task.cancelled
         logger.info("Logical slots are not copied yet: this standby has not replayed up to %s", format_lsn(lsn))
         return False

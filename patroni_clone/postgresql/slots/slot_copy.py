@@ -22,7 +22,6 @@ from ..server.controldata import major_version, wal_dir
 from ..server.permissions import directory_mode, file_mode, fsync_directory, write_atomically
 from ..server.settings import APPLICATION, CONNECT_TIMEOUT, PgSettings
 
-_SECONDS = 10.0  # a slot's file has up to some hundred kB, over a slow network
 _QUERY = (
     "SELECT s.slot_name, s.slot_type, d.datname, s.plugin::text, s.catalog_xmin::text::bigint,"
     " pg_catalog.pg_wal_lsn_diff(s.restart_lsn, '0/0')::bigint,"
@@ -72,8 +71,8 @@ def leader_slots(
     }
     sql = _QUERY.format(failover="s.failover" if major >= 170000 else "false", state=_STATE if states else "NULL")
     wanted = list(names)
-    rows = run_once(conn, sql, (wanted,), timeout=_SECONDS)
-    if not rows and run_once(conn, "SELECT pg_catalog.pg_is_in_recovery()", timeout=_SECONDS)[0][0]:
+    rows = run_once(conn, sql, (wanted,), timeout=settings.limits.slot_query)
+    if not rows and run_once(conn, "SELECT pg_catalog.pg_is_in_recovery()", timeout=settings.limits.slot_query)[0][0]:
         raise Unreachable("it is no primary")
     found = (LeaderSlot(*row) for row in rows)
     return {s.name: replace(s, state=None if s.state is None else bytes(s.state)) for s in found}

@@ -1,0 +1,436 @@
+"""The server's configuration: writes its files, and applies changes to a running server."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from ...domain.model import ControlData, PgState
+from ..server.connection import Connection, QueryError
+from ..server.permissions import directory_mode, inside
+from ..server.postmaster import wait_until
+from ..server.runtime import Runtime
+from ..server.settings import APPLICATION
+from . import next_start, parameters, recovery
+from .configfiles import HBA_QUERY, HEADER, NEVER_CONF, ConfigError, ConfigFiles
+from .data_needs import raised_for_data
+from .guc import SETTINGS_QUERY, GucCheck, SettingRow
+from .unapplied import FILE_ERRORS_QUERY, UnappliedParameters
+from .users_file import UsersFile
+
+logger = logging.getLogger(__name__)
+
+_LOAD_TIME = "SELECT pg_catalog.pg_conf_load_time()"
+_READ_BACK = (
+    "SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings"
+    " WHERE source IN ('command line', 'environment variable') OR sourcefile = %s OR name = ANY(%s)"
+)
+_PER_MEMBER = frozenset(("listen_addresses", "port", "cluster_name"))
+
+
+class Configuration:
+    """Writes the server's files and remembers their content. Thread-safe.
+
+    During a custom bootstrap `trusting` lets this host in without passwords, and `keep_recovery` leaves the recovery
+    settings of the restore tool alone. `place_of` tells where the user has set a parameter.
+    """
+
+    def __init__(self, runtime: Runtime, place_of: Callable[[str], str] = lambda _: "") -> None:
+        self.runtime = runtime
+        self._unapplied = UnappliedParameters(runtime.remarks, place_of)
+        self._lock = threading.RLock()
+        self.files = ConfigFiles(runtime.settings)
+        self._check, self._recovery_check = self._new_check(), self._new_check()
+        self._users_file = UsersFile(runtime.settings, self.files.base, self._check)
+        self.written: dict[str, str] = {}
+        self.outdated = False
+        self.recovery: dict[str, str] | None = None
+        self._rejected_recovery: dict[str, str] = {}
+        self.synchronous_standby_names: str | None = None
+        self.hot_standby_feedback = False
+        self.hot_standby = True
+        self.trusting = False
+        self.keep_recovery = False
+
+    def settings_changed(self) -> None:
+        """New settings are in force for everything written from now on; `outdated` until the server has them."""
+        self.outdated = True
+        self.files = ConfigFiles(self.runtime.settings)
+        self._check, self._recovery_check = self._new_check(), self._new_check()
+        self._users_file = UsersFile(self.runtime.settings, self.files.base, self._check)
+
+    def _new_check(self) -> GucCheck:
+        settings = self.runtime.settings
+        return GucCheck(settings.program("postgres"), self._unapplied.corrected, settings.limits)
+
+    def wanted(self) -> dict[str, str]:
+        """The parameters the server ought to have, checked by its own program."""
+        configured, settings = self._every(), self.runtime.settings
+        accepted = self._check.accepted(configured, parameters.COMMAND_LINE)
+        usable = self._check.connectable(accepted, settings.data_dir, settings.postgresql_conf)
+        self._unapplied.checked("parameters", configured, usable)
+        return usable
+
+    def _every(self) -> dict[str, str]:
+        return parameters.server_parameters(
+            self.runtime.settings,
+            self.runtime.major,
+            role=self.runtime.config_role,
+            synchronous_standby_names=self.synchronous_standby_names,
+            hot_standby_feedback=self.hot_standby_feedback,
+            hot_standby=self.hot_standby,
+        )
+
+    def adopt_standby_names(self, text: str) -> None:
+        """Take over the standby names that an earlier daemon has set on a running server. The same value in the user's
+        configuration stays the user's."""
+        self.synchronous_standby_names = None
+        if text and text != self._every().get("synchronous_standby_names"):
+            self.synchronous_standby_names = text
+
+    def write(self, wanted: Mapping[str, str]) -> None:
+        """postgresql.conf. Raises ConfigError."""
+        with self._lock:
+            self.files.prepare()
+            self.files.write_postgresql_conf(
+                wanted,
+                self._accepted_recovery(),
+                self.runtime.major,
+                strip_auto=not self.keep_recovery,
+                own_hba=self.trusting,
+                included=self._users_file.stand_in(wanted),
+            )
+            self.written = dict(wanted)
+            self.runtime.remarks.put("upstream")
+            self.runtime.remarks.put("included file", self._users_file.remark)
+
+    def save_copies(self) -> None:
+        """Of the files with which the server has started."""
+        self.files.save_backups(but=self.files.base if self._users_file.broken else "")
+        self._users_file.save_copy()
+
+    def _accepted_recovery(self) -> Mapping[str, str] | None:
+        """The recovery settings without those that would keep a standby from starting. A custom bootstrap gets all: a
+        restore must rather fail than end at another point."""
+        if not self.recovery or self.trusting or self.runtime.major < 120000:
+            self.runtime.remarks.put("recovery parameters")
+            return self.recovery
+        configured = {name: value for name, value in self.recovery.items() if name not in NEVER_CONF}
+        accepted = self._recovery_check.accepted(configured)
+        self._unapplied.checked("recovery parameters", configured, accepted)
+        self._rejected_recovery = {name: value for name, value in configured.items() if name not in accepted}
+        return accepted
+
+    def without_rejected(self, wanted: Mapping[str, str]) -> dict[str, str]:
+        """Return the recovery settings without the values that PostgreSQL has rejected. No reload can apply those."""
+        return {name: value for name, value in wanted.items() if self._rejected_recovery.get(name) != value}
+
+    def write_for_start(self, control: ControlData) -> list[str]:
+        """All files for a server that is about to start; gives the arguments for its command line.
+
+        `control` empty: a primary, which needs no minimums. Raises ConfigError.
+        """
+        wanted = self.wanted()
+        self.runtime.pending_restart = {}
+        if control.labels:
+            wanted, self.runtime.pending_restart = parameters.raised_for_standby(wanted, control, self.runtime.major)
+        wanted, more = raised_for_data(wanted, control, self.runtime.settings, self.runtime.major)
+        self.runtime.pending_restart = {**self.runtime.pending_restart, **more}
+        configured, wanted = (
+            wanted,
+            self._check.startable(wanted, self.runtime.settings.data_dir, parameters.COMMAND_LINE),
+        )
+        self._unapplied.starting(configured, wanted)
+        self._make_directories(wanted)
+        self.write(wanted)
+        if self.runtime.settings.dynamic.synchronous_mode != "off":
+            self._reset_altered_standby_names()  # else commits might wait for nobody until the next cycle
+        if self.trusting:
+            self.files.write_trusting_hba()
+        else:
+            self.files.write_hba(self.runtime.config_role)
+        self.files.write_ident(self.runtime.config_role)
+        self._report_hba()
+        for topic in ("reload", "rejected lines"):
+            self.runtime.remarks.put(topic)
+        self.outdated = False
+        return parameters.command_line(wanted)
+
+    def _make_directories(self, wanted: Mapping[str, str]) -> None:
+        settings = self.runtime.settings
+        named = {name.lower(): value for name, value in wanted.items()}
+        paths = [d.strip().strip('"') for d in named.get("unix_socket_directories", "").split(",")]
+        paths = [os.path.join(settings.data_dir, d) for d in (*paths, named.get("stats_temp_directory", "")) if d]
+        if not settings.krbsrvname:
+            paths.append(os.path.dirname(settings.pgpass))
+        for path in paths:
+            if path.startswith("@") or os.path.isdir(path):
+                continue
+            mode = directory_mode(settings.data_dir) if inside(path, settings.data_dir) else 0o777
+            try:
+                os.makedirs(path, mode)
+            except OSError as error:
+                raise ConfigError(f"the directory {path} cannot be made: {error.strerror}") from None
+
+    # -- a running server
+
+    def reload_server(self, *, announce: bool = True) -> bool:
+        """Make the running server read its files, and wait until it has; fires on_reload (`announce`)."""
+        postmaster = self.runtime.postmaster()
+        if postmaster is None:
+            return False
+        before = self._load_time()
+        try:
+            postmaster.signal(signal.SIGHUP)
+        except OSError as error:
+            logger.error("PostgreSQL could not be signalled to reload its configuration: %s", error)
+            return False
+        if announce:
+            self.runtime.fire("on_reload")
+        if before is not None:
+            wait_until(lambda: self._load_time() != before, self.runtime.settings.limits.reload, 0.02)
+        return True
+
+    def _load_time(self) -> Any:
+        try:
+            return self.runtime.heartbeat.query(_LOAD_TIME, timeout=self.runtime.query_seconds)[0][0]
+        except QueryError:
+            return None
+
+    def apply(self, *, force: bool = False) -> None:
+        """Apply the wanted configuration to the running server, without a restart.
+
+        `force`: write all files even if nothing seems to have changed. Logs what goes wrong; the old files stay then.
+        While the disk hangs that waits.
+        """
+        if self.runtime.disk_silent():
+            self.outdated = True
+            return
+        try:
+            with self._lock:
+                self._apply(force)
+                self.outdated = False
+            self.runtime.remarks.put("reload")
+        except (ConfigError, QueryError) as error:
+            logger.error("The PostgreSQL configuration was not applied: %s", error)
+            self.runtime.remarks.put("reload", f"The PostgreSQL configuration was not applied: {error}")
+        self._report_hba()
+
+    def _report_hba(self, reason: str = "") -> None:
+        """Keep a remark for as long as the configured pg_hba is refused. `reason` is known only at the refusal."""
+        remarks = self.runtime.remarks
+        if not self.files.hba_is_refused(self.runtime.config_role):
+            remarks.put("pg_hba")
+        elif reason or not remarks.get("pg_hba"):
+            reason = reason or "It was refused earlier, because it is invalid or would lock the daemon out"
+            remarks.put(
+                "pg_hba", f"postgresql.pg_hba was not applied, and the previous rules remain in force. {reason}"
+            )
+
+    def _apply(self, force: bool) -> None:
+        began = time.monotonic()
+        try:
+            self._apply_with_answers(force)
+        except QueryError:
+            if time.monotonic() - began > self.runtime.settings.limits.login_refusal or not self._let_in():
+                raise
+            self._apply_with_answers(force)
+
+    def _let_in(self) -> bool:
+        """The lines of pg_hba.conf that are in force may keep this daemon out. Those that are configured now cannot be
+        checked before they let it in; otherwise the former ones come back."""
+        former = self.files.hba_content()
+        if not former or not self.files.write_hba(self.runtime.config_role, again=True):
+            return False
+        self.reload_server(announce=False)
+        if wait_until(lambda: self._load_time() is not None, self.runtime.settings.limits.reload, 0.05):
+            if self.runtime.major < 100000:
+                return True
+            return self._check_hba(former, self.runtime.settings.limits.reload)
+        self.files.put_back_hba(former)
+        self.reload_server(announce=False)
+        return False
+
+    def reconsider_hba(self) -> None:
+        """The lines in force keep this daemon out. If others were refused before, the server may have got another
+        address since, from which these let it in."""
+        if self.runtime.disk_silent() or not self.files.has_refused_hba():
+            return
+        try:
+            with self._lock:
+                self._let_in()
+        except (ConfigError, QueryError) as error:
+            logger.error("The refused lines of pg_hba could not be tried again: %s", error)
+
+    def _apply_with_answers(self, force: bool) -> None:
+        runtime = self.runtime
+        wanted = self.wanted()
+        names = parameters.names_to_ask(wanted, self.written)
+        settings = self._running_values(names)
+        self._unapplied.reconfigured(wanted, settings)
+        found = parameters.changes(settings, wanted, self.written, runtime.settings.postgresql_conf)
+        wanted = {name: value for name, value in wanted.items() if name.lower() not in found.unknown}
+        former = self.files.hba_content(saved=runtime.bootstrapping)
+        changed = new_hba = self._write_checked_hba(former)
+        changed |= self.files.write_ident(runtime.config_role)
+        if found.rewrite or force or not self.files.includes_users_file():
+            self.write(wanted)
+            changed = True
+        if not changed:
+            logger.info("No PostgreSQL configuration items changed, nothing to reload.")
+            return
+        self.reload_server()
+        if new_hba and former:
+            self._stay_admitted(former)
+        self._unapplied.reloaded(runtime.heartbeat.query(FILE_ERRORS_QUERY, timeout=runtime.query_seconds))
+        self._unapplied.reconfigured(wanted, self._running_values(names))
+        waiting = runtime.heartbeat.query(parameters.PENDING_QUERY, timeout=runtime.query_seconds)
+        runtime.pending_restart = parameters.pending_restart(
+            [SettingRow(*row) for row in waiting],
+            found.restart,
+            partial(parameters.value_after_restart, runtime.settings),
+        )
+
+    def _running_values(self, names: list[str]) -> list[SettingRow]:
+        rows = self.runtime.heartbeat.query(SETTINGS_QUERY, (names,), timeout=self.runtime.query_seconds)
+        return [SettingRow(*row) for row in rows]
+
+    def _stay_admitted(self, former: bytes) -> None:
+        """Undo a change of pg_hba that keeps this daemon out of its own server. It would see nothing of it after the
+        next restart: no member could take over, and none would be repaired."""
+        session = Connection(self.runtime.conn_kwargs, APPLICATION)
+        try:
+            session.query("SELECT 1", timeout=self.runtime.query_seconds)
+        except QueryError as error:
+            if "pg_hba.conf" not in str(error):
+                return  # too many clients, for example
+            self.files.refuse_hba(former)
+            self.reload_server(announce=False)
+            self._report_hba(f"It would lock the daemon out. Add a rule that admits the superuser: {error}")
+            logger.error(
+                "The PostgreSQL configuration was not applied: postgresql.pg_hba would keep this daemon out of its own "
+                "server, so the former lines stay in force. Add one that admits the superuser from there: %s",
+                error,
+            )
+        finally:
+            session.close()
+
+    def _write_checked_hba(self, former: bytes) -> bool:
+        """Write pg_hba.conf and have the running server check it. True when the content changed."""
+        if not self.files.write_hba(self.runtime.config_role):
+            return False
+        if self.runtime.major < 100000 or not former:
+            return True
+        return self._check_hba(former, self.runtime.query_seconds)
+
+    def _check_hba(self, former: bytes, timeout: float) -> bool:
+        rules = self.runtime.heartbeat.query(HBA_QUERY, timeout=timeout)
+        accepted = self.files.check_hba(former, rules)
+        # PostgreSQL's messages can quote an option of the rule, such as an LDAP password, so only the log has them
+        entries = ", ".join(str(line - HEADER.count("\n")) for valid, line, _ in rules if not valid)
+        self._report_hba(f"PostgreSQL cannot read entry {entries}" if entries else "It contains no rule")
+        return accepted
+
+    def problem(self) -> str | None:
+        """Why a server that is stopped now could not start again; None: nothing is known."""
+        try:
+            with self._lock:
+                self.files.write_again()
+        except (ConfigError, OSError) as error:
+            return str(error)
+        try:
+            rows = self.runtime.heartbeat.query(next_start.RUNNING, timeout=self.runtime.query_seconds)
+        except QueryError:
+            return None
+        if why := self._users_file.fault(self.written):
+            return f"{self._users_file.path} cannot be read: {why}"
+        return next_start.fault(self.runtime.settings, self.written, dict(rows), self._check) or None
+
+    def rewrite(self) -> bool:
+        """Write postgresql.conf again and reload. False if that failed, which is logged."""
+        if self.runtime.disk_silent():
+            logger.error("postgresql.conf cannot be written: the disk does not answer")
+            return False
+        try:
+            with self._lock:
+                self.write(self.wanted())
+        except ConfigError as error:
+            logger.error("%s", error)
+            return False
+        return self.reload_server()
+
+    def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
+        """Effective at once on a running server, else with its next start. `prevail`: also over `ALTER SYSTEM`."""
+        changed = self.synchronous_standby_names != value
+        self.synchronous_standby_names = value
+        if prevail:
+            changed |= self._reset_altered_standby_names()
+        if self.runtime.state is not PgState.RUNNING:
+            return True
+        if not changed and value is None and "synchronous_standby_names" not in self.written:
+            return True
+        return self.rewrite()
+
+    def _reset_altered_standby_names(self) -> bool:
+        """Remove a value set by `ALTER SYSTEM`, which would override the synchronous mode. Whether there was one."""
+        try:
+            altered = self.files.strip_auto_conf(("synchronous_standby_names",))
+        except ConfigError as error:
+            logger.error("synchronous_standby_names was set by ALTER SYSTEM, and cannot be reset: %s", error)
+            return False
+        if altered:
+            logger.warning(
+                "Resetting synchronous_standby_names after ALTER SYSTEM has set it: synchronous_mode manages it"
+            )
+        return altered
+
+    def set_hot_standby_feedback(self, needed: bool) -> None:
+        """Forced on while logical slots of standbys need it."""
+        if self.hot_standby_feedback == needed:
+            return
+        self.hot_standby_feedback = needed
+        if self.runtime.state is PgState.RUNNING:
+            self.rewrite()
+
+    # -- a server that runs already
+
+    def read_back(self, *, in_recovery: bool) -> None:
+        """Read the configuration of a running server. Adopting a server never restarts it."""
+        runtime = self.runtime
+        try:
+            rows = runtime.heartbeat.query(
+                _READ_BACK,
+                (runtime.settings.postgresql_conf, [n for n in parameters.COMMAND_LINE if n not in _PER_MEMBER]),
+                timeout=runtime.query_seconds,
+            )
+            self.written = {name: value for name, value in rows if name not in _PER_MEMBER}
+            if in_recovery:
+                self.recovery = {**self._recovery_in_force(), "standby_mode": "on"}
+            former = self.files.hba_content()
+            new_hba = self._write_checked_hba(former)
+            self.files.write_ident(runtime.config_role)
+        except (QueryError, ConfigError) as error:
+            logger.error("The configuration of the running PostgreSQL could not be read: %s", error)
+            return
+        if not in_recovery or runtime.major < 120000:
+            self.apply()
+        else:
+            self.reload_server()
+            self.outdated = True  # the next cycle finds the parameters that are waiting for a restart
+        if new_hba and former and self.reload_server(announce=False):
+            self._stay_admitted(former)
+
+    def _recovery_in_force(self) -> dict[str, str]:
+        """The recovery settings of the running standby."""
+        runtime = self.runtime
+        if runtime.major < 120000:
+            return {row.name: row.setting for row in recovery.recovery_conf_rows(runtime.settings) if row.setting}
+        asked = recovery.names_to_ask(runtime.major)
+        found = runtime.heartbeat.query(SETTINGS_QUERY, (asked,), timeout=runtime.query_seconds)
+        return {row[0]: row[1] for row in found if row[1]}

@@ -1,0 +1,501 @@
+"""The local PostgreSQL server and its data directory: the facade through which the loop acts.
+
+Each topic has a module of its own; `Postgresql` puts them together as the port `ports.Server`.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from ..config.versions import archive_hook
+from ..domain.model import (
+    ControlData,
+    HistoryLine,
+    LocalPosition,
+    PgState,
+    RecoveryChange,
+    RemotePosition,
+    RewindResult,
+    RewindSupport,
+    Role,
+    ServerOptions,
+    ServerSnapshot,
+    ShutdownLsns,
+    SlotPlan,
+    StartResult,
+    StopMode,
+    Upstream,
+)
+from ..domain.parameter import Catalogue
+from ..domain.ports import CriticalTask
+from ..domain.timing import Timing
+from .configuration import Configuration, recovery
+from .copies.bootstrap import Bootstrapper
+from .copies.rewind import Rewinder
+from .detach import detach
+from .directory import unfinished
+from .directory.kept_copies import Keeper
+from .follow import Follower
+from .housekeeping import Housekeeper
+from .lifecycle import archive, stop
+from .lifecycle import crash_recovery as single_user
+from .lifecycle import promote as promotion
+from .lifecycle.archive_gap import ArchiveGap
+from .lifecycle.replication_login import is_refusal
+from .lifecycle.start import Starter
+from .monitor import Monitor
+from .provisioning import Provisioner
+from .server import address, controldata, postmaster, timelines
+from .server.connection import QueryError, run_once
+from .server.installed import InstalledVersion
+from .server.queries import LocalQueries
+from .server.runtime import Runtime
+from .server.settings import PgSettings
+from .slots import Slots
+from .slots.logical_slots import LogicalSlots
+from .slots.managed import ManagedSlots
+
+logger = logging.getLogger(__name__)
+
+_MOVE_WAL = (
+    "DO $$BEGIN IF NOT pg_catalog.pg_is_in_recovery() THEN"
+    " PERFORM pg_catalog.set_config('synchronous_commit', 'off', true), pg_catalog.txid_current(); END IF; END$$"
+)
+_FAILED_STATES = (PgState.START_FAILED, PgState.RESTART_FAILED, PgState.CRASHED)
+
+
+class Postgresql:
+    """Implements `ports.Server` with a real server; what each method means is said there.
+
+    `on_exit` is called from a thread of its own within milliseconds of the postmaster's end, also of an adopted one;
+    `on_change` after each change of state or role, from whichever thread made it; `on_stream` when a standby that was
+    cut off streams again. `place_of` tells where the user has set a parameter, for messages.
+    """
+
+    def __init__(
+        self,
+        settings: PgSettings,
+        *,
+        on_exit: Callable[[], None],
+        on_change: Callable[[], None],
+        on_stream: Callable[[], None] = lambda: None,
+        place_of: Callable[[str], str] = lambda _: "",
+    ) -> None:
+        """Raises ValueError when the password file's path is taken by something else."""
+        if os.path.exists(settings.pgpass) and not os.path.isfile(settings.pgpass):
+            raise ValueError(f"postgresql.pgpass: {settings.pgpass} exists and is no file; choose another path")
+        self.runtime = Runtime(settings, on_exit, on_change)
+        self.configuration = Configuration(self.runtime, place_of)
+        self._starter = Starter(self.runtime, self.configuration)
+        self._monitor = Monitor(self.runtime, self.configuration, self._starter, on_stream)
+        self._follower = Follower(self.runtime, self.configuration, self._starter, self._monitor)
+        self._bootstrapper = Bootstrapper(self.runtime, self.configuration, self._starter, self._follower)
+        self._provisioner = Provisioner(self.runtime, self._monitor, self._bootstrapper)
+        self._archive_gap = ArchiveGap(self.runtime)
+        self._queries = queries = LocalQueries(self.runtime)
+        managed = ManagedSlots(settings.data_dir)
+        self._slots = Slots(
+            queries.run, queries.in_database, managed=managed, patient_in=queries.in_database_without_timeout
+        )
+        self._logical_slots = LogicalSlots(self.runtime, self._wal_level, self._restart_as_it_is)
+        self._installed = InstalledVersion(lambda: self.settings.program("postgres"), settings.limits)
+        self._last, self._control = ServerSnapshot(), ControlData()
+        self._complaints: set[str] = set()
+        self.restart_refusal = ""
+        self.published_url: str | None = None
+        """The last result of `conn_url`. A new daemon sets it from the member key of its predecessor."""
+        promotion.withdraw(settings.data_dir)  # of a daemon that was killed while it gave the order
+        self._release_timelines()
+        role = controldata.role_of(settings.data_dir)
+        # a primary that is found stopped may have been replaced meanwhile
+        running = self.runtime.postmaster() is not None  # from here on its end is noticed
+        if not running:
+            postmaster.end_backends(settings.data_dir)
+        self.runtime.set_role(Role.DEMOTED if role is Role.PRIMARY and not running else role)
+        self._provisioner.claim_data_directory()
+        self.runtime.unfinished = found = unfinished.left(settings.data_dir, running=running)
+        self.runtime.bootstrapping = found is not None and found.half_made  # no callback runs for it
+        self._housekeeper = Housekeeper(self.runtime, self._archive_gap)
+
+    @property
+    def settings(self) -> PgSettings:
+        return self.runtime.settings
+
+    def close(self) -> None:
+        """End all threads and sessions. The server keeps running."""
+        self._housekeeper.close()
+        self._archive_gap.end()
+        self._monitor.lifeline.close()
+        self.runtime.close()
+
+    # -- facts
+
+    def observe(self) -> ServerSnapshot:
+        self._last = replace(self._monitor.observe(), installed_version=self._installed.recent())
+        if self._last.in_recovery is False and not self.runtime.bootstrapping and not self.runtime.disk_silent():
+            recovery.remove_stale_signal(self.settings)
+        self._update_remarks(self._last)
+        return self._last
+
+    def _update_remarks(self, seen: ServerSnapshot) -> None:
+        remarks, login = self.runtime.remarks, ""
+        if seen.running and seen.error and is_refusal(seen.error):
+            login = (
+                "The daemon cannot log in to PostgreSQL. Check postgresql.authentication.superuser and "
+                f"postgresql.pg_hba: {seen.error}"
+            )
+        remarks.put("login", login)
+        if seen.in_recovery is False or seen.receiving:
+            self._follower.login.check(None)
+            for topic in ("data directory", "clone", "rewind"):
+                remarks.put(topic)
+        waiting = self._bootstrapper.waits_for(seen) if self.runtime.bootstrapping else ""
+        if remarks.put("bootstrap", waiting) and waiting:
+            logger.warning("%s", waiting)
+
+    def live_status(self, *, published: bool = False) -> ServerSnapshot:
+        return replace(self._monitor.live_status(published=published), installed_version=self._installed.now())
+
+    def conn_url(self) -> str:
+        """Return the URL at which other members reach the server. After a change of `listen`, that is the previous
+        one until the server is restarted."""
+        settings, running = self.settings, self.runtime.running_settings
+        if running is None or address.listens_as_configured(running, settings):
+            self.published_url = settings.conn_url
+        elif self.published_url is None:
+            self.published_url = address.reachable_url(running, settings)
+        return self.published_url
+
+    def parameters(self) -> Catalogue:
+        return self._monitor.parameters()
+
+    def connections(self) -> tuple[int, int]:
+        return self._monitor.connections()
+
+    def current(self) -> tuple[PgState, Role]:
+        return self.runtime.state, self.runtime.role
+
+    def options(self) -> ServerOptions:
+        return _options(self.settings)
+
+    def control_data(self) -> ControlData:
+        return self._monitor.control_data()
+
+    def timeline_history(self, timeline: int) -> tuple[HistoryLine, ...]:
+        if self.runtime.disk_silent():
+            return ()
+        return timelines.local_history(controldata.wal_dir(self.settings.data_dir, self.runtime.major), timeline)
+
+    def set_state(self, state: PgState) -> None:
+        self.runtime.set_state(state)
+
+    def set_role(self, role: Role) -> None:
+        """Run on_role_change for a failed primary that is demoted: only that script releases its virtual address."""
+        old, section = self.runtime.role, self.runtime.config_role
+        self.runtime.set_role(role)
+        demoted = role in (Role.DEMOTED, Role.UNINITIALIZED) and old in (Role.PRIMARY, Role.STANDBY_LEADER)
+        if demoted and self.runtime.state in _FAILED_STATES:
+            # Normally the start as a standby reports `replica` next, but no start follows without pg_control.
+            final = role is Role.DEMOTED and not self.control_data().system_identifier
+            self.runtime.fire("on_role_change", Role.REPLICA if final else None)
+        if self.runtime.config_role != section and self.runtime.state is PgState.RUNNING and self._role_sections():
+            self.configuration.apply()
+
+    def _role_sections(self) -> bool:
+        names = ("primary", "replica", "standby_leader")
+        keys = ("parameters", "pg_hba", "pg_ident")
+        other = "idle_replication_slot_timeout" in {str(name).lower() for name in self.settings.parameters}
+        return other or any(self.settings.role_section(key, name) for key in keys for name in names)
+
+    # -- configuration
+
+    def reload(
+        self, config: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing, *, force: bool = False
+    ) -> None:
+        """Put a new configuration in force, on a running server too as far as that goes without a restart.
+
+        `force`: write all files even if nothing changed (SIGHUP). Raises ValueError when the configuration is not
+        usable; then the old one stays.
+        """
+        before = self.settings.data_dir
+        try:
+            self.runtime.settings = PgSettings.read(config, dynamic, timing, self.settings.limits)
+        except ValueError as error:
+            self.runtime.remarks.put("reload", f"The PostgreSQL configuration was not applied: {error}")
+            raise
+        if self.settings.data_dir != before:
+            self._slots.managed = ManagedSlots(self.settings.data_dir)
+        self.configuration.settings_changed()
+        locked_out = bool(self.runtime.remarks.get("login")) and not self.configuration.trusting
+        if self.runtime.state is PgState.RUNNING and (locked_out or not self.runtime.bootstrapping):
+            self.configuration.apply(force=force)
+
+    # -- creating and removing the data directory
+
+    def bootstrap(self, task: CriticalTask | None = None) -> bool:
+        return self._provisioner.bootstrap(task)
+
+    def post_bootstrap(self) -> bool:
+        return self._provisioner.post_bootstrap()
+
+    def clone(self, source: Upstream | None, *, basebackup_only: bool = False, creating: bool = False) -> bool:
+        return self._provisioner.clone(source, basebackup_only=basebackup_only, creating=creating)
+
+    def initialize_key_wanted(self) -> None:
+        self._provisioner.initialize_key_wanted()
+
+    def initialize_key_settled(self) -> None:
+        self._provisioner.initialize_key_settled()
+
+    def clear_data_directory(self, keep: str = "", *, source: Upstream | None = None, reusable: bool = False) -> bool:
+        cleared = self._provisioner.clear_data_directory(keep, source=source, reusable=reusable)
+        if cleared:
+            self._control = ControlData()
+        return cleared
+
+    def move_data_directory_aside(self) -> None:
+        self._provisioner.move_data_directory_aside()
+
+    # -- running it
+
+    def start(
+        self,
+        role: Role,
+        upstream: Upstream | None = None,
+        *,
+        timeout: float | None = None,
+        task: CriticalTask | None = None,
+    ) -> StartResult:
+        if role is not Role.PRIMARY:
+            return self._follower.follow(upstream, role, timeout, task)
+        with self._monitor.acting():
+            return self._starter.start(role, None, timeout=timeout, task=task)
+
+    def stop(
+        self,
+        mode: StopMode = StopMode.FAST,
+        *,
+        checkpoint: bool = False,
+        timeout: float | None = None,
+        on_shutdown: Callable[[ShutdownLsns], object] | None = None,
+        on_safe: Callable[[], None] | None = None,
+        quiet: bool = False,
+        checkpoint_timeout: float | None = None,
+    ) -> bool:
+        with self._monitor.acting():
+            return stop.stop(
+                self.runtime,
+                mode,
+                checkpoint=checkpoint,
+                timeout=timeout,
+                on_shutdown=on_shutdown,
+                on_safe=on_safe,
+                quiet=quiet,
+                checkpoint_timeout=checkpoint_timeout,
+            )
+
+    def restart(self, *, timeout: float | None = None, task: CriticalTask | None = None) -> StartResult:
+        if self.runtime.commands.cancelled:
+            return StartResult.FAILED
+        problem = self.configuration.problem() if self.runtime.state is PgState.RUNNING else None
+        self.restart_refusal = problem or ""
+        if problem:
+            logger.error("PostgreSQL is not restarted, because it could not start again: %s", problem)
+            return StartResult.FAILED
+        role = self.runtime.role
+        if role in (Role.PRIMARY, Role.PROMOTED):
+            return self._follower.restart(Role.PRIMARY, None, timeout, task)
+        upstream = self._follower.upstream
+        known = None if upstream else self.configuration.recovery or recovery.last_written(self.settings)
+        wanted = known or recovery.recovery_settings(self.settings, upstream, str(role), self.runtime.major)
+        return self._follower.restart(role, wanted, timeout, task)
+
+    def _restart_as_it_is(self, between: Callable[[], None], task: CriticalTask | None) -> StartResult:
+        """A standby, with the recovery settings it has."""
+        return self._follower.restart(self.runtime.role, self.configuration.recovery, None, task, between=between)
+
+    def follow(
+        self,
+        upstream: Upstream | None,
+        role: Role,
+        *,
+        timeout: float | None = None,
+        task: CriticalTask | None = None,
+    ) -> StartResult:
+        section = self.runtime.config_role
+        result = self._follower.follow(upstream, role, timeout, task)
+        if self.runtime.config_role != section and result is StartResult.UP and self._role_sections():
+            self.configuration.apply()  # a mere change of role has touched no file yet
+        return result
+
+    def recovery_change(self, upstream: Upstream | None, role: Role = Role.REPLICA) -> RecoveryChange:
+        return self._follower.change(upstream, role)
+
+    def detach(self, upstream: Upstream | None, *, may_stop: bool) -> ServerSnapshot | None:
+        return detach(self._follower, upstream, may_stop=may_stop)
+
+    def resume_replay(self) -> None:
+        function = "pg_wal_replay_resume" if self.runtime.major >= 100000 else "pg_xlog_replay_resume"
+        try:
+            self._queries.run(f"SELECT pg_catalog.{function}() WHERE pg_catalog.pg_is_in_recovery()")
+        except QueryError as error:
+            logger.warning("The replay of WAL could not be resumed: %s", error)
+
+    def promote(self, *, wait_seconds: float, task: CriticalTask | None = None) -> bool:
+        if self.runtime.commands.cancelled:
+            self._release_timelines()
+            return False
+        section = self.runtime.config_role
+        with self._logical_slots.halted():
+            self._slots.keep_for_rewind(self._queries.run_before_promotion)
+            promoted = promotion.promote(self.runtime, wait_seconds, task)
+        if not promoted:
+            self._release_timelines()
+        if self.runtime.config_role != section and self._role_sections():
+            self.configuration.outdated = True  # the next look at the server applies them: no writer waits for that
+        return promoted
+
+    def reserve_timelines(self, known: Sequence[HistoryLine]) -> None:
+        data_dir = self.settings.data_dir
+        wal_dir = controldata.wal_dir(data_dir, self.runtime.major)
+        local = max(self._last.timeline, self._last.received_timeline, 1)
+        try:
+            timelines.reserve(wal_dir, data_dir, local, known)
+        except OSError as error:
+            logger.error("The timeline numbers of other members could not be reserved in %s: %s", wal_dir, error)
+
+    def _release_timelines(self) -> None:
+        timelines.release(controldata.wal_dir(self.settings.data_dir, self.runtime.major))
+
+    def archives_wal(self) -> bool:
+        return archive.archives_wal(self.settings)
+
+    def archive_shutdown_checkpoint(self) -> bool:
+        if self.runtime.commands.cancelled:
+            return False
+        archive.archive_ready_segments(self.settings, self.runtime.commands)
+        return archive.archive_shutdown_checkpoint(self.settings, self.runtime.commands, self.control_data())
+
+    def checkpoint(self, timeout: float | None = None) -> str | None:
+        if timeout is None:  # else nobody may wait for the disk
+            archive.forget_leftovers(self.settings)
+        try:
+            run_once(self.runtime.long_conn_kwargs(), "CHECKPOINT", timeout=timeout)
+        except QueryError as error:
+            return str(error)
+        if timeout is None:
+            self._archive_gap.promoted()
+        return None
+
+    def crash_recovery(self) -> bool:
+        if self.runtime.commands.cancelled or not self._provisioner.claim_data_directory():
+            return False
+        with self._monitor.acting():
+            return single_user.crash_recovery(self.settings, self.runtime.commands)
+
+    def abort_start(self) -> None:
+        stop.abort_start(self.runtime)
+
+    def begin_action(self) -> None:
+        self.runtime.commands.reset()
+
+    def cancel(self) -> None:
+        self.runtime.commands.cancel()
+        self.runtime.stop_commands.cancel()
+
+    # -- divergence
+
+    def rewind_support(self) -> RewindSupport:
+        """By the last pg_control that could be read."""
+        control = self.control_data()
+        self._control = control if control.labels else self._control
+        return self._rewinder().support(self._control)
+
+    def local_position(self) -> LocalPosition | None:
+        seen = self._last if self.runtime.postmaster() else ServerSnapshot()  # it may have been stopped since
+        found = self._rewinder().local_position(seen, self.control_data(), self.runtime.replication_kwargs())
+        return found and replace(found, history=self.timeline_history(found.timeline))
+
+    def clean_end(self) -> ShutdownLsns | None:
+        self.runtime.ask_disk()
+        if self.runtime.postmaster() or self.runtime.disk_silent():
+            return None
+        return controldata.shutdown_lsns(self.settings, controldata.read_control_data(self.settings))
+
+    def remote_position(self, source: Upstream) -> RemotePosition | None:
+        return self._rewinder().remote_position(source)
+
+    def same_wal(self, source: Upstream, local: LocalPosition, remote: RemotePosition) -> bool | None:
+        return self._rewinder().same_wal(source, local, remote)
+
+    def rewind(self, source: Upstream) -> RewindResult:
+        if self.runtime.commands.cancelled or not self._provisioner.claim_data_directory():
+            return RewindResult.RETRY
+        with self._monitor.acting(), self.runtime.remarks.attempt("rewind"):
+            result = self._rewinder().rewind(source)
+        if result is RewindResult.OK:
+            self.runtime.remarks.put("rewind")
+        return result
+
+    def _rewinder(self) -> Rewinder:
+        return Rewinder(self.settings, self.runtime.commands, self.runtime.set_progress, self._complaints)
+
+    # -- slots and synchronous replication
+
+    def apply_slots(self, plan: SlotPlan) -> Sequence[str]:
+        if self.runtime.disk_silent():
+            return ()  # each change of a slot is written
+        self.configuration.set_hot_standby_feedback(plan.feedback)
+        missing = self._slots.apply(plan, self._last)
+        self.runtime.remarks.put("slots", *self._slots.failures)
+        return self._logical_slots.follow(plan, self._last, missing)
+
+    def copy_slots(
+        self, source: Upstream, wanted: Mapping[str, Mapping[str, Any]], *, task: CriticalTask | None = None
+    ) -> bool:
+        if self.runtime.commands.cancelled or not self.configuration.recovery:
+            return False
+        return self._logical_slots.copy(source, wanted, task)
+
+    def _wal_level(self) -> str | None:
+        return self.configuration.wanted().get("wal_level")
+
+    def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
+        done = self.configuration.set_synchronous_standby_names(value, prevail=prevail)
+        if self.runtime.role in (Role.PRIMARY, Role.PROMOTED) and self.runtime.state is PgState.RUNNING:
+            self._move_wal()
+        return done
+
+    def _move_wal(self) -> None:
+        """Commits that wait are looked at again only when a standby replies, so give the standbys something to reply
+        to. Must not itself wait for a standby."""
+        try:
+            self._queries.run(_MOVE_WAL)
+        except QueryError as error:
+            logger.debug("No transaction after the change of synchronous_standby_names: %s", error)
+
+    def manages_slot(self, name: str) -> bool:
+        """Whether the daemon has made this slot, for a member or as a permanent one."""
+        return name in self._slots.managed
+
+
+def _options(settings: PgSettings) -> ServerOptions:
+    initial = settings.bootstrap.get("dcs")
+    return ServerOptions(
+        use_slots=settings.use_slots,
+        use_pg_rewind=settings.use_pg_rewind,
+        remove_on_rewind_failure=settings.remove_on_rewind_failure,
+        remove_on_diverged_timelines=settings.remove_on_diverged_timelines,
+        can_create_replica_without_leader=any(
+            settings.method(name).get("no_leader") for name in settings.create_replica_methods
+        ),
+        has_bootstrap_section=bool(settings.bootstrap),
+        prepares_archive=archive_hook(settings.raw),
+        keep_days=Keeper(settings).days,
+        standby_bootstrap=isinstance(initial, Mapping) and bool(initial.get("standby_cluster")),
+    )

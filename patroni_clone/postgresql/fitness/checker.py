@@ -1,0 +1,168 @@
+"""Proves whether the local server can serve, and ends one that cannot: the port `ports.Fitness`."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import time
+from collections.abc import Callable, Mapping, Sequence
+
+from ...domain.health import Vitals, Watch
+from ...domain.model import PgState
+from ..directory import reserve
+from ..server import processes
+from ..server.connection import QueryError
+from ..server.postmaster import wait_until
+from ..server.runtime import Positions, Runtime
+from .prober import Prober
+from .wal_end import wal_end
+
+logger = logging.getLogger(__name__)
+
+_TRIES = 5  # a frozen process may hold what the answer needs; another moment will do
+_BREATH_SECONDS = 0.05  # between them, for the clients
+_ANSWER_SECONDS = 0.5
+_READ_SECONDS = 2.0  # clients stand still meanwhile
+_KILL_SECONDS = 1.0
+_READY_SECONDS = 5.0
+_SENDER = re.compile("wal ?sender")
+_POSITION = "SELECT pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_flush_lsn(), '0/0')::bigint"
+
+
+class Fitness:
+    """Implements `ports.Fitness` for the server of `runtime`.
+
+    `execute` kills the server whose working directory it is given, without a look at any disk. `on_change` is called
+    from another thread when a proof has changed the picture. `ready` prepares `execute` for a directory ('': for none),
+    and tells whether it will work, after so many seconds at most.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        execute: Callable[[str], None],
+        on_change: Callable[[], None],
+        ready: Callable[[str, float], bool] = lambda place, seconds: True,
+    ) -> None:
+        self._runtime, self._execute, self._ready = runtime, execute, ready
+        self._prober = Prober(runtime, on_change)
+        self._frozen: Mapping[int, processes.Process] = {}
+        self._flushed = 0
+        self._told = False  # that this system does not let a server be killed
+
+    def close(self) -> None:
+        self._prober.close()
+
+    # -- proofs
+
+    def look(self, watch: Watch | None) -> Vitals:
+        vitals = self._prober.look(watch)
+        if not self._prober.disk_silent():
+            self._ready(self._prober.place if watch is not None and watch.leads else "", 0.0)
+        return vitals
+
+    def remove_reserve(self) -> None:
+        reserve.remove(self._runtime.settings.data_dir)
+
+    # -- signals
+
+    def resume(self) -> None:
+        postmaster = self._runtime.postmaster()
+        first = processes.read(postmaster.pid) if postmaster else None
+        if first is not None:
+            processes.thaw({p.pid: p for p in (first, *processes.children(first.pid))})
+            self._prober.resumed()
+
+    def freeze(self) -> bool:
+        """Also has the position read, and lets all go on for a moment if somebody frozen is in the way of that."""
+        postmaster, runtime = self._runtime.postmaster(), self._runtime
+        if postmaster is None:
+            return False
+        self._prober.place = self._prober.place or processes.home(postmaster.pid)
+        if not self._prober.place:
+            logger.warning(
+                "PostgreSQL is not frozen, because its working directory is not known: it could not be killed"
+            )
+            return False
+        if not postmaster.held:
+            if not self._told:
+                self._told = True
+                logger.warning(
+                    "This system has no pidfds, or refuses them (Linux before 5.3, a seccomp profile), so PostgreSQL "
+                    "could not be killed for certain. This leader stays when its server or its disk hangs"
+                )
+            return False
+        if not self._ready(self._prober.place, _READY_SECONDS):
+            logger.warning("PostgreSQL is not frozen, because the process that would kill it does not get ready")
+            return False
+        positions = runtime.positions or Positions()
+        self._flushed = positions.flushed
+        for attempt in range(1, _TRIES + 1):
+            self._prober.frozen = True
+            senders = [
+                pid for pid in positions.senders if _SENDER.search(processes.title(pid))
+            ]  # may be a client's now
+            spared = {runtime.heartbeat.backend_pid, *senders}
+            frozen = processes.freeze(postmaster.pid, spared)
+            if frozen is None:
+                break
+            self._frozen = frozen
+            if self._ask() or runtime.disk_silent() or (attempt == _TRIES and self._read_end()):
+                return True
+            self.thaw()
+            time.sleep(_BREATH_SECONDS)
+            self._ask(connect=True)
+        logger.warning("PostgreSQL could not be frozen in a state in which it still reports the end of its WAL")
+        self._prober.frozen = False
+        return False
+
+    def _ask(self, *, connect: bool = False) -> bool:
+        """Have the end of the flushed WAL by the heartbeat's session, or by a new one."""
+        try:
+            rows = self._runtime.heartbeat.query(_POSITION, timeout=_ANSWER_SECONDS, connect=connect)
+        except QueryError as error:
+            logger.debug("No position of the frozen server: %s", error)
+            return False
+        self._flushed = max(self._flushed, int(rows[0][0]))
+        return True
+
+    def _read_end(self) -> bool:
+        """Have the end of the WAL by its files: sessions also hang when nobody reads what they log."""
+        self._runtime.ask_disk()
+        known = self._flushed and not self._runtime.disk_silent()
+        end = wal_end(self._runtime.settings, self._flushed, _READ_SECONDS) if known else None
+        self._flushed = max(self._flushed, end or 0)
+        return end is not None
+
+    def flushed(self) -> int:
+        self._ask()
+        return self._flushed
+
+    def thaw(self) -> None:
+        frozen, self._frozen = self._frozen, {}
+        processes.thaw(frozen)
+        self._prober.frozen = False
+
+    def kill(self) -> Sequence[str]:
+        place, runtime = self._prober.place, self._runtime
+        postmaster = runtime.held_postmaster
+        alive = postmaster is not None and postmaster.alive  # else its number may be another process's
+        known = (
+            {postmaster.pid, *(p.pid for p in processes.children(postmaster.pid))} if postmaster and alive else set()
+        )
+        programs = {"postgres", "postmaster", os.path.basename(runtime.settings.program("postgres"))}
+        if not place and (known or processes.family(runtime.place, programs)):
+            place = runtime.place  # the server has not come up since this daemon began
+        if place:
+            runtime.killed = True
+            self._execute(place)
+            known |= set(processes.family(place, programs))
+            wait_until(lambda: all(map(processes.harmless, known)), _KILL_SECONDS)
+        left = [pid for pid in sorted(known) if not processes.harmless(pid)]
+        if left:
+            return [f"{pid} ({processes.title(pid) or 'unknown'})" for pid in left]
+        self._frozen, self._prober.frozen = {}, False
+        runtime.abandon(postmaster)
+        runtime.set_state(PgState.CRASHED)
+        return ()

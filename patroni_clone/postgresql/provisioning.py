@@ -1,0 +1,151 @@
+"""Creates, clears and abandons the data directory, and records how far that work has come.
+
+The record (see `directory.unfinished`) lets the next daemon tell an incomplete data directory from a complete one.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+
+from ..domain.model import DataDir, PgState, Role, Unfinished, Upstream
+from ..domain.ports import CriticalTask
+from .copies.bootstrap import Bootstrapper
+from .copies.replica import ReplicaBuilder
+from .copies.rewind import Rewinder
+from .directory import links, reuse, unfinished
+from .directory.directories import moved_aside
+from .directory.kept_copies import Keeper
+from .monitor import Monitor
+from .server import controldata, orphans
+from .server.runtime import Runtime
+from .server.settings import PgSettings
+
+logger = logging.getLogger(__name__)
+
+
+class Provisioner:
+    """Implements `ports.DataDirectory`, which documents the methods."""
+
+    def __init__(self, runtime: Runtime, monitor: Monitor, bootstrapper: Bootstrapper) -> None:
+        self.runtime = runtime
+        self._monitor = monitor
+        self._bootstrapper = bootstrapper
+
+    @property
+    def settings(self) -> PgSettings:
+        return self.runtime.settings
+
+    def claim_data_directory(self) -> bool:
+        """Whether no program of a killed daemon, or of another one, is at work on the data directory."""
+        problem = orphans.end_orphans(self.settings.data_dir, self.settings.limits)
+        if problem:
+            logger.error("The data directory is left unchanged: %s", problem)
+        return not problem
+
+    def bootstrap(self, task: CriticalTask | None = None) -> bool:
+        if self.runtime.commands.cancelled or not self.claim_data_directory():
+            return False
+        leftover = self.runtime.unfinished
+        if leftover and leftover.half_made and not moved_aside(self.settings.data_dir):
+            return False
+        self.runtime.unfinished = None
+        unfinished.begin(self.settings.data_dir, Unfinished.BOOTSTRAP)
+        with self._monitor.acting():
+            return self._bootstrapper.bootstrap(task)
+
+    def post_bootstrap(self) -> bool:
+        if self.runtime.commands.cancelled or not self._bootstrapper.post_bootstrap():
+            return False
+        self.runtime.unfinished = Unfinished.KEY
+        unfinished.whole(self.settings.data_dir)
+        return True
+
+    def clone(self, source: Upstream | None, *, basebackup_only: bool = False, creating: bool = False) -> bool:
+        if self.runtime.commands.cancelled or not self.claim_data_directory():
+            return False
+        data_dir, found = self.settings.data_dir, self.runtime.unfinished
+        leftover = found if found and found.half_made else None
+        reused = leftover is Unfinished.COPY and not creating and reuse.is_marked(data_dir)
+        complete = not reused and controldata.read_head(data_dir).system_identifier  # or an operator has brought data
+        # the first copy of a standby cluster begins again in place, like any other, also where nothing can be renamed
+        if leftover and (complete or (leftover is Unfinished.BOOTSTRAP and not creating)) and not moved_aside(data_dir):
+            return False
+        with self._monitor.acting(), self.runtime.remarks.attempt("clone"):
+            kind = Unfinished.BOOTSTRAP if creating else Unfinished.COPY
+            unfinished.begin(data_dir, kind, emptying=leftover is not None and not reused)
+            begun_in = unfinished.place(data_dir)
+            self.runtime.set_state(PgState.CREATING_REPLICA)
+            builder = ReplicaBuilder(self.settings, self.runtime.commands, self.runtime.set_progress)
+            try:
+                created = builder.create(source, basebackup_only=basebackup_only)
+            except OSError as error:
+                logger.error("The replica could not be created: %s", error)
+                created = False
+            half_made = not created and builder.left_something()
+            self.runtime.unfinished, self.runtime.bootstrapping = Unfinished.COPY if half_made else None, False
+            if created and creating:
+                self.runtime.unfinished = Unfinished.KEY
+                unfinished.whole(data_dir)
+            elif begun_in not in (None, unfinished.place(data_dir)):
+                self.runtime.unfinished = unfinished.left(data_dir)  # of the data on a volume that was mounted late
+            elif not half_made:
+                unfinished.end(data_dir)
+            self.runtime.set_role(Role.REPLICA if created else controldata.role_of(data_dir))
+            self.runtime.set_state(PgState.STOPPED)
+        if created:
+            for topic in ("clone", "rewind", "start"):
+                self.runtime.remarks.put(topic)
+            self.runtime.remarks.put("layout", *builder.relocated)
+            for text in builder.relocated:
+                logger.warning("%s", text)
+        return created
+
+    def initialize_key_wanted(self) -> None:
+        if self.runtime.unfinished is None:
+            self.runtime.unfinished = Unfinished.KEY
+            unfinished.begin(self.settings.data_dir, Unfinished.KEY)
+
+    def initialize_key_settled(self) -> None:
+        found = self.runtime.unfinished
+        self.runtime.unfinished = Unfinished.COPY if found is Unfinished.BOOTSTRAP else found
+        if found is Unfinished.KEY:
+            self.runtime.unfinished = None
+        unfinished.key_settled(self.settings.data_dir)
+
+    def clear_data_directory(self, keep: str = "", *, source: Upstream | None = None, reusable: bool = False) -> bool:
+        if not self.claim_data_directory():
+            return False
+        data_dir, commands, complete = self.settings.data_dir, self.runtime.commands, not self._holds_no_complete_data()
+        if complete:
+            links.remember(data_dir)
+        else:
+            moved = [p for p in unfinished.clusters_below(data_dir) if not unfinished.copied_along(p)]
+            keep = f"it holds the database cluster {moved[0]}" if moved else ""
+        keep_data = reusable and bool(self.runtime.major) and ReplicaBuilder(self.settings, commands).keeps_data(source)
+        needed = Rewinder(self.settings, commands).size_of(source) if keep and source else 0
+        with self._monitor.acting(), self.runtime.remarks.attempt("data directory"):
+            if not Keeper(self.settings, keep_data=keep_data, cancelled=lambda: commands.cancelled).clear(keep, needed):
+                if complete and os.path.exists(os.path.join(data_dir, "global", "pg_control")):
+                    links.forget(data_dir)  # the operator may move the directory aside, and its links go with it
+                return False
+            if keep_data:
+                self.runtime.unfinished = Unfinished.COPY
+        self.runtime.set_role(Role.UNINITIALIZED)
+        return True
+
+    def _holds_no_complete_data(self) -> bool:
+        """Whether the directory holds at most an incomplete copy. Kept, it would displace a complete one."""
+        data_dir = self.settings.data_dir
+        if self.runtime.unfinished is Unfinished.COPY:
+            return reuse.is_marked(data_dir) or not os.path.lexists(os.path.join(data_dir, "global", "pg_control"))
+        return controldata.inspect(data_dir)[0] is DataDir.EMPTY
+
+    def move_data_directory_aside(self) -> None:
+        data_dir = self.settings.data_dir
+        self.runtime.set_role(Role.UNINITIALIZED)
+        self.runtime.unfinished, self.runtime.bootstrapping = Unfinished.KEY, False
+        if not unfinished.noted(data_dir):
+            unfinished.begin(data_dir, Unfinished.KEY, emptying=True)  # whole data count until they are moved
+        if moved_aside(data_dir):
+            unfinished.begin(data_dir, Unfinished.KEY)

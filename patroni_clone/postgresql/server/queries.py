@@ -1,0 +1,45 @@
+"""Functions that run one statement on the local server. They differ in the session and the timeout that they use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from .connection import run_once
+from .runtime import Runtime
+
+Rows = list[tuple[Any, ...]]
+
+
+class LocalQueries:
+    """Each query function takes a statement and its parameters, returns the rows, and raises QueryError."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+
+    def run(self, sql: str, *parameters: Any) -> Rows:
+        """Run a statement in the heartbeat session."""
+        return self._runtime.heartbeat.query(sql, parameters or None, timeout=self._runtime.query_seconds)
+
+    def run_before_promotion(self, sql: str, *parameters: Any) -> Rows:
+        """Like `run`, but with a short timeout, because the cluster accepts no writes until the promotion."""
+        timeout = self._runtime.settings.limits.query_before_promotion
+        return self._runtime.heartbeat.query(sql, parameters or None, timeout=timeout)
+
+    def in_database(self, database: str) -> Callable[..., Rows]:
+        """Return a query function for another database. It opens a new session for each statement."""
+
+        def query(sql: str, *parameters: Any) -> Rows:
+            kwargs = {**self._runtime.conn_kwargs(), "dbname": database}
+            return run_once(kwargs, sql, parameters or None, timeout=self._runtime.query_seconds)
+
+        return query
+
+    def in_database_without_timeout(self, database: str) -> Callable[..., Rows]:
+        """Like `in_database`, for statements that may take any time."""
+
+        def query(sql: str, *parameters: Any) -> Rows:
+            kwargs = {**self._runtime.long_conn_kwargs(), "dbname": database}
+            return run_once(kwargs, sql, parameters or None, timeout=None)
+
+        return query

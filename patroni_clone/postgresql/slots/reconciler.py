@@ -1,0 +1,310 @@
+"""Replication slots of the local server: made, advanced and dropped until they are as planned.
+
+What they ought to be is decided elsewhere; here it is only carried out, one slot after the other, so that trouble with
+one does not keep the others waiting.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan
+from ...domain.timing import Deadline
+from ...domain.values import format_lsn, slot_name
+from ...system.threads import Thread
+from ..directory import primary_slots
+from ..server.connection import QueryError, Unreachable
+from .managed import ManagedSlots
+
+logger = logging.getLogger(__name__)
+
+_WAITS_SECONDS = 1.0  # a slot that takes longer waits for a transaction
+_SECONDS = 5.0  # the lock is not renewed meanwhile
+
+Query = Callable[..., Sequence[tuple[Any, ...]]]
+"""`query(sql, *parameters)` gives rows; raises QueryError, or Unreachable when the server does not answer."""
+
+_CREATE_PHYSICAL = (
+    "SELECT pg_catalog.pg_create_physical_replication_slot(%s, true)"
+    " WHERE NOT EXISTS (SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_name = %s)"
+)
+_CREATE_LOGICAL = (
+    "SELECT pg_catalog.pg_create_logical_replication_slot(%s, %s)"
+    " WHERE NOT EXISTS (SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_name = %s)"
+)
+_DROP = (
+    "SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM pg_catalog.pg_replication_slots"
+    " WHERE slot_name = %s AND NOT active"
+)
+_ADVANCE = (
+    "SELECT pg_catalog.pg_replication_slot_advance(name, lsn)"
+    " FROM ROWS FROM (pg_catalog.unnest(%s::pg_catalog.name[]), pg_catalog.unnest(%s::pg_catalog.pg_lsn[]))"
+    " AS slot(name, lsn)"
+)
+_MAKE_ANEW = (
+    "SELECT pg_catalog.pg_drop_replication_slot(slot_name),"
+    " pg_catalog.pg_create_physical_replication_slot(slot_name, true)"
+    " FROM pg_catalog.pg_replication_slots, pg_catalog.pg_control_checkpoint() AS last"
+    " WHERE slot_name = %s AND slot_type = 'physical' AND NOT active AND restart_lsn > last.redo_lsn"
+    " AND pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_last_wal_replay_lsn(), last.redo_lsn) > COALESCE("
+    "(SELECT setting::bigint << 20 FROM pg_catalog.pg_settings WHERE name = 'wal_keep_size'), 0)"
+)
+"""If a standby has WAL before this slot that the first checkpoint after its promotion would remove. One statement, as
+the promotion waits for it, and an error between two would cost the slot."""
+_LEFT_BY_PRIMARY = (
+    "it is a logical slot of a former primary, where it only retains WAL. To have it on every primary, add it to "
+    "`slots`. To leave it here, add it to `ignore_slots` or set `keep_former_primary_slots`"
+)
+_AT_ONCE = 20  # slots that are advanced by one statement
+
+
+def ignored(slot: SlotInfo, matchers: Sequence[Mapping[str, Any]]) -> bool:
+    """Whether one of the entries of `ignore_slots` fits: all of name, database, plugin and type that it gives."""
+    facts = {"name": slot.name, "database": slot.database, "plugin": slot.plugin, "type": slot.type}
+    return any(
+        any(key in facts for key in matcher) and all(facts[key] == matcher[key] for key in facts if key in matcher)
+        for matcher in matchers
+    )
+
+
+class Slots:
+    """Brings the slots of one server to a plan. `query_in(database)` gives a query function for that database."""
+
+    def __init__(
+        self,
+        query: Query,
+        query_in: Callable[[str], Query],
+        seconds: float = _SECONDS,
+        managed: ManagedSlots | None = None,
+        patient_in: Callable[[str], Query] | None = None,
+    ) -> None:
+        """`seconds`: no statement of a cycle begins later. The next cycle does the rest. `patient_in`: like `query_in`,
+        without a limit, for other threads."""
+        self._query = query
+        self._query_in = query_in
+        self._seconds = seconds
+        self._deadline = Deadline(seconds)
+        self.managed = managed or ManagedSlots()
+        self._patient_in = patient_in or query_in
+        self._making: set[str] = set()  # logical slots that a thread waits for
+        self._leader = ""  # the slot of the last one
+        self._told: set[str] = set()  # complaints of this cycle and of the one before
+        self._told_before: set[str] = set()
+        self.failures: list[str] = []
+        """What the last `apply` could not do."""
+
+    def apply(self, plan: SlotPlan, snapshot: ServerSnapshot) -> Sequence[str]:
+        """Carry the plan out, given the slots in `snapshot` (a running server's); trouble is logged and met again in
+        the next cycle. Gives the names of logical slots that a standby lacks."""
+        if snapshot.in_recovery is None:
+            return []
+        self._leader = slot_name(plan.leader.name) if plan.leader else self._leader
+        self._told_before, self._told = self._told, set()
+        self.failures = []
+        self._deadline = Deadline(self._seconds)
+        self.managed.update(plan.physical.keys() | plan.logical.keys() | plan.retained, snapshot.slots)
+        try:
+            existing = self._drop_unfit(plan, snapshot)
+            self._make_physical(plan, existing, snapshot)
+            return self._make_logical(plan, existing, standby=snapshot.in_recovery)
+        except Unreachable as error:
+            logger.warning("The replication slots could not be brought up to date: %s", error)
+            return []
+
+    def keep_for_rewind(self, query: Query) -> None:
+        """Before a promotion: keep the WAL that the former leader needs after pg_rewind. Its recovery begins at the
+        last common checkpoint, which may lie minutes before the end of the WAL that its slot is for.
+
+        A slot that a standby makes anew begins at the last restartpoint, and the WAL from there on is still here."""
+        try:
+            if self._leader and query(_MAKE_ANEW, self._leader):
+                logger.info("Replication slot %s keeps the WAL since the last restartpoint", self._leader)
+        except QueryError as error:
+            logger.warning("WAL for a rewind of the former leader may be removed: %s", error)
+
+    # -- dropping
+
+    def _drop_unfit(self, plan: SlotPlan, snapshot: ServerSnapshot) -> dict[str, SlotInfo]:
+        """Drop unwanted and unusable slots. Returns the others."""
+        left = dict(snapshot.slots)
+        for name, slot in snapshot.slots.items():
+            reason = self._why_drop(plan, snapshot, slot)
+            if reason and self._deadline.passed:
+                break
+            if reason and self._drop(slot, reason):
+                del left[name]
+        return left
+
+    def _why_drop(self, plan: SlotPlan, snapshot: ServerSnapshot, slot: SlotInfo) -> str | None:
+        if slot.failover and slot.type == "logical":
+            # the server synchronizes it; only a leftover of a switchover is in its way
+            left_behind = snapshot.in_recovery and plan.may_drop_xmin and not slot.synced and not plan.keep_all
+            return "a failover slot that is not synchronized from the primary" if left_behind else None
+        if slot.name not in plan.physical and slot.name not in plan.logical:
+            if plan.keep_all or slot.name in plan.retained or ignored(slot, plan.ignored):
+                return None
+            if slot.name not in self.managed:
+                if snapshot.in_recovery and self._left_by_primary(slot) and plan.drop_former_primary:
+                    return _LEFT_BY_PRIMARY
+                self._report_unmanaged(slot, standby=bool(snapshot.in_recovery))
+                return None
+            return "not wanted"
+        if plan.keep_all:
+            return None
+        if slot.wal_status == "lost":
+            return "the WAL that it needs has been removed"
+        if slot.name in plan.physical:
+            return self._why_drop_physical(plan, slot)
+        wanted = plan.logical[slot.name]
+        if (slot.type, slot.database, slot.plugin) == ("logical", wanted.get("database"), wanted.get("plugin")):
+            return None
+        return f"it is {slot.type} of {slot.database}, {slot.plugin} and not as configured"
+
+    def _left_by_primary(self, slot: SlotInfo) -> bool:
+        """Return True if a standby's logical slot dates from its time as the primary, and has had no consumer since."""
+        if slot.type != "logical" or not self.managed.data_dir:
+            return False
+        if slot.active:
+            primary_slots.unmark(self.managed.data_dir, slot.name)
+        return not slot.active and primary_slots.is_marked(self.managed.data_dir, slot.name)
+
+    def _report_unmanaged(self, slot: SlotInfo, *, standby: bool) -> None:
+        """Warn about an inactive slot that a subscriber, an operator or a backup tool has left on a standby."""
+        if standby and not slot.active and slot.restart_lsn is not None:
+            self._complain(
+                f"Replication slot {slot.name} is inactive and retains WAL on this standby. The daemon has not created "
+                f"it. If no consumer needs it here: SELECT pg_drop_replication_slot('{slot.name}')",
+                failure=False,
+            )
+
+    @staticmethod
+    def _why_drop_physical(plan: SlotPlan, slot: SlotInfo) -> str | None:
+        if slot.type != "physical":
+            return "it is a logical slot and a physical one is wanted"
+        if slot.active:
+            return None
+        if slot.restart_lsn is None:
+            return "it reserves no WAL"
+        if slot.xmin and slot.name not in plan.active and plan.may_drop_xmin:
+            return "it is unused on this member and holds back vacuum"
+        return None
+
+    def _drop(self, slot: SlotInfo, reason: str) -> bool:
+        if slot.active:
+            self._complain(f"Replication slot {slot.name} is to be dropped ({reason}), but it is in use", failure=False)
+            return False
+        try:
+            dropped = bool(self._query(_DROP, slot.name))
+        except Unreachable:
+            raise
+        except QueryError as error:
+            self._complain(f"Replication slot {slot.name} could not be dropped ({reason}): {error}")
+            return False
+        if dropped:
+            level = logging.WARNING if reason is _LEFT_BY_PRIMARY else logging.INFO
+            logger.log(level, "Dropped replication slot %s: %s", slot.name, reason)
+        return dropped
+
+    # -- creating and advancing
+
+    def _make_physical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], snapshot: ServerSnapshot) -> None:
+        behind: dict[str, str] = {}
+        for name, position in plan.physical.items():
+            slot = existing.get(name)
+            try:
+                if slot is None:
+                    if self._deadline.passed:
+                        break
+                    if self._query(_CREATE_PHYSICAL, name, name):
+                        logger.info("Created physical replication slot %s", name)
+                elif target := _target(plan, slot, position, snapshot):
+                    behind[name] = format_lsn(target)
+            except Unreachable:
+                raise
+            except QueryError as error:
+                self._complain(f"Physical replication slot {name} could not be created: {error}")
+        names = list(behind)
+        for first in range(0, len(names), _AT_ONCE):
+            self._advance({name: behind[name] for name in names[first : first + _AT_ONCE]})
+
+    def _advance(self, positions: Mapping[str, str]) -> None:
+        """In one statement; one by one when that fails, to find out which slot is to blame."""
+        if self._deadline.passed:
+            return
+        try:
+            self._query(_ADVANCE, list(positions), list(positions.values()))
+        except Unreachable:
+            raise
+        except QueryError as error:
+            if len(positions) == 1:
+                self._complain(f"Physical replication slot {next(iter(positions))} could not be advanced: {error}")
+                return
+            for name, position in positions.items():
+                self._advance({name: position})
+
+    def _make_logical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], *, standby: bool) -> list[str]:
+        missing = []
+        for name, wanted in plan.logical.items():
+            if name in existing or name in self._making:
+                continue
+            if standby:
+                missing.append(name)
+                continue
+            if self._deadline.passed:
+                break
+            database, plugin = str(wanted.get("database")), str(wanted.get("plugin"))
+            begun = time.monotonic()
+            try:
+                self._query_in(database)(_CREATE_LOGICAL, name, plugin, name)
+                logger.info("Created logical replication slot %s (database %s, plugin %s)", name, database, plugin)
+                if wanted.get("lsn") is not None:  # it existed: on a former leader, or until an operator dropped it
+                    last = format_lsn(int(wanted["lsn"]))
+                    logger.warning(
+                        "Replication slot %s was created again: its client misses all changes after %s", name, last
+                    )
+            except QueryError as error:  # also of a database that is not there
+                if time.monotonic() - begun >= _WAITS_SECONDS:
+                    self._make_patiently(name, database, plugin)
+                    continue
+                self._complain(f"Logical replication slot {name} could not be created in {database}: {error}")
+        return missing
+
+    def _make_patiently(self, name: str, database: str, plugin: str) -> None:
+        """PostgreSQL waits for the end of all transactions that write, and some take hours."""
+
+        def make() -> None:
+            try:
+                self._patient_in(database)(_CREATE_LOGICAL, name, plugin, name)
+                logger.info("Created logical replication slot %s (database %s, plugin %s)", name, database, plugin)
+            except QueryError as error:
+                logger.warning("Logical replication slot %s could not be created in %s: %s", name, database, error)
+            finally:
+                self._making.discard(name)
+
+        logger.info("Logical replication slot %s waits for transactions that have begun before it", name)
+        self._making.add(name)
+        try:
+            Thread(target=make, name=f"slot {name}").start()
+        except RuntimeError:  # the machine can start no more: the next cycle tries again
+            self._making.discard(name)
+
+    def _complain(self, text: str, *, failure: bool = True) -> None:
+        """Warn once while it holds, then quietly."""
+        if failure:
+            self.failures.append(text)
+        logger.log(logging.DEBUG if text in self._told_before else logging.WARNING, "%s", text)
+        self._told.add(text)
+
+
+def _target(plan: SlotPlan, slot: SlotInfo, position: int | None, snapshot: ServerSnapshot) -> int:
+    """The position to which an idle slot without an expected client moves; 0: it stays. A standby that has just started
+    may not have replayed up to its slots yet."""
+    if snapshot.server_version < 110000 or slot.type != "physical" or slot.active or slot.name in plan.active:
+        return 0
+    if slot.xmin or position is None or slot.restart_lsn is None:
+        return 0
+    target = min(position, snapshot.replay_lsn if snapshot.in_recovery else snapshot.flush_lsn)
+    return target if slot.restart_lsn < target else 0
