@@ -73,6 +73,55 @@ NAMES: dict[str, dict[str, str]] = {
     "loop.scheduler": {"Pace": "loop.scheduler:Scheduler"},
     "loop.shutdown": {"Leaving": "loop.shutdown:Shutdown"},
     # ------------------------------------------------------------------------------------ postgresql
+    "postgresql.directory.kept_copies": {"take_along": "postgresql.directory.kept_copies:move_kept_copies"},
+    "postgresql.directory.unfinished": {
+        "whole": "postgresql.directory.unfinished:mark_complete",
+        "left": "postgresql.directory.unfinished:find_leftover",
+    },
+    "postgresql.directory.directories": {
+        "removed": "postgresql.directory.directories:remove_data_directory",
+        "vacated": "postgresql.directory.directories:vacate",
+        "renamed": "postgresql.directory.directories:rename_and_recreate",
+        "forget": "postgresql.directory.directories:remove_renamed",
+        "moved_aside": "postgresql.directory.directories:move_aside",
+    },
+    "postgresql.copies.rehearsal": {
+        "missing_room": "postgresql.copies.rehearsal:missing_space",
+        "missing_right": "postgresql.copies.rehearsal:missing_privilege",
+    },
+    "postgresql.server.postmaster": {
+        "end_backends": "postgresql.server.postmaster:kill_backends",
+        "end_family": "postgresql.server.postmaster:kill_backends_in",
+    },
+    "postgresql.lifecycle.archive": {
+        "hand_over": "postgresql.lifecycle.archive:archive_file",
+        "fetches": "postgresql.lifecycle.archive:can_restore",
+        "restores": "postgresql.lifecycle.archive:has_restore_command",
+        "leave_to_leader": "postgresql.lifecycle.archive:mark_copied_wal_archived",
+        "forget_archived": "postgresql.lifecycle.archive:mark_already_archived",
+        "forget_leftovers": "postgresql.lifecycle.archive:skip_incomplete_segments",
+    },
+    "postgresql.server.orphans": {
+        "badge": "postgresql.server.orphans:marker_environment",
+        "end_orphans": "postgresql.server.orphans:stop_orphans",
+    },
+    "postgresql.copies.backup_history": {"astray": "postgresql.copies.backup_history:why_unusable"},
+    "postgresql.configuration.recovery": {"harmless": "postgresql.configuration.recovery:limit_exit_code"},
+    "postgresql.server.cut_off": {"mend": "postgresql.server.cut_off:repair"},
+    "postgresql.server.callbacks": {"Lane": "postgresql.server.callbacks:CallbackRunner"},
+    "postgresql.lifecycle.replication_monitor": {
+        "Lifeline": "postgresql.lifecycle.replication_monitor:ReplicationMonitor"
+    },
+    "postgresql.directory.external_dirs": {
+        "FilledPlaces": "postgresql.directory.external_dirs:ExternalDirs",
+        "missing_places": "postgresql.directory.external_dirs:missing_external_dirs",
+    },
+    "postgresql.server.permissions": {
+        "write_with_little_room": "postgresql.server.permissions:write_even_if_full",
+        "admit_only_owner": "postgresql.server.permissions:fix_directory_mode",
+        "hide_key": "postgresql.server.permissions:fix_key_mode",
+        "fsync_directory": "system.files:fsync_directory",
+    },
     # ------------------------------------------------------------------------------------ rest
     # ------------------------------------------------------------------------------------ rules
     # ------------------------------------------------------------------------------------ simulate

@@ -115,10 +115,10 @@ class Postgresql:
         # a primary that is found stopped may have been replaced meanwhile
         running = self.runtime.postmaster() is not None  # from here on its end is noticed
         if not running:
-            postmaster.end_backends(settings.data_dir)
+            postmaster.kill_backends(settings.data_dir)
         self.runtime.set_role(Role.DEMOTED if role is Role.PRIMARY and not running else role)
         self._provisioner.claim_data_directory()
-        self.runtime.unfinished = found = unfinished.left(settings.data_dir, running=running)
+        self.runtime.unfinished = found = unfinished.find_leftover(settings.data_dir, running=running)
         self.runtime.bootstrapping = found is not None and found.half_made  # no callback runs for it
         self._housekeeper = Housekeeper(self.runtime, self._archive_gap)
 
@@ -130,7 +130,7 @@ class Postgresql:
         """End all threads and sessions. The server keeps running."""
         self._housekeeper.close()
         self._archive_gap.end()
-        self._monitor.lifeline.close()
+        self._monitor.replication.close()
         self.runtime.close()
 
     # -- facts
@@ -383,7 +383,7 @@ class Postgresql:
 
     def checkpoint(self, timeout: float | None = None) -> str | None:
         if timeout is None:  # else nobody may wait for the disk
-            archive.forget_leftovers(self.settings)
+            archive.skip_incomplete_segments(self.settings)
         try:
             run_once(self.runtime.long_conn_kwargs(), "CHECKPOINT", timeout=timeout)
         except QueryError as error:

@@ -56,7 +56,7 @@ class Follower:
     def change(self, upstream: Upstream | None, role: Role) -> RecoveryChange:
         """What `follow` would have to do to the running standby."""
         runtime = self.runtime
-        self.monitor.lifeline.upstream_at(upstream.position if upstream else 0)
+        self.monitor.replication.upstream_at(upstream.position if upstream else 0)
         major = runtime.known_major if self.monitor.readable else runtime.major
         if not major:
             return RecoveryChange.NONE
@@ -230,7 +230,7 @@ class Follower:
 
     def _mended(self, found: cut_off.CutOff) -> bool:
         try:
-            cut_off.mend(found)
+            cut_off.repair(found)
         except OSError as error:
             logger.error("This standby cannot go on after a record that a crash has cut off: %s", error)
             return False

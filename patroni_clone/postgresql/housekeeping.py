@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from ..domain.model import PgState
-from ..system.threads import Thread
+from ..system.threads import start_thread
 from .directory.kept_copies import Keeper
 from .lifecycle.archive_gap import ArchiveGap
 from .server.runtime import Runtime
@@ -22,7 +22,7 @@ class Housekeeper:
         self._runtime = runtime
         self._archive_gap = archive_gap
         self._closed = threading.Event()
-        Thread(target=self._run, name="prune").start()
+        start_thread("prune", self._run)
 
     def close(self) -> None:
         self._closed.set()

@@ -15,7 +15,7 @@ from ..domain.model import ControlData, DataDir, PgState, Role, ServerSnapshot
 from ..domain.parameter import Catalogue, Parameter
 from ..domain.timing import Deadline
 from ..domain.values import parse_lsn
-from ..system.threads import Thread
+from ..system.threads import try_start_thread
 from .configuration import Configuration
 from .configuration.guc import CATALOGUE_QUERY
 from .configuration.parameters import TRANSLATED
@@ -23,7 +23,7 @@ from .configuration.recovery import Receiver
 from .directory import unfinished
 from .fitness import collations, plugins
 from .fitness.wal_end import replayed_all
-from .lifecycle.replication_monitor import Lifeline
+from .lifecycle.replication_monitor import ReplicationMonitor
 from .lifecycle.start import Starter
 from .server import controldata, cut_off, timelines
 from .server.connection import Connection, QueryError, Unreachable, run_once
@@ -52,7 +52,7 @@ class Monitor:
         self.runtime = runtime
         self.configuration = configuration
         self.starter = starter
-        self.lifeline = Lifeline(runtime, on_stream)
+        self.replication = ReplicationMonitor(runtime, on_stream)
         self.receiver: Receiver | None = None
         self.cut_off: cut_off.CutOff | None = None
         """Why the standby is refused by its upstream, if it is for that."""
@@ -129,7 +129,7 @@ class Monitor:
         elif self.configuration.outdated and not self._acting and not self.runtime.bootstrapping:
             self.configuration.apply()
             filled = replace(filled, pending_restart=self.runtime.pending_restart)
-        self.lifeline.seen(filled, row.receiving())
+        self.replication.seen(filled, row.receiving())
         if not self._acting and not self.runtime.restapi.backend_pid:
             self._open_session()
         if self._collations.mismatch(standby=row.in_recovery and not self._acting):
@@ -159,8 +159,7 @@ class Monitor:
     def _open_session(self) -> None:
         """Have the session of `live_status` ready: to open it takes ten times as long as an answer, and in an election
         all members wait for each other's."""
-        with suppress(RuntimeError):  # no more threads: then the first request opens it
-            Thread(target=self._first_questions, name="rest session").start()
+        try_start_thread("rest session", self._first_questions)  # no more threads: then the first request opens it
 
     def _first_questions(self) -> None:
         """What is asked once after a start, and holds up nobody."""
@@ -245,7 +244,7 @@ class Monitor:
             appeared = before is DataDir.EMPTY and self._directory[0] is DataDir.PRESENT
             if appeared and not (self._acting or runtime.bootstrapping):
                 # a volume that is mounted late brings the notes beside the data, too
-                runtime.unfinished = runtime.unfinished or unfinished.left(runtime.settings.data_dir)
+                runtime.unfinished = runtime.unfinished or unfinished.find_leftover(runtime.settings.data_dir)
         (where, error), (_, known) = self._directory, self._identifier
         if runtime.unfinished and runtime.unfinished.half_made and where is DataDir.PRESENT:
             where = DataDir.EMPTY

@@ -14,7 +14,7 @@ from .copies.bootstrap import Bootstrapper
 from .copies.replica import ReplicaBuilder
 from .copies.rewind import Rewinder
 from .directory import links, reuse, unfinished
-from .directory.directories import moved_aside
+from .directory.directories import move_aside
 from .directory.kept_copies import Keeper
 from .monitor import Monitor
 from .server import controldata, orphans
@@ -38,7 +38,7 @@ class Provisioner:
 
     def claim_data_directory(self) -> bool:
         """Whether no program of a killed daemon, or of another one, is at work on the data directory."""
-        problem = orphans.end_orphans(self.settings.data_dir, self.settings.limits)
+        problem = orphans.stop_orphans(self.settings.data_dir, self.settings.limits)
         if problem:
             logger.error("The data directory is left unchanged: %s", problem)
         return not problem
@@ -47,7 +47,7 @@ class Provisioner:
         if self.runtime.commands.cancelled or not self.claim_data_directory():
             return False
         leftover = self.runtime.unfinished
-        if leftover and leftover.half_made and not moved_aside(self.settings.data_dir):
+        if leftover and leftover.half_made and not move_aside(self.settings.data_dir):
             return False
         self.runtime.unfinished = None
         unfinished.begin(self.settings.data_dir, Unfinished.BOOTSTRAP)
@@ -58,7 +58,7 @@ class Provisioner:
         if self.runtime.commands.cancelled or not self._bootstrapper.post_bootstrap():
             return False
         self.runtime.unfinished = Unfinished.KEY
-        unfinished.whole(self.settings.data_dir)
+        unfinished.mark_complete(self.settings.data_dir)
         return True
 
     def clone(self, source: Upstream | None, *, basebackup_only: bool = False, creating: bool = False) -> bool:
@@ -69,7 +69,7 @@ class Provisioner:
         reused = leftover is Unfinished.COPY and not creating and reuse.is_marked(data_dir)
         complete = not reused and controldata.read_head(data_dir).system_identifier  # or an operator has brought data
         # the first copy of a standby cluster begins again in place, like any other, also where nothing can be renamed
-        if leftover and (complete or (leftover is Unfinished.BOOTSTRAP and not creating)) and not moved_aside(data_dir):
+        if leftover and (complete or (leftover is Unfinished.BOOTSTRAP and not creating)) and not move_aside(data_dir):
             return False
         with self._monitor.acting(), self.runtime.remarks.attempt("clone"):
             kind = Unfinished.BOOTSTRAP if creating else Unfinished.COPY
@@ -86,9 +86,11 @@ class Provisioner:
             self.runtime.unfinished, self.runtime.bootstrapping = Unfinished.COPY if half_made else None, False
             if created and creating:
                 self.runtime.unfinished = Unfinished.KEY
-                unfinished.whole(data_dir)
+                unfinished.mark_complete(data_dir)
             elif begun_in not in (None, unfinished.place(data_dir)):
-                self.runtime.unfinished = unfinished.left(data_dir)  # of the data on a volume that was mounted late
+                self.runtime.unfinished = unfinished.find_leftover(
+                    data_dir
+                )  # of the data on a volume that was mounted late
             elif not half_made:
                 unfinished.end(data_dir)
             self.runtime.set_role(Role.REPLICA if created else controldata.role_of(data_dir))
@@ -147,5 +149,5 @@ class Provisioner:
         self.runtime.unfinished, self.runtime.bootstrapping = Unfinished.KEY, False
         if not unfinished.noted(data_dir):
             unfinished.begin(data_dir, Unfinished.KEY, emptying=True)  # whole data count until they are moved
-        if moved_aside(data_dir):
+        if move_aside(data_dir):
             unfinished.begin(data_dir, Unfinished.KEY)

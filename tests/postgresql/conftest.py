@@ -40,7 +40,7 @@ ON_EVERY_VERSION = {
         "test_synchronous_standby_names_in_synchronous_mode",
         "test_role_sections_follow_the_role",
     },
-    "test_lifeline": {"test_a_standby_does_not_wait_for_its_retry_interval"},
+    "test_replication_monitor": {"test_a_standby_does_not_wait_for_its_retry_interval"},
     "test_progress": {"test_a_copy", "test_a_rewind"},
     "test_rewind": {
         "test_standbys_position",

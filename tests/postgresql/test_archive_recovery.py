@@ -240,7 +240,7 @@ def test_a_segment_that_was_left_by_an_ended_timeline_is_not_archived(waiting: t
     for name in ("000000010000000000000003", "000000020000000000000004", "000000010000000000000003.partial"):
         (wal / name).touch()
     (wal / "archive_status" / "000000010000000000000003.partial.done").touch()  # of the leader, copied by pg_rewind
-    archive.forget_leftovers(settings)
+    archive.skip_incomplete_segments(settings)
     marks = {path.name for path in (wal / "archive_status").iterdir()}
     assert marks == {
         *("000000010000000000000003.done", "000000010000000000000003.partial.done"),
@@ -255,7 +255,7 @@ def test_what_was_copied_from_the_leader_is_archived_there(waiting: tuple[PgSett
     for number in (4, 5):
         segment = struct.pack("=HHIQ", 0xD110, 2, 2, number << 20).ljust(1 << 20, b"\0")
         (wal / f"00000002000000000000000{number}").write_bytes(segment)
-    archive.leave_to_leader(settings)
+    archive.mark_copied_wal_archived(settings)
     marks = {path.name for path in (wal / "archive_status").iterdir()}
     assert marks == {f"{name}.done" for name in (*names, "000000020000000000000004")}
 
@@ -275,11 +275,11 @@ def test_a_power_cut_leaves_no_gap_in_the_archive(
             segment.truncate(size)
     status = data / "pg_wal" / "archive_status"
     before = set(status.iterdir())
-    archive.forget_leftovers(settings)
+    archive.skip_incomplete_segments(settings)
     archive.mark_finished(settings)
     assert set(status.iterdir()) - before == {status / f"00000002000000000000000{number}.ready" for number in found}
     (data / "pg_wal" / "000000030000000000000005").touch()  # promoted again
-    archive.forget_leftovers(settings)
+    archive.skip_incomplete_segments(settings)
     assert not any((status / f"00000002000000000000000{number}.done").exists() for number in found)
 
 
@@ -343,7 +343,7 @@ def test_pgbackrest_takes_a_file_at_once(waiting: tuple[PgSettings, list[str]]) 
     settings, names = waiting
     told = "archive_mode = on\narchive_command = 'test \"$PGBACKREST_ARCHIVE_ASYNC\" = n'\n"
     Path(settings.data_dir, "postgresql.conf").write_text(told)
-    assert archive.hand_over(settings, names[0], Commands())
+    assert archive.archive_file(settings, names[0], Commands())
 
 
 def test_an_archive_that_is_away_holds_up_nothing_for_long(waiting: tuple[PgSettings, list[str]]) -> None:

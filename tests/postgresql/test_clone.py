@@ -16,7 +16,7 @@ import pytest
 from patroni_clone.domain.model import Role, StartResult, Unfinished, Upstream
 from patroni_clone.postgresql.copies.replica import DEBIANS_COPY, ReplicaBuilder
 from patroni_clone.postgresql.directory import unfinished
-from patroni_clone.postgresql.directory.directories import moved_aside, removed
+from patroni_clone.postgresql.directory.directories import move_aside, remove_data_directory
 from patroni_clone.postgresql.server.commands import Commands
 from tests.support import layout
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby, with_limits
@@ -509,14 +509,14 @@ class TestRemoval:
         (self.data / "pg_tblspc" / "16401").mkdir()
 
     def test_removed_with_what_it_links_to(self, tmp_path: Path) -> None:
-        removed(f"{self.data}/")
+        remove_data_directory(f"{self.data}/")
         assert sorted(os.listdir(tmp_path)) == ["space", "wal"], "CREATE TABLESPACE needs the directory"
         assert os.listdir(self.space) == os.listdir(self.wal) == []
-        removed(str(self.data))
+        remove_data_directory(str(self.data))
 
     def test_moved_aside_with_what_it_links_to(self, tmp_path: Path) -> None:
         for _ in range(2):
-            assert moved_aside(f"{self.data}/")
+            assert move_aside(f"{self.data}/")
             assert sorted(os.listdir(tmp_path)) == ["data.failed", "space", "space.failed", "wal", "wal.failed"]
             assert os.readlink(tmp_path / "data.failed" / "pg_wal") == str(tmp_path / "wal.failed")
             aside = tmp_path / "data.failed"
@@ -528,7 +528,7 @@ class TestRemoval:
     def test_a_link_to_the_directory_stays_and_what_is_behind_it_goes(self, tmp_path: Path) -> None:
         link = tmp_path / "link"
         link.symlink_to(self.data)
-        removed(str(link))
+        remove_data_directory(str(link))
         assert link.is_symlink()
         assert list(self.data.iterdir()) == []
         assert sorted(os.listdir(tmp_path)) == ["data", "link", "space", "wal"]
@@ -537,7 +537,7 @@ class TestRemoval:
         link = tmp_path / "link"
         link.symlink_to(self.data)
         for _ in range(2):
-            assert moved_aside(str(link))
+            assert move_aside(str(link))
             assert link.resolve() == self.data
             assert list(self.data.iterdir()) == []
             assert (tmp_path / "link.failed").resolve() == tmp_path / "data.failed"
@@ -550,7 +550,7 @@ class TestRemoval:
     ) -> None:
         (self.data / "base" / "1").mkdir()
         (self.data / "base").chmod(0o500)
-        removed(str(self.data))
+        remove_data_directory(str(self.data))
         (tmp_path / "data.failed" / "base").chmod(0o700)
         assert not self.data.exists()
         assert "could not be removed" in caplog.text

@@ -20,13 +20,13 @@ import pytest
 
 from patroni_clone.domain.health import Proof, Tried, Trouble, Vitals, Watch
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
-from patroni_clone.postgresql.directory import reserve
+from patroni_clone.postgresql.directory import ballast
 from patroni_clone.postgresql.fitness import Fitness
 from patroni_clone.postgresql.fitness.commit import commit
 from patroni_clone.postgresql.fitness.connect import ConnectProver
-from patroni_clone.postgresql.server.time_limits import DEFAULT_LIMITS
 from patroni_clone.postgresql.fitness.wal_end import wal_end
 from patroni_clone.postgresql.server import controldata, processes
+from patroni_clone.postgresql.server.time_limits import DEFAULT_LIMITS
 from patroni_clone.watchdog.guardian_client import Guard
 from tests.support.certificates import Authority
 from tests.support.devices import directory_on_a_device
@@ -541,7 +541,7 @@ def test_on_a_full_disk_the_last_checkpoint_waits_until_the_reserve_is_removed(
     probed: Probed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Removing it may take longer than the server needs to begin the checkpoint, which would be a PANIC."""
-    runtime, states, release = probed.member.server.runtime, [], reserve.release
+    runtime, states, release = probed.member.server.runtime, [], ballast.release
     probed.look()
     checkpointer = processes.checkpointer(probed.member.pid())
     assert checkpointer
@@ -551,7 +551,7 @@ def test_on_a_full_disk_the_last_checkpoint_waits_until_the_reserve_is_removed(
         states.append(controldata.read_head(data_dir).state)
         release(data_dir)
 
-    monkeypatch.setattr(reserve, "release", watched)
+    monkeypatch.setattr(ballast, "release", watched)
     monkeypatch.setattr(runtime, "disk_full", lambda: True)
     assert probed.member.server.stop(StopMode.FAST)
     assert states == ["in production"]
@@ -561,7 +561,7 @@ def test_on_a_full_disk_the_last_checkpoint_waits_until_the_reserve_is_removed(
 def test_a_quota_keeps_no_reserve_from_the_last_checkpoint(probed: Probed, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nor does the want of inodes: the file system tells of many free bytes."""
     runtime = probed.member.server.runtime
-    path = Path(runtime.settings.data_dir, reserve.NAME)
+    path = Path(runtime.settings.data_dir, ballast.NAME)
     path.write_bytes(b"x")
     monkeypatch.setattr(runtime, "disk_full", lambda: True)
     assert probed.member.server.stop(StopMode.FAST)

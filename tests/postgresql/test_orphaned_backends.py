@@ -15,7 +15,7 @@ import psycopg2
 import pytest
 
 from patroni_clone.domain.model import PgState, Role, StartResult
-from patroni_clone.postgresql.server.postmaster import await_ends, end_backends
+from patroni_clone.postgresql.server.postmaster import await_ends, kill_backends
 from tests.support.postgres import Member, connect, eventually, member_config, primary, with_word
 
 WORK = "INSERT INTO t SELECT count(*) FROM generate_series(1, 1000000) AS m, generate_series(1, 1000000) AS n"
@@ -88,7 +88,7 @@ def test_a_process_that_nobody_collects_has_ended() -> None:
 
 def test_sessions_of_a_living_server_stay(tmp_path: Path) -> None:
     with primary(member_config(tmp_path)) as member, closing(connect(member.settings)) as session:
-        end_backends(member.settings.data_dir)
+        kill_backends(member.settings.data_dir)
         with session.cursor() as cursor:
             cursor.execute("SELECT 1")
 
@@ -122,7 +122,7 @@ def test_the_directories_of_other_processes_are_not_looked_into(
     elsewhere.mkdir()
     with subprocess.Popen(["sleep", "60"], cwd=elsewhere) as process:
         monkeypatch.setattr(os, "stat", watched)
-        end_backends(str(tmp_path))
+        kill_backends(str(tmp_path))
         monkeypatch.undo()
         process.kill()
     assert not [path for path in seen if path.endswith("/cwd") or path.startswith(str(elsewhere))]

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.model import Role, StartResult
-from patroni_clone.postgresql.server.orphans import end_orphans, workers
+from patroni_clone.postgresql.server.orphans import stop_orphans, workers
 from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import eventually, member_config, primary
 
@@ -34,7 +34,7 @@ def daemon(data_dir: str, script: str) -> Iterator[subprocess.Popen[bytes]]:
     finally:
         process.kill()
         process.wait()
-        end_orphans(data_dir)
+        stop_orphans(data_dir)
 
 
 def test_of_a_daemon_that_lives(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -43,7 +43,7 @@ def test_of_a_daemon_that_lives(tmp_path: Path, caplog: pytest.LogCaptureFixture
         with daemon(data_dir, "exec sleep 600") as other:
             eventually(lambda: [w.name for w in workers(data_dir)] == ["sleep"])
             worker = workers(data_dir)[0]
-            told = end_orphans(data_dir)
+            told = stop_orphans(data_dir)
             assert told == (
                 f"sleep (pid {worker.pid}) of another daemon (pid {other.pid}) is working on {data_dir}: stop one of "
                 "the two daemons"
@@ -64,7 +64,7 @@ def test_of_a_killed_daemon(tmp_path: Path, caplog: pytest.LogCaptureFixture) ->
         other.send_signal(signal.SIGKILL)
         other.wait()
         assert workers(str(tmp_path / "elsewhere")) == []
-        assert end_orphans(str(tmp_path / "data"), TimeLimits(orphan_exit=0.2)) == ""
+        assert stop_orphans(str(tmp_path / "data"), TimeLimits(orphan_exit=0.2)) == ""
     assert not any(os.path.exists(f"/proc/{w.pid}") and w in workers(str(tmp_path / "data")) for w in found)
     assert f"but the daemon that started it (pid {other.pid}) is gone" in caplog.text
 
@@ -80,5 +80,5 @@ def test_a_server_that_a_script_has_started_is_none(tmp_path: Path) -> None:
             other.kill()
             other.wait()
             eventually(lambda: [w.name for w in workers(data_dir)] == ["sh"] or workers(data_dir) == [])
-            assert end_orphans(data_dir) == ""
+            assert stop_orphans(data_dir) == ""
             assert member.server.observe().running

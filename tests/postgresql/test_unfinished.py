@@ -185,7 +185,7 @@ def test_half_a_cluster_stays_half_made_when_it_cannot_be_moved(
     left_over(tmp_path, Unfinished.BOOTSTRAP)
     member = Member.of(config)
     monkeypatch.setattr(
-        "patroni_clone.postgresql.provisioning.moved_aside", lambda path: False
+        "patroni_clone.postgresql.provisioning.move_aside", lambda path: False
     )  # as where it is a mount point
     member.server.move_data_directory_aside()
     member.server.initialize_key_settled()

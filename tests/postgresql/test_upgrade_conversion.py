@@ -22,7 +22,7 @@ from patroni_clone.postgresql.directory.sidecar_notes import Note, noted_place
 from patroni_clone.postgresql.server.commands import Commands
 from patroni_clone.postgresql.server.controldata import read_control_data, read_head, run_tool
 from patroni_clone.postgresql.upgrade import Upgrader, kept, seed, settle
-from patroni_clone.postgresql.upgrade.carried import Places, carry_over
+from patroni_clone.postgresql.upgrade.carry_over import Places, carry_over
 from patroni_clone.postgresql.upgrade.conversion import Conversion, ConversionError, forget_former
 from patroni_clone.postgresql.upgrade.empty_server import initdb_options
 from patroni_clone.postgresql.upgrade.target import Target

@@ -28,7 +28,7 @@ def test_the_new_timeline_begins_with_what_the_old_one_has_before_the_record(wal
     found = cut_off.find(str(wal), END, 7 * SIZE)
     assert found is not None
     assert (found.timeline, found.lsn, found.curable) == (3, END, True)
-    cut_off.mend(found)
+    cut_off.repair(found)
     made = wal / "000000040000000000000005"
     assert made.read_bytes() == bytes([5]) * 1000 + bytes(SIZE - 1000)
     assert {path: path.read_bytes() for path in wal.iterdir() if path != made} == before
@@ -40,7 +40,7 @@ def test_a_segment_that_has_come_meanwhile_is_kept(wal: Path) -> None:
     assert found is not None
     made = wal / found.copy
     made.write_text("streamed")
-    cut_off.mend(found)
+    cut_off.repair(found)
     assert made.read_text() == "streamed"
 
 

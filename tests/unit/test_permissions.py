@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.postgresql.server.permissions import admit_only_owner, hide_key
+from patroni_clone.postgresql.server.permissions import fix_directory_mode, fix_key_mode
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ def test_only_what_postgresql_refuses_is_taken_away(
     control.touch()
     control.chmod(files)
     tmp_path.chmod(before)
-    admit_only_owner(str(tmp_path), major)
+    fix_directory_mode(str(tmp_path), major)
     assert tmp_path.stat().st_mode & 0o7777 == after
 
 
@@ -37,6 +37,6 @@ def test_a_key_that_others_may_read_is_hidden_in_the_data_directory_only(tmp_pat
     for key, after in ((data_dir / "server.key", 0o600), (tmp_path / "shared.key", 0o640)):
         key.touch()
         key.chmod(0o640)
-        hide_key(str(key), str(data_dir))
+        fix_key_mode(str(key), str(data_dir))
         assert key.stat().st_mode & 0o777 == after
-    hide_key(str(data_dir / "absent"), str(data_dir))
+    fix_key_mode(str(data_dir / "absent"), str(data_dir))

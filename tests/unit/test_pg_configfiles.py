@@ -3,7 +3,6 @@
 import errno
 import os
 import stat
-import tempfile
 
 import pytest
 
@@ -294,7 +293,10 @@ def test_without_room_for_another_file_a_server_still_gets_its_configuration(mem
     def full(*args, **kwargs):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(tempfile, "mkstemp", full)
+    real_open = os.open
+    monkeypatch.setattr(
+        os, "open", lambda path, flags, *mode: (full if flags & os.O_CREAT else real_open)(path, flags, *mode)
+    )
     files.write_postgresql_conf({"a": "1"}, None, 150000)  # as for the start of a primary that has crashed
     files.write_postgresql_conf({"a": "1"}, {"primary_conninfo": "host=n2"}, 150000)
     assert read(files.conf).endswith("primary_conninfo = 'host=n2'\n")

@@ -16,7 +16,7 @@ from patroni_clone.postgresql.configuration.recovery import (
     Receiver,
     as_configured,
     compare,
-    harmless,
+    limit_exit_code,
     marker_present,
     passfile_lines,
     recovery_conf_rows,
@@ -134,7 +134,7 @@ def test_standby_leader_of_several_hosts(member):
 )
 def test_no_answer_of_an_archive_ends_a_standby(command, code):
     """PostgreSQL ends the server for more than 125, and for a signal."""
-    done = subprocess.run(["sh", "-c", harmless(command)], check=False, stderr=subprocess.DEVNULL)
+    done = subprocess.run(["sh", "-c", limit_exit_code(command)], check=False, stderr=subprocess.DEVNULL)
     assert done.returncode == code
 
 
@@ -264,7 +264,7 @@ class TestCompare:
 
     @pytest.mark.parametrize(("major", "expected"), [(130000, RecoveryChange.NONE), (140000, RecoveryChange.RELOAD)])
     def test_an_update_of_the_daemon_restarts_no_standby_for_its_restore_command(self, major, expected):
-        wanted = self.wanted | {"restore_command": harmless("fetch")}
+        wanted = self.wanted | {"restore_command": limit_exit_code("fetch")}
         rows = remembered_rows(self.wanted | {"restore_command": "fetch"}, major)
         assert self.change(rows=rows, wanted=wanted, major=major) is expected
 
@@ -318,7 +318,7 @@ class TestCompare:
 )
 def test_a_command_is_recognised_in_the_running_server(command: str) -> None:
     """The check before an upgrade compares them: a command that is set elsewhere would mix two archives."""
-    assert as_configured(harmless(command)) == command
+    assert as_configured(limit_exit_code(command)) == command
 
 
 def test_the_slot_on_a_remote_primary_is_spelled_like_that_of_a_member(member):

@@ -18,18 +18,23 @@ def test_a_note_in_the_directory_can_be_removed_below_a_read_only_root(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Linux refuses to remove a file there before it looks whether there is one."""
-    below, unlink, mkstemp = str(tmp_path), os.unlink, "patroni_clone.postgresql.server.permissions.tempfile.mkstemp"
+    below, unlink, real_open = str(tmp_path), os.unlink, os.open
 
     def refuse(path: Any, **more: Any) -> None:
         if os.path.dirname(path) == below:
             raise OSError(errno.EROFS, "Read-only file system", path)
         unlink(path, **more)
 
+    def refuse_new_files(path: Any, flags: int, *mode: int) -> int:
+        if flags & os.O_CREAT and os.path.dirname(path) == below:
+            raise OSError(errno.EROFS, "Read-only file system", path)
+        return real_open(path, flags, *mode)
+
     (tmp_path / "data").mkdir()
     note = Note(f"{tmp_path}/data", "unfinished")
     with monkeypatch.context() as patched:
         patched.setattr(os, "unlink", refuse)
-        patched.setattr(mkstemp, lambda **more: refuse(f"{more['dir']}/x"))
+        patched.setattr(os, "open", refuse_new_files)
         note.write("copy")
         assert note.read() == "copy"
         note.remove()

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from ...system.addresses import resolve
 from ..server.controldata import major_version
-from ..server.permissions import file_mode, write_atomically, write_with_little_room
+from ..server.permissions import file_mode, write_atomically, write_even_if_full
 from ..server.settings import PgSettings
 from .guc import quoted
 from .recovery import RECOVERY_PARAMETERS
@@ -407,7 +407,7 @@ class ConfigFiles:
     def _write(self, path: str, content: str | bytes, *, most: int = 0o777) -> None:
         """`most`: the largest permitted mode."""
         try:
-            write_with_little_room(path, content, mode=file_mode(path, self._settings.data_dir) & most)
+            write_even_if_full(path, content, mode=file_mode(path, self._settings.data_dir) & most)
         except OSError as error:
             raise self._not_written(path, error) from None
 

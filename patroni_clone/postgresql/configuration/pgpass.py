@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ..server.permissions import write_with_little_room
+from ..server.permissions import write_even_if_full
 
 
 def _escaped(value: object) -> str:
@@ -44,7 +44,7 @@ def _content(lines: list[str]) -> str:
 
 def write_pgpass(path: str, lines: list[str]) -> None:
     """Replace the password file at `path`, readable by its owner only from the first byte. Raises OSError."""
-    write_with_little_room(path, _content(lines), mode=0o600)
+    write_even_if_full(path, _content(lines), mode=0o600)
 
 
 def same_pgpass(path: str, lines: list[str]) -> bool:

@@ -107,10 +107,10 @@ def recovery_settings(settings: PgSettings, upstream: Upstream | None, role: str
     `role`: `replica` or `standby_leader`. A password is in the password file, see `write_passfile`.
     """
     values = _standby_values(settings, upstream, role, major)
-    return {name: harmless(value) if name in _ENDS_THE_SERVER else value for name, value in values.items()}
+    return {name: limit_exit_code(value) if name in _ENDS_THE_SERVER else value for name, value in values.items()}
 
 
-def harmless(command: str) -> str:
+def limit_exit_code(command: str) -> str:
     """The command with 1 as its exit code where it would have more than 125. PostgreSQL takes those for a signal and
     ends the server, but `ssh` gives 255 if the archive cannot be reached, and the shell 127 for a missing program. A
     standby asks the archive when its leader is lost, or is promoted: all of them would end in that moment."""
@@ -120,7 +120,7 @@ def harmless(command: str) -> str:
 
 
 def as_configured(command: str) -> str:
-    """The command of a running server without what `harmless` has added."""
+    """The command of a running server without what `limit_exit_code` has added."""
     if command.startswith(_AT_EXIT):
         return command.removeprefix(_AT_EXIT)
     return command.removeprefix(_OPENED).removesuffix(_CLOSED) if command.endswith(_CLOSED) else command
@@ -390,7 +390,7 @@ class _Comparison(Struct, frozen=True):
             return (parse_int(setting, "ms") or 0) == min(max(parse_int(value, "ms") or 0, 0), _LONGEST_DELAY)
         if name.endswith("trigger_file") and name not in recovery_values({"trigger_file": "x"}, self.major):
             return True
-        if name in _ENDS_THE_SERVER and row.context == "postmaster" and harmless(setting) == value:
+        if name in _ENDS_THE_SERVER and row.context == "postmaster" and limit_exit_code(setting) == value:
             return True  # of an earlier version of this program: no reason to restart all standbys
         return setting == value
 

@@ -19,7 +19,7 @@ from .rewind import identify
 _SECONDS = 5.0  # one question
 
 
-def astray(settings: PgSettings, conn: Mapping[str, Any]) -> str:
+def why_unusable(settings: PgSettings, conn: Mapping[str, Any]) -> str:
     """Why the restored data cannot follow the leader; '' if they can, or if that is not known. `conn`: for replication
     from it."""
     labels = read_control_data(settings).labels

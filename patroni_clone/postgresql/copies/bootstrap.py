@@ -6,7 +6,6 @@ import logging
 import os
 import shlex
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
@@ -24,8 +23,8 @@ from ..lifecycle.start import Starter
 from ..server.commands import user_options
 from ..server.connection import QueryError
 from ..server.controldata import major_version
-from ..server.durable import make_durable
-from ..server.orphans import badge
+from ..server.durable import making_durable
+from ..server.orphans import marker_environment
 from ..server.runtime import Runtime
 from .replica import remove_trigger_file
 
@@ -92,7 +91,7 @@ class Bootstrapper:
             options.append(f"--username={settings.superuser.username}")
         with _password_file(settings.superuser.password) as password:
             argv = [settings.program("initdb"), *options, "-N", *password, settings.data_dir]  # see make_durable
-            done = runtime.commands.run(argv, env=badge(settings.data_dir))
+            done = runtime.commands.run(argv, env=marker_environment(settings.data_dir))
         if not done.ok:
             logger.error("initdb failed with code %s: %s", done.code, done.tail())
             runtime.set_state(PgState.INITDB_FAILED)
@@ -110,7 +109,7 @@ class Bootstrapper:
         if not method.get("no_params"):
             argv += [f"--scope={settings.scope}", f"--datadir={settings.data_dir}"]
         argv += [f"--{key}={value}" for key, value in method.items() if key not in _CONTROL_KEYS]
-        done = runtime.commands.run(argv, env=badge(settings.data_dir), script=True)
+        done = runtime.commands.run(argv, env=marker_environment(settings.data_dir), script=True)
         if not done.ok:
             logger.error("The bootstrap command %s failed with code %s: %s", argv[0], done.code, done.tail())
             runtime.set_state(PgState.CUSTOM_BOOTSTRAP_FAILED)
@@ -139,11 +138,8 @@ class Bootstrapper:
     def _start_while_written(self, task: CriticalTask | None) -> bool:
         """Start the server while the files of initdb are flushed to disk. If the power fails before the cluster has its
         roles, the bootstrap begins again in any case (see `unfinished`). Raises OSError."""
-        with ThreadPoolExecutor(1, "durable") as beside:
-            written = beside.submit(make_durable, self.runtime.settings.data_dir)
-            started = self._start({}, task)
-            written.result()
-        return started
+        with making_durable(self.runtime.settings.data_dir):
+            return self._start({}, task)
 
     def _start(self, method: Mapping[str, Any], task: CriticalTask | None) -> bool:
         configuration = self.configuration

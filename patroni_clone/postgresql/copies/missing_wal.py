@@ -16,6 +16,7 @@ from typing import Any
 
 from ...domain.model import HistoryLine
 from ...domain.values import parse_int
+from ...system.files import replacing
 from ..configuration.parameters import value_after_restart
 from ..configuration.recovery import as_configured, recovery_conf_rows
 from ..lifecycle.archive import run_command
@@ -116,12 +117,11 @@ class MissingWal:
         name = f"{os.path.basename(os.path.dirname(path))}/{segment}"
         try:
             asked = contextlib.closing(Connection(lambda: conn, APPLICATION))
-            with asked as session, open(f"{path}.new", "wb", opener=_private) as file:
+            with asked as session, replacing(path, sync=False, temporary=f"{path}.new") as file:
                 while file.tell() < size:
                     sql = f"SELECT pg_catalog.pg_read_binary_file('{name}', {file.tell()}, {_PIECE}, false)"
                     if not file.write(bytes(session.query(sql, timeout=_PIECE_SECONDS)[0][0])):
                         raise OSError("it is too short there")
-            os.replace(f"{path}.new", path)
         except (OSError, QueryError) as error:
             logger.error("WAL segment %s, which pg_rewind needs, cannot be fetched from %s: %s", name, leader, error)
             return False
@@ -140,7 +140,3 @@ def shared(mine: Sequence[HistoryLine], last: int, theirs: Sequence[HistoryLine]
         if line.lsn != other.lsn:
             break
     return ends
-
-
-def _private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)

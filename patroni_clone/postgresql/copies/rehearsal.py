@@ -20,14 +20,14 @@ def planned(line: str) -> bool:
     return _PLAN.search(line) is not None
 
 
-def missing_right(session: Connection, user: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
+def missing_privilege(session: Connection, user: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
     """Why the leader would not hand out blocks; '' if it would. The plan itself needs the other rights."""
     if session.query(_MAY_READ, timeout=limits.source_query)[0][0]:
         return ""
     return f"user {user} may not read blocks on the leader. Run there: GRANT EXECUTE ON function {_BLOCKS} TO {user}"
 
 
-def missing_room(data_dir: str, said: str, taken: int = 0) -> str:
+def missing_space(data_dir: str, said: str, taken: int = 0) -> str:
     """Why the data cannot fit; '' if they may. `said`: the output of the rehearsal. `taken`: bytes that something else
     is going to fill before.
 

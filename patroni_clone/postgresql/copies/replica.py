@@ -20,14 +20,14 @@ from ..configuration.configfiles import ConfigFiles
 from ..configuration.conninfo import public_conninfo, source_conn
 from ..configuration.pgpass import secret_environment
 from ..directory import links, reuse, unfinished
-from ..directory.directories import empty_directory, removed
+from ..directory.directories import empty_directory, remove_data_directory
 from ..directory.rewind_marker import unmark
-from ..lifecycle.archive import leave_to_leader
+from ..lifecycle.archive import mark_copied_wal_archived
 from ..server.commands import Commands, Completed, user_options
 from ..server.connection import QueryError, run_once
 from ..server.controldata import inspect, major_version, parse_version, run_tool
 from ..server.durable import make_durable
-from ..server.orphans import badge
+from ..server.orphans import marker_environment
 from ..server.progress import ProgressReader, without_counts
 from ..server.settings import CONNECT_TIMEOUT, PgSettings
 from . import backup_history
@@ -105,7 +105,7 @@ class ReplicaBuilder:
                 files.restore_backups()
                 files.complete_copy()
                 remove_trigger_file(self._settings)
-                leave_to_leader(self._settings)
+                mark_copied_wal_archived(self._settings)
                 unmark(self._settings.data_dir)
                 logger.info("replica has been created using %s", method)
                 return True
@@ -245,7 +245,7 @@ class ReplicaBuilder:
         if source is None or not source.conn_kwargs.get("host"):
             return ""
         conn = source_conn(source, self._settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT)
-        return backup_history.astray(self._settings, conn)
+        return backup_history.why_unusable(self._settings, conn)
 
     def _version_of(self, source: Upstream | None) -> int:
         """0 when it does not answer."""
@@ -336,7 +336,7 @@ class ReplicaBuilder:
             self._began = time.time(), time.monotonic()
         reader = ProgressReader(what, self._publish, self._settings.limits)
         with contextlib.closing(reader), secret_environment(conn) as secrets:
-            env = {**secrets, **_kerberos(self._settings), **badge(self._settings.data_dir)}
+            env = {**secrets, **_kerberos(self._settings), **marker_environment(self._settings.data_dir)}
             done = self._commands.run(argv, env=env, c_locale=c_locale, listener=reader.line, script=script, cwd=cwd)
         return replace(done, stderr=without_counts(done.stderr))
 
@@ -366,7 +366,7 @@ class ReplicaBuilder:
                 *(self._settings.data_dir, below),
             )
             return False
-        return removed(self._settings.data_dir)
+        return remove_data_directory(self._settings.data_dir)
 
     def _foreign_below(self) -> str:
         """A database cluster in a subdirectory that no copy has made, not even that of an earlier daemon; or ''."""

@@ -43,15 +43,15 @@ from ...domain.model import (
 from ...domain.values import format_lsn, parse_int, parse_lsn
 from ..configuration.conninfo import public_conninfo, source_conn
 from ..configuration.pgpass import secret_environment
-from ..directory.filled_places import missing_places
+from ..directory.external_dirs import missing_external_dirs
 from ..directory.rewind_marker import mark, mark_path, marked, marked_source, unmark
-from ..lifecycle.archive import archive_ready_segments, keep_unarchived, leave_to_leader, unarchived_bytes
+from ..lifecycle.archive import archive_ready_segments, keep_unarchived, mark_copied_wal_archived, unarchived_bytes
 from ..lifecycle.crash_recovery import crash_recovery
 from ..server.commands import Commands, Completed, user_options
 from ..server.connection import Connection, QueryError
 from ..server.controldata import major_version, read_control_data, run_tool, wal_dir
 from ..server.durable import make_durable
-from ..server.orphans import badge
+from ..server.orphans import marker_environment
 from ..server.progress import ProgressReader, without_counts
 from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials, PgSettings
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
@@ -264,7 +264,7 @@ class Rewinder:
 
         While files are being copied the data directory is marked, see `rewinding`.
         """
-        if problem := missing_places(self._settings.data_dir):
+        if problem := missing_external_dirs(self._settings.data_dir):
             logger.error("No rewind yet: %s", problem)
             return RewindResult.RETRY
         archive_ready_segments(self._settings, self._commands)
@@ -311,7 +311,7 @@ class Rewinder:
                 return self._failed(source, done)
             if _SAME_TIMELINE in done.stdout + done.stderr:
                 return self._same_timeline(source, repeated)
-            full = rehearsal.missing_room(data_dir, done.stderr, unarchived_bytes(self._settings))
+            full = rehearsal.missing_space(data_dir, done.stderr, unarchived_bytes(self._settings))
             if full:
                 logger.error("No rewind yet: %s", full)
                 return RewindResult.RETRY
@@ -354,7 +354,7 @@ class Rewinder:
         """Whether the leader would hand out blocks. A refusal is logged."""
         try:
             with _session(self._sql_conn(source)) as session:
-                refused = rehearsal.missing_right(session, self._login().username or "", self._settings.limits)
+                refused = rehearsal.missing_privilege(session, self._login().username or "", self._settings.limits)
         except QueryError as error:
             logger.warning("No rewind yet: %s could not be asked for the rights of a rewind: %s", source.name, error)
             return RewindResult.RETRY
@@ -395,7 +395,7 @@ class Rewinder:
     def _finished(self) -> RewindResult:
         """All files are the leader's; what they say about the leader itself does not hold here."""
         self._forget_slots()
-        leave_to_leader(self._settings)
+        mark_copied_wal_archived(self._settings)
         unmark(self._settings.data_dir)
         return RewindResult.OK
 
@@ -480,7 +480,7 @@ class Rewinder:
             f"pg_rewind from {source.name}{' (rehearsal)' if more else ''}", self._publish, self._settings.limits
         )
         with contextlib.closing(reader), secret_environment(conn) as secrets:
-            env = {**secrets, "PGOPTIONS": self._session_options(), **badge(self._settings.data_dir)}
+            env = {**secrets, "PGOPTIONS": self._session_options(), **marker_environment(self._settings.data_dir)}
             for _ in range(_SEGMENT_ROUNDS):
                 done = self._commands.run(
                     argv, env=env, c_locale=True, listener=reader.line, enough=rehearsal.planned if more else None

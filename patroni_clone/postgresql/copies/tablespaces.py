@@ -9,8 +9,8 @@ from collections.abc import Iterable, Sequence
 from ...domain.model import Upstream
 from ..configuration.conninfo import source_conn
 from ..directory import links
-from ..directory.directories import forget, vacated
-from ..directory.filled_places import ASIDE, FilledPlaces, user_of
+from ..directory.directories import remove_renamed, vacate
+from ..directory.external_dirs import ASIDE, ExternalDirs, user_of
 from ..server.connection import QueryError, run_once
 from ..server.settings import CONNECT_TIMEOUT, PgSettings
 
@@ -77,7 +77,7 @@ class TablespaceCopies:
         self._source = source
         self._mapping = _mapping(arguments)
         self._programs = [os.path.basename(settings.program(name)) for name in ("postgres", "pg_basebackup")]
-        self._filled = FilledPlaces(settings.data_dir, self._programs)
+        self._filled = ExternalDirs(settings.data_dir, self._programs)
         self._told = False
         waldir = next((a.partition("=")[2] for a in reversed(arguments) if a.startswith("--waldir=")), "")
         self._waldir = os.path.normpath(waldir) if os.path.isabs(waldir) else ""  # pg_basebackup refuses another one
@@ -96,7 +96,7 @@ class TablespaceCopies:
                 text = "The server in %s has its WAL in %s: give this member another waldir in postgresql.basebackup"
                 logger.error(text, user, self._waldir)
                 return False
-            if self._waldir and not vacated(self._waldir):
+            if self._waldir and not vacate(self._waldir):
                 return False
             self._filled.begin(self._places())
         except OSError as error:
@@ -107,7 +107,7 @@ class TablespaceCopies:
         """A copy has filled the disk: remove the WAL of a killed one that was put aside."""
         if self._waldir:
             try:
-                forget(f"{os.path.realpath(self._waldir)}{ASIDE}")
+                remove_renamed(f"{os.path.realpath(self._waldir)}{ASIDE}")
             except OSError as error:
                 logger.warning("The WAL of an earlier copy could not be removed: %s", error)
 

@@ -12,7 +12,7 @@ import os
 import re
 import shutil
 
-from ..server.permissions import fsync_directory
+from ...system.files import fsync_directory
 from .rewind_marker import unmark
 from .sidecar_notes import stamp
 
@@ -87,7 +87,7 @@ def empty_directory(path: str) -> None:
                 os.unlink(entry.path)
 
 
-def removed(data_dir: str) -> bool:
+def remove_data_directory(data_dir: str) -> bool:
     """Remove a data directory with its linked directories. A mount point or a link to a directory stays, empty.
 
     Data that cannot be removed are moved aside, so that they never look like a usable database cluster. False if that
@@ -112,7 +112,7 @@ def removed(data_dir: str) -> bool:
         empty_directory(path)
     except OSError as error:
         logger.error("Data directory %s could not be removed: %s; it is moved aside", path, error)
-        return moved_aside(path)
+        return move_aside(path)
     unmark(path)
     with contextlib.suppress(OSError):
         os.rmdir(path)  # not that of a mount point, which can stay
@@ -130,16 +130,16 @@ def _remove_target(data_dir: str, target: str) -> None:
     logger.info("%s is kept: a server of another version also has a tablespace there", target)
 
 
-def moved_aside(data_dir: str) -> bool:
+def move_aside(data_dir: str) -> bool:
     """Rename the leftovers of a failed attempt to `<data>.failed`, after removing older ones. Errors are logged."""
     path = data_dir.rstrip("/")
     if not os.path.lexists(path):
         return True
     try:
         if os.path.lexists(f"{path}.failed"):
-            forget(f"{path}.failed")
+            remove_renamed(f"{path}.failed")
         for target in (os.path.realpath(path), *linked_directories(path).values()):
-            forget(f"{target}.failed")
+            remove_renamed(f"{target}.failed")
     except OSError as error:
         logger.error("Data directory %s stays: what stood at %s.failed could not be removed: %s", path, path, error)
         return False
@@ -149,14 +149,14 @@ def moved_aside(data_dir: str) -> bool:
     return not problem
 
 
-def vacated(path: str) -> bool:
+def vacate(path: str) -> bool:
     """Move away the content of a directory that a new copy will fill: a data directory that an operator has put aside
     may link to it. Errors are logged."""
     path = os.path.realpath(path)  # it may be a link to a larger disk, which stays
     try:
         if not os.path.isdir(path) or not os.listdir(path):
             return True
-        renamed(path, f"{path}.kept-{stamp()}")
+        rename_and_recreate(path, f"{path}.kept-{stamp()}")
     except OSError as error:
         logger.error("%s is not empty and could not be renamed: %s. Empty it if its content is not needed", path, error)
         return False
@@ -166,7 +166,7 @@ def vacated(path: str) -> bool:
     return True
 
 
-def renamed(path: str, new: str) -> None:
+def rename_and_recreate(path: str, new: str) -> None:
     """Rename a directory, and leave an empty one in its place: links to it stay valid. Raises OSError."""
     mode = os.stat(path).st_mode & 0o777
     os.rename(path, new)
@@ -261,11 +261,11 @@ def _unlinked(link: str) -> None:
         os.unlink(link)
 
 
-def forget(path: str) -> None:
+def remove_renamed(path: str) -> None:
     """Remove a directory that was moved aside. Raises OSError."""
     suffix = os.path.splitext(path)[1]
     if os.path.islink(path) and os.path.isdir(path) and os.path.realpath(path).endswith(suffix):
-        forget(os.path.realpath(path))
+        remove_renamed(os.path.realpath(path))
     if os.path.islink(path) or os.path.isfile(path):
         os.unlink(path)
     elif os.path.isdir(path):

@@ -19,7 +19,7 @@ from ...domain.values import is_true, parse_int
 from ..server.controldata import read_head
 from ..server.settings import PgSettings
 from . import reuse, unfinished
-from .directories import forget, linked_directories, removed, rename_aside
+from .directories import linked_directories, remove_data_directory, remove_renamed, rename_aside
 from .sidecar_notes import stamp, stamped
 
 logger = logging.getLogger(__name__)
@@ -68,7 +68,7 @@ def kept_directories(data_dir: str) -> list[str]:
     return [os.path.join(parent, entry) for entry in sorted(found, reverse=True)]
 
 
-def take_along(before: str, after: str) -> None:
+def move_kept_copies(before: str, after: str) -> None:
     """Another data directory takes the place of this one. Its kept copies go beside the new one, as nobody would remove
     them here. Errors are logged."""
     for path in kept_directories(before) if before != after else ():
@@ -142,7 +142,7 @@ class Keeper:
         with contextlib.suppress(OSError):
             os.unlink(os.path.join(self._data_dir, "global", "pg_control"))
         unfinished.begin(self._data_dir, Unfinished.COPY, emptying=True)
-        return removed(self._data_dir)
+        return remove_data_directory(self._data_dir)
 
     def _no_room(self, needed: int) -> str:
         """Tablespaces on other disks have their copy there. The new data are taken to be spread as the present ones.
@@ -188,7 +188,7 @@ class Keeper:
                 reuse.copy_back(self._data_dir, suffix, self._cancelled)
             except OSError as error:
                 logger.warning("The replica method starts with an empty directory, because the copy failed: %s", error)
-                removed(self._data_dir)
+                remove_data_directory(self._data_dir)
         return ""
 
     def _latest(self) -> float:
@@ -211,6 +211,6 @@ class Keeper:
                 continue
             logger.info("Removing %s, which was kept for %.0f days", path, age / _DAY)
             try:
-                forget(path)
+                remove_renamed(path)
             except OSError as error:
                 logger.warning("%s could not be removed: %s; remove it by hand", path, error)

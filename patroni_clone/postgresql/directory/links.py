@@ -11,10 +11,11 @@ import logging
 import os
 import shutil
 
+from ...system.files import fsync_directory
 from ..server.durable import make_durable
-from ..server.permissions import fsync_directory, inside
-from .directories import empty_directory, entries_of, vacated
-from .filled_places import user_of
+from ..server.permissions import inside
+from .directories import empty_directory, entries_of, vacate
+from .external_dirs import user_of
 from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
@@ -85,7 +86,7 @@ def _move_wal(wal: str, target: str, reused: bool) -> None:
         raise OSError(f"the server in {user} uses it")
     if reused:
         empty_directory(target)
-    if entries_of(target) and not vacated(target):
+    if entries_of(target) and not vacate(target):
         raise OSError("it is not empty")
     os.makedirs(wal, 0o700, exist_ok=True)
     for name in os.listdir(wal):

@@ -13,7 +13,8 @@ import logging
 import os
 import time
 
-from ..server.permissions import fsync_directory, write_atomically
+from ...system.files import fsync_directory
+from ..server.permissions import write_atomically
 
 logger = logging.getLogger(__name__)
 

@@ -12,8 +12,8 @@ import os
 
 from ...config import CACHE
 from ...domain.model import DataDir, Unfinished
+from ...system.files import fsync_directory
 from ..server.controldata import inspect
-from ..server.permissions import fsync_directory
 from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
@@ -37,7 +37,7 @@ def noted(data_dir: str) -> bool:
     return _note(data_dir).read() is not None
 
 
-def left(data_dir: str, *, running: bool = False) -> Unfinished | None:
+def find_leftover(data_dir: str, *, running: bool = False) -> Unfinished | None:
     """What an earlier daemon has left unfinished. A database cluster that was there before the note (on a volume that
     was mounted late) is none of it. `running`: a server runs there. No daemon starts one on half a copy: if that was
     after the note, somebody else has completed the data since, as Patroni, which does not know the note."""
@@ -109,7 +109,7 @@ def begin(data_dir: str, kind: Unfinished, *, emptying: bool = False) -> bool:
         return False
 
 
-def whole(data_dir: str) -> None:
+def mark_complete(data_dir: str) -> None:
     """The data of a new cluster are complete: all that is left is the initialize key. The dynamic configuration that
     came with them is that of another cluster: a standby cluster would begin as a second primary."""
     try:

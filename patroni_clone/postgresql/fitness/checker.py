@@ -10,7 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 from ...domain.health import Vitals, Watch
 from ...domain.model import PgState
-from ..directory import reserve
+from ...system.log_once import LogOnce
+from ..directory import ballast
 from ..server import processes
 from ..server.connection import QueryError
 from ..server.postmaster import wait_until
@@ -49,7 +50,7 @@ class Fitness:
         self._prober = Prober(runtime, on_change)
         self._frozen: Mapping[int, processes.Process] = {}
         self._flushed = 0
-        self._told = False  # that this system does not let a server be killed
+        self._log_once = LogOnce(logger, debug_repeats=False)
 
     def close(self) -> None:
         self._prober.close()
@@ -63,7 +64,7 @@ class Fitness:
         return vitals
 
     def remove_reserve(self) -> None:
-        reserve.remove(self._runtime.settings.data_dir)
+        ballast.remove(self._runtime.settings.data_dir)
 
     # -- signals
 
@@ -86,12 +87,11 @@ class Fitness:
             )
             return False
         if not postmaster.held:
-            if not self._told:
-                self._told = True
-                logger.warning(
-                    "This system has no pidfds, or refuses them (Linux before 5.3, a seccomp profile), so PostgreSQL "
-                    "could not be killed for certain. This leader stays when its server or its disk hangs"
-                )
+            self._log_once.log(
+                logging.WARNING,
+                "This system has no pidfds, or refuses them (Linux before 5.3, a seccomp profile), so PostgreSQL "
+                "could not be killed for certain. This leader stays when its server or its disk hangs",
+            )
             return False
         if not self._ready(self._prober.place, _READY_SECONDS):
             logger.warning("PostgreSQL is not frozen, because the process that would kill it does not get ready")

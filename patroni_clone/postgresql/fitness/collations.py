@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from ...system.threads import Thread
+from ...system.threads import try_start_thread
 from ..server.connection import QueryError
 from ..server.runtime import Runtime
 
@@ -52,8 +52,7 @@ class CollationCheck:
         """Return the last result, and on a standby start the next check if it is due."""
         if standby and time.monotonic() >= self._checked_at + self._runtime.settings.limits.collation_interval:
             self._checked_at = time.monotonic()
-            with suppress(RuntimeError):  # no thread is available
-                Thread(target=self._check_versions, args=(standby,), name="rest session").start()
+            try_start_thread("rest session", self._check_versions, standby)
         return self._missing_locale or self._other_version
 
     def _check_versions(self, standby: bool) -> None:

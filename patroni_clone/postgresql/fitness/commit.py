@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ...domain.health import Trouble
-from ...system.threads import Thread
+from ...system.threads import start_thread
 from ..server.connection import Connection, QueryError, Unreachable
 
 _MESSAGE = "SELECT pg_catalog.pg_logical_emit_message(true, 'patroni', '')"
@@ -71,5 +71,5 @@ def commit(
         session.close()
         ended(trouble, text)
 
-    Thread(target=run, name="commit proof").start()
+    start_thread("commit proof", run)
     return session

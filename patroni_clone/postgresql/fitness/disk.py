@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from ...domain.health import SCARCE, Room
 from ...system import helper
+from ...system.log_once import LogOnce
 from . import disk_program
 
 logger = logging.getLogger(__name__)
@@ -39,7 +40,7 @@ class DiskProver:
         self.became_full = False
         """With `watch_space`: the child has reported that the disk is full, and no probe has begun since."""
         self._child: subprocess.Popen[bytes] | None = None
-        self._told = False
+        self._log_once = LogOnce(logger, debug_repeats=False)
         self.looking_since: float | None = None
         """When a look was asked for that has no answer yet."""
         self._looked, self._look_done = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -98,9 +99,7 @@ class DiskProver:
             assert self._child.stdin is not None
             self._child.stdin.write(text)
         except OSError as error:
-            if not self._told:
-                self._told = True
-                logger.warning("The disk of %s cannot be tested: %s", self.directory, error)
+            self._log_once.log(logging.WARNING, "The disk of %s cannot be tested: %s", self.directory, error, key=True)
             self.close()
             return False
         return True

@@ -25,8 +25,8 @@ from typing import Any
 
 from ...domain.health import DISKS, SCARCE, Proof, Room, Trouble, Vitals, Watch, segment_fits
 from ...domain.model import PgState, Role
-from ...system.threads import Thread
-from ..directory import reserve
+from ...system.threads import start_thread
+from ..directory import ballast
 from ..server import controldata, processes
 from ..server.connection import Connection
 from ..server.postmaster import Postmaster
@@ -135,7 +135,7 @@ class Prober:
                 for proof in self._disks:
                     self._trials[proof].ended = float("-inf")
             if not self._started:
-                Thread(target=self._run, name="fitness").start()
+                start_thread("fitness", self._run)
                 self._started = True  # without a thread to be had the next look tries again
             running = postmaster is not None and self._runtime.state is PgState.RUNNING
             if running and postmaster is not None:
@@ -152,7 +152,7 @@ class Prober:
     def _rest(self) -> Vitals:
         """No proofs are wanted."""
         if (self._watch is not None or not self._swept) and not self.disk_silent():
-            reserve.remove(self._runtime.settings.data_dir)
+            ballast.remove(self._runtime.settings.data_dir)
             self._watch, self._swept = None, True
             for trial in self._trials.values():
                 trial.forget()  # what was wrong before may have been repaired when they are wanted again

@@ -16,11 +16,11 @@ from collections.abc import Callable
 from itertools import pairwise
 
 from ...domain.model import ControlData
+from ...system.files import fsync_directory
 from ..configuration.parameters import value_after_restart
 from ..server.commands import Commands, Completed
 from ..server.controldata import major_version, read_head, wal_dir
 from ..server.cut_off import segment_name
-from ..server.permissions import fsync_directory
 from ..server.settings import PgSettings
 
 logger = logging.getLogger(__name__)
@@ -93,15 +93,15 @@ def _is_archived(settings: PgSettings, segment: str, commands: Commands) -> bool
     command that overwrites nothing then refuses it for ever."""
     path = os.path.join(wal_dir(settings.data_dir, major_version(settings.data_dir)), segment)
     if segment.endswith(".partial"):  # no recovery reads it, and members promoted in one segment have different ones
-        same = fetches(settings, segment, commands)
+        same = can_restore(settings, segment, commands)
     else:
-        same = fetches(settings, segment, commands, lambda found: filecmp.cmp(path, found, shallow=False))
+        same = can_restore(settings, segment, commands, lambda found: filecmp.cmp(path, found, shallow=False))
     if same:
         logger.info("WAL segment %s is in the archive already", segment)
     return same
 
 
-def forget_archived(
+def mark_already_archived(
     settings: PgSettings, commands: Commands, timeline: int, go_on: Callable[[], bool] = lambda: True
 ) -> None:
     """Files of timelines before this one that still wait, though another member has archived them since it led. A
@@ -114,14 +114,16 @@ def forget_archived(
                 os.rename(f"{path}.ready", f"{path}.done")
 
 
-def restores(settings: PgSettings) -> bool:
+def has_restore_command(settings: PgSettings) -> bool:
     """Whether the archive can be asked what it has."""
     return bool(settings.recovery_conf.get("restore_command"))
 
 
-def fetches(settings: PgSettings, name: str, commands: Commands, fits: Callable[[str], bool] = os.path.exists) -> bool:
+def can_restore(
+    settings: PgSettings, name: str, commands: Commands, fits: Callable[[str], bool] = os.path.exists
+) -> bool:
     """Whether restore_command finds a file of this name, which `fits`."""
-    if not restores(settings):
+    if not has_restore_command(settings):
         return False
     command = str(settings.recovery_conf["restore_command"])
     found = f"{name}.patroni"
@@ -136,7 +138,7 @@ def fetches(settings: PgSettings, name: str, commands: Commands, fits: Callable[
             os.unlink(path)
 
 
-def hand_over(settings: PgSettings, name: str, commands: Commands) -> bool:
+def archive_file(settings: PgSettings, name: str, commands: Commands) -> bool:
     """Have archive_command take a file of the WAL directory; trouble is logged."""
     command = _command(settings)
     return bool(command) and _archive(command, settings, name, commands, settings.limits.archive_command)
@@ -147,7 +149,7 @@ def all_segments(directory: str) -> list[str]:
     return sorted(filter(_SEGMENT.match, os.listdir(directory)))
 
 
-def leave_to_leader(settings: PgSettings) -> None:
+def mark_copied_wal_archived(settings: PgSettings) -> None:
     """After a copy of the leader's files: what was waiting for its archive_command there is archived there, like all
     that a standby receives. If this member led one day, it would archive the same again, and a command that overwrites
     nothing would refuse it for ever. Errors are logged."""
@@ -163,10 +165,10 @@ def leave_to_leader(settings: PgSettings) -> None:
         return  # PostgreSQL makes the directory
     except OSError as error:
         logger.error("WAL files that the leader archives may be archived again by this member: %s", error)
-    forget_leftovers(settings, copied=True)
+    skip_incomplete_segments(settings, copied=True)
 
 
-def forget_leftovers(settings: PgSettings, *, copied: bool = False) -> None:
+def skip_incomplete_segments(settings: PgSettings, *, copied: bool = False) -> None:
     """The segment that a standby had begun to receive when its timeline ended stays in its WAL directory, without a
     status, and is copied with that. Mostly the former leader has archived the whole one. A primary would archive this
     one, too, some checkpoints later, and a command that overwrites nothing would refuse it for ever. What this server

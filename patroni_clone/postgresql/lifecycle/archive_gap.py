@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable
 from itertools import takewhile
 
 from ...domain.model import Role
-from ...system.threads import Thread
+from ...system.threads import start_thread
 from ..configuration.parameters import value_after_restart
 from ..server.commands import Commands
 from ..server.controldata import major_version, wal_dir
@@ -54,7 +54,7 @@ class ArchiveGap:
         """Try once more if the archive was away."""
         if self._tries and self._leads():
             try:
-                Thread(target=self._close, name="archive gap").start()
+                start_thread("archive gap", self._close)
             except RuntimeError as error:
                 logger.warning("WAL that the former leader has not archived has to wait: %s", error)
 
@@ -91,7 +91,7 @@ class ArchiveGap:
 def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = lambda: True) -> list[str]:
     """Archive what the archive lacks of ended timelines. Gives the files that archive_command has refused. Without a
     restore_command nothing is known, and nothing done. Raises OSError."""
-    if not archive.restores(settings) or value_after_restart(settings, "archive_mode") != "on":
+    if not archive.has_restore_command(settings) or value_after_restart(settings, "archive_mode") != "on":
         return []
     directory = wal_dir(settings.data_dir, major_version(settings.data_dir))
     newest = newest_segment(directory)
@@ -99,7 +99,7 @@ def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = 
     # a standby that found the history of a lost timeline, but not yet this one, would not start
     if not wait_until(lambda: not (_waits(directory, own) and go_on()), settings.limits.history_archived, 0.1):
         return [own]
-    archive.forget_archived(settings, commands, newest, go_on)
+    archive.mark_already_archived(settings, commands, newest, go_on)
     histories = [file_name(number) for number in range(newest - 1, 1, -1)]
     missing = []
     for names in (histories, _received(directory, newest)):
@@ -108,7 +108,7 @@ def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = 
     for name in reversed(missing):
         if not go_on():
             return []
-        if archive.hand_over(settings, name, commands):
+        if archive.archive_file(settings, name, commands):
             logger.info("Archived %s, which the former leader had not archived", name)
         else:
             left.append(name)
@@ -124,7 +124,7 @@ def _missing(settings: PgSettings, commands: Commands, directory: str, names: It
             continue
         if shutil.disk_usage(directory).free < _ROOM * os.path.getsize(path):
             raise OSError(f"{directory} has too little room to fetch {name} from the archive")
-        if archive.fetches(settings, name, commands):
+        if archive.can_restore(settings, name, commands):
             present += 1
             if present == _ENOUGH:
                 break

@@ -8,12 +8,12 @@ import os
 import re
 
 from ..configuration.recovery import remove_signals
-from ..directory.filled_places import missing_places
+from ..directory.external_dirs import missing_external_dirs
 from ..directory.rewind_marker import marked, refusal
 from ..server.commands import Commands, Completed
 from ..server.controldata import major_version, wal_dir
-from ..server.orphans import badge
-from ..server.permissions import admit_only_owner
+from ..server.orphans import marker_environment
+from ..server.permissions import fix_directory_mode
 from ..server.postmaster import find, foreign_pid, remove_unusable_pid_file
 from ..server.settings import PgSettings
 from .archive import archive_ready_segments, mark_finished
@@ -57,7 +57,7 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
     if marked(settings.data_dir):
         logger.error("No crash recovery: %s", refusal(settings.data_dir))
         return False
-    if problem := missing_places(settings.data_dir):
+    if problem := missing_external_dirs(settings.data_dir):
         logger.error("No crash recovery: %s", problem)
         return False
     if has_unfinished_backup(settings.data_dir, major):
@@ -66,7 +66,7 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
     if running := find(settings.data_dir, os.path.basename(settings.program("postgres"))):
         logger.error("No crash recovery of %s: its server is running (pid %d)", settings.data_dir, running.pid)
         return False
-    admit_only_owner(settings.data_dir, major)
+    fix_directory_mode(settings.data_dir, major)
     archive_ready_segments(settings, commands, _ARCHIVING_SECONDS)
     try:
         remove_unusable_pid_file(settings.data_dir)
@@ -99,7 +99,7 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
 
 def _run(argv: list[str], data_dir: str, commands: Commands) -> Completed:
     """Run it after the last backend of the crashed server has ended, which takes a moment."""
-    env = badge(data_dir)
+    env = marker_environment(data_dir)
     if stranger := foreign_pid(data_dir):
         env["PG_GRANDPARENT_PID"] = str(stranger)  # has the old server's pid by chance, or is a remaining process of it
     for _ in range(_TRIES):

@@ -15,7 +15,7 @@ import psutil
 
 from ...domain.model import Role, StopMode
 from ...domain.ports import CriticalTask
-from ...system.threads import Thread
+from ...system.threads import start_thread, try_start_thread
 from ..server import controldata
 from ..server.commands import kill_all
 from ..server.connection import QueryError
@@ -69,8 +69,9 @@ def promote(runtime: Runtime, wait_seconds: float, task: CriticalTask | None) ->
     runtime.set_role(Role.PROMOTED)
     runtime.fire("on_role_change")
     if not _completed(runtime, wait_seconds) and runtime.postmaster() is not None:
-        with contextlib.suppress(RuntimeError):  # no more threads: it then takes as long as the queries
-            Thread(target=_completed, args=(runtime, float("inf")), name="promotion").start()
+        try_start_thread(
+            "promotion", _completed, runtime, float("inf")
+        )  # no more threads: it then takes as long as the queries
     return True
 
 
@@ -113,7 +114,7 @@ def _written(data_dir: str, timeout: float) -> bool:
         if given_up.is_set():
             withdraw(data_dir)
 
-    Thread(target=make, name="order").start()
+    start_thread("order", make)
     if not made.wait(timeout):
         given_up.set()
         if made.is_set():

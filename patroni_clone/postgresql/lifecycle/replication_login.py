@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import time
 
 from ...domain.model import Upstream
-from ...system.threads import Thread
+from ...system.threads import try_start_thread
 from ..configuration.conninfo import source_conn
 from ..server.connection import QueryError, run_once
 from ..server.runtime import Runtime
@@ -37,8 +36,7 @@ class ReplicationLogin:
             self._next_at = now + self._runtime.settings.timing.loop_wait / 2  # a walreceiver needs a moment
         elif now >= self._next_at:
             self._next_at = now + _INTERVAL_SECONDS
-            with contextlib.suppress(RuntimeError):  # no thread is available
-                Thread(target=self._try, args=(upstream,), name="replication login").start()
+            try_start_thread("replication login", self._try, upstream)
 
     def _try(self, upstream: Upstream) -> None:
         login, text = self._runtime.settings.replication, ""

@@ -22,7 +22,7 @@ from typing import Any
 from msgspec import Struct
 
 from ...domain.model import ServerSnapshot
-from ...system.threads import Thread
+from ...system.threads import start_thread
 from ..configuration.conninfo import parse_conninfo
 from ..server.connection import Connection, QueryError, run_once
 from ..server.runtime import Runtime
@@ -55,7 +55,7 @@ class Receiving(Struct, frozen=True):
     conninfo: str
 
 
-class Lifeline:
+class ReplicationMonitor:
     """Watches one server on a thread of its own. The loop calls `seen` and `upstream_at`. `on_stream` is called when a
     standby that was cut off streams again."""
 
@@ -74,7 +74,7 @@ class Lifeline:
         self._connecting: int | None = None  # a walreceiver that was seen before it streamed
         self._closed = False
         self._news, self._bell = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        Thread(target=self._run, name="lifeline").start()
+        start_thread("lifeline", self._run)
 
     def close(self) -> None:
         """End the thread. The watched processes keep running."""

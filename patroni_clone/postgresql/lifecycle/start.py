@@ -15,16 +15,16 @@ from ..configuration import Configuration, recovery
 from ..configuration.configfiles import ConfigError
 from ..directory import links, primary_slots, rewind_marker
 from ..directory.directories import undo_interrupted
-from ..directory.filled_places import missing_places
+from ..directory.external_dirs import missing_external_dirs
 from ..directory.sidecar_notes import upgrading
 from ..server import controldata, orphans, timelines
 from ..server.callbacks import Action
 from ..server.commands import child_environment
-from ..server.permissions import admit_only_owner, hide_key
+from ..server.permissions import fix_directory_mode, fix_key_mode
 from ..server.postmaster import (
     Postmaster,
-    end_backends,
     foreign_pid,
+    kill_backends,
     read_pid_file,
     remove_unusable_pid_file,
     spawn,
@@ -97,22 +97,22 @@ class Starter:
             raise ConfigError(rewind_marker.refusal(settings.data_dir))
         if upgrading(settings.data_dir):
             raise ConfigError("an upgrade to another major version is in progress, or is being undone")
-        if problem := orphans.end_orphans(settings.data_dir, settings.limits):
+        if problem := orphans.stop_orphans(settings.data_dir, settings.limits):
             raise ConfigError(problem)
-        end_backends(settings.data_dir)
+        kill_backends(settings.data_dir)
         remove_unusable_pid_file(settings.data_dir)
         undo_interrupted(settings.data_dir)
         links.forget(settings.data_dir)  # of a replacement that did not take place
         major = runtime.major
         if not major:
             raise ConfigError(f"{settings.data_dir} has no readable PG_VERSION; is its file system mounted?")
-        if problem := missing_places(settings.data_dir):
+        if problem := missing_external_dirs(settings.data_dir):
             self._compare_versions(major)  # a tablespace may also lack the directory of this version
             raise ConfigError(problem)
-        admit_only_owner(settings.data_dir, major)
+        fix_directory_mode(settings.data_dir, major)
         parameters = {str(name).lower(): value for name, value in settings.parameters.items()}
         key = str(parameters.get("ssl_key_file") or "server.key")
-        hide_key(os.path.join(settings.data_dir, key), settings.data_dir)
+        fix_key_mode(os.path.join(settings.data_dir, key), settings.data_dir)
         recall_archived(controldata.wal_dir(settings.data_dir, major))
         if standby is not None:
             if problem := recovery.forgotten_target(settings, standby):

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 import psutil
 
 from ...domain.model import PgState, ShutdownLsns, StopMode
-from ...system.threads import Thread
-from ..directory import reserve
+from ...system.threads import start_thread
+from ..directory import ballast
 from ..server import controldata, processes
 from ..server.commands import Commands
 from ..server.connection import QueryError, run_once
@@ -298,7 +298,7 @@ def _await_disk(runtime: Runtime) -> bool:
 
 
 def _checkpoint_before(runtime: Runtime, timeout: float | None) -> None:
-    if not _await_disk(runtime) or runtime.disk_full() or reserve.needed(runtime.settings.data_dir):
+    if not _await_disk(runtime) or runtime.disk_full() or ballast.needed(runtime.settings.data_dir):
         logger.info("Stopping without a checkpoint before: a disk is full or does not answer")
         return
     try:
@@ -351,7 +351,7 @@ def _before_stop(runtime: Runtime, postmaster: Postmaster, *, wait: bool) -> Non
         finally:
             ended.set()
 
-    Thread(target=run, name="before_stop").start()
+    start_thread("before_stop", run)
     until = time.monotonic() + seconds
     while wait and not ended.is_set() and time.monotonic() < until and not postmaster.wait(_POLL_SECONDS):
         pass
@@ -410,9 +410,9 @@ def stop(
         with _without_checkpoint(runtime, postmaster, mode):
             postmaster.signal(_SIGNALS[mode])
             if not runtime.disk_silent():
-                reserve.release(runtime.settings.data_dir)  # not before the signal: no client is to use the room
+                ballast.release(runtime.settings.data_dir)  # not before the signal: no client is to use the room
                 if runtime.disk_full():  # by a quota, or for want of inodes, of which the free bytes tell nothing
-                    reserve.remove(runtime.settings.data_dir)
+                    ballast.remove(runtime.settings.data_dir)
     except ProcessLookupError:
         pass  # it has just ended
     except OSError as error:

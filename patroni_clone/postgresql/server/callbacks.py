@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import shlex
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Mapping
 from typing import Literal
 
@@ -14,7 +14,7 @@ import psutil
 
 from ...domain.model import Role
 from ...system.remarks import Remarks
-from ...system.threads import Thread
+from ...system.threads import Thread, start_thread, try_start_thread
 from .commands import child_environment, kill_tree
 
 logger = logging.getLogger(__name__)
@@ -23,7 +23,7 @@ Action = Literal["on_start", "on_stop", "on_restart", "on_reload", "on_role_chan
 _TERM_SECONDS = 5.0  # for an on_reload script to clean up before it is killed
 
 
-class Lane:
+class CallbackRunner:
     """Runs one program at a time on a thread of its own; a new one ends the running one and replaces a waiting one."""
 
     def __init__(self, name: str, *, gently: bool, remarks: Remarks | None = None) -> None:
@@ -48,14 +48,11 @@ class Lane:
 
     def _begin_thread(self, argv: list[str]) -> None:
         """What has happened to the server has happened, whether a script can be told of it or not."""
-        thread = Thread(target=self._work, name=self._name)
         try:
-            thread.start()
+            self._thread = start_thread(self._name, self._work)
         except RuntimeError as error:
             self._next = None
             logger.error("Callback %s cannot be run: %s", shlex.join(argv), error)
-        else:
-            self._thread = thread
 
     def finish(self, seconds: float) -> bool:
         """Wait for the end of what runs."""
@@ -67,14 +64,15 @@ class Lane:
             process = psutil.Process(child.pid)
             if self._gently:
                 process.terminate()
-                killer = threading.Timer(_TERM_SECONDS, self._kill, (process,))
-                killer.daemon = True
-                with contextlib.suppress(RuntimeError):  # no more threads
-                    killer.start()
+                try_start_thread(f"{self._name}-timeout", self._kill_later, process)
             else:
                 self._kill(process)
         except psutil.Error:
             return  # it has just ended by itself
+
+    def _kill_later(self, process: psutil.Process) -> None:
+        time.sleep(_TERM_SECONDS)
+        self._kill(process)
 
     @staticmethod
     def _kill(process: psutil.Process) -> None:
@@ -119,8 +117,8 @@ class Callbacks:
     def __init__(self, configured: Callable[[], Mapping[str, str]], scope: str, remarks: Remarks | None = None) -> None:
         self._configured = configured
         self._scope = scope
-        self._lane = Lane("callbacks", gently=False, remarks=remarks)
-        self._reload_lane = Lane("callback-on-reload", gently=True, remarks=remarks)
+        self._lane = CallbackRunner("callbacks", gently=False, remarks=remarks)
+        self._reload_lane = CallbackRunner("callback-on-reload", gently=True, remarks=remarks)
         self.fired = False
 
     def fire(self, action: Action, role: Role) -> None:

@@ -19,7 +19,7 @@ import tempfile
 
 from msgspec import Struct
 
-from .permissions import fsync_directory
+from ...system.files import fsync_directory
 from .timelines import local_history
 
 _SEGMENT = re.compile("[0-9A-F]{24}")
@@ -72,7 +72,7 @@ def find(wal_dir: str, replayed: int, received: int) -> CutOff | None:
     return CutOff(wal_dir, replayed, timeline, old, new, size)
 
 
-def mend(found: CutOff) -> None:
+def repair(found: CutOff) -> None:
     """Make the copy, unless there is one by now. Raises OSError."""
     source = os.path.join(found.wal_dir, found.segment)
     descriptor, temporary = tempfile.mkstemp(prefix="xlogtemp.", dir=found.wal_dir)  # the server removes what is left

@@ -8,9 +8,10 @@ import os
 import stat
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import NoReturn
 
-from ...system.threads import Thread
+from ...system.threads import start_thread
 
 _THREADS = 8
 
@@ -35,10 +36,28 @@ def make_durable(directory: str, cancelled: Callable[[], bool] = lambda: False) 
         except Exception as error:  # nothing may be left out in silence
             errors.append(error)
 
-    threads = [Thread(target=work, name=f"sync-{number}") for number in range(_THREADS)]
+    threads = [start_thread(f"sync-{number}", work) for number in range(_THREADS)]
     for thread in threads:
-        thread.start()
-    for thread in threads:
+        thread.join()
+    if errors:
+        raise errors[0]
+
+
+@contextmanager
+def making_durable(directory: str) -> Iterator[None]:
+    """Run `make_durable` in the background during the block, and wait for it afterwards. Raises OSError."""
+    errors: list[Exception] = []
+
+    def work() -> None:
+        try:
+            make_durable(directory)
+        except Exception as error:  # raised again in the caller's thread
+            errors.append(error)
+
+    thread = start_thread("durable", work)
+    try:
+        yield
+    finally:
         thread.join()
     if errors:
         raise errors[0]

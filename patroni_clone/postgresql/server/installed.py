@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from ...system.threads import Thread
+from ...system.threads import start_thread
 from .controldata import parse_version, run_tool
 from .time_limits import DEFAULT_LIMITS, TimeLimits
 
@@ -63,7 +63,7 @@ class InstalledVersion:
             self._looked.clear()
             self._began = time.monotonic()
         try:
-            Thread(target=self._ask, args=(program,), name="installed version").start()
+            start_thread("installed version", self._ask, program)
         except RuntimeError as error:  # no more threads
             logger.debug("The installed version is not looked at: %s", error)
             self._looked.set()

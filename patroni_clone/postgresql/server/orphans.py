@@ -40,7 +40,7 @@ def _started(pid: int) -> int:
         return 0
 
 
-def badge(data_dir: str) -> dict[str, str]:
+def marker_environment(data_dir: str) -> dict[str, str]:
     """Environment for a program that is to change this data directory."""
     return {VARIABLE: f"{os.getpid()} {_started(os.getpid())} {os.path.realpath(data_dir)}"}
 
@@ -78,7 +78,7 @@ def _parent(pid: int) -> int:
         return -1
 
 
-def end_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
+def stop_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
     """End what earlier daemons have left at work; why the data directory still is not ours alone, '' when it is."""
     found = workers(data_dir)
     mine = (os.getpid(), _started(os.getpid()))

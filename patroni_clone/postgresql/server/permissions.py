@@ -11,7 +11,8 @@ import errno
 import logging
 import os
 import stat
-import tempfile
+
+from ...system.files import replacing
 
 logger = logging.getLogger(__name__)
 
@@ -62,7 +63,7 @@ def directory_mode(data_dir: str) -> int:
     return 0o750 if group_readable(data_dir) else 0o700
 
 
-def admit_only_owner(data_dir: str, major: int) -> None:
+def fix_directory_mode(data_dir: str, major: int) -> None:
     """Remove permissions of the data directory with which PostgreSQL refuses to start, as `chmod -R 755` or Kubernetes'
     `fsGroup` leave them. Its group keeps read access if it can read the files, too: backup programs may rely on that.
     Errors are logged."""
@@ -79,7 +80,7 @@ def admit_only_owner(data_dir: str, major: int) -> None:
     logger.warning("PostgreSQL refuses to start while %s has the permissions %04o: they were corrected", data_dir, mode)
 
 
-def hide_key(path: str, data_dir: str) -> None:
+def fix_key_mode(path: str, data_dir: str) -> None:
     """The same for the private key of the server's certificate, if it lies in the data directory. Errors are logged."""
     try:
         found = os.stat(path)
@@ -93,14 +94,6 @@ def hide_key(path: str, data_dir: str) -> None:
         return
     mode = stat.S_IMODE(found.st_mode)
     logger.warning("PostgreSQL refuses the key %s with the permissions %04o: they were corrected", path, mode)
-
-
-def fsync_directory(path: str) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _write_in_place(path: str, content: bytes, mode: int) -> None:
@@ -130,29 +123,18 @@ def write_atomically(path: str, content: str | bytes, *, mode: int) -> None:
     """
     data = content.encode() if isinstance(content, str) else content
     target = os.path.realpath(path)
-    directory = os.path.dirname(target)
-    try:
-        descriptor, temporary = tempfile.mkstemp(prefix=f".{os.path.basename(target)}.", dir=directory)
-    except PermissionError:
-        if not os.path.isfile(target):
-            raise
-        _write_in_place(target, data, mode)
-        return
-    try:
-        with os.fdopen(descriptor, "wb") as stream:
+    with contextlib.ExitStack() as stack:
+        try:
+            stream = stack.enter_context(replacing(target, mode=mode))
+        except PermissionError:  # the directory is not writable
+            if not os.path.isfile(target):
+                raise
+            _write_in_place(target, data, mode)
+        else:
             stream.write(data)
-            stream.flush()
-            os.fchmod(descriptor, mode)
-            os.fsync(descriptor)
-        os.replace(temporary, target)
-    except BaseException:
-        with contextlib.suppress(OSError):
-            os.unlink(temporary)
-        raise
-    fsync_directory(directory)
 
 
-def write_with_little_room(path: str, content: str | bytes, *, mode: int) -> None:
+def write_even_if_full(path: str, content: str | bytes, *, mode: int) -> None:
     """Like `write_atomically`, for a file without which no server starts. If there is no room for another one, the old
     one is overwritten within the blocks that it has. Raises OSError; the old text stays then."""
     data = content.encode() if isinstance(content, str) else content

@@ -18,7 +18,7 @@ import psutil
 from msgspec import Struct
 
 from ...domain.timing import milliseconds
-from ...system.threads import Thread
+from ...system.threads import start_thread
 from .. import spawn as _spawn_program
 from .commands import kill_all, kill_tree, missing_program, run_short
 from .processes import harmless
@@ -202,12 +202,12 @@ def foreign_pid(data_dir: str) -> int | None:
     return abs(pid_file.pid) if pid_file and pid_file.pid and psutil.pid_exists(abs(pid_file.pid)) else None
 
 
-def end_backends(data_dir: str) -> None:
+def kill_backends(data_dir: str) -> None:
     """Kill the remaining processes of a server whose postmaster has ended."""
-    end_family(os.path.realpath(data_dir))
+    kill_backends_in(os.path.realpath(data_dir))
 
 
-def end_family(place: str) -> None:
+def kill_backends_in(place: str) -> None:
     """The same by the name that the kernel gives to the data directory, so that nobody looks there. A busy session
     notices the end of the postmaster only when it waits. Until then it commits, even if another member leads, and keeps
     the next server from starting."""
@@ -257,7 +257,7 @@ class ExitWatcher:
         self._missed = False  # one has ended before the thread came to wait for it
         self._closed = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        Thread(target=self._run, name="postmaster-watch").start()
+        start_thread("postmaster-watch", self._run)
 
     def watch(self, postmaster: Postmaster | None) -> None:
         """Watch this postmaster from now on (None: none)."""

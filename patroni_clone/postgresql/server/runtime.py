@@ -172,7 +172,7 @@ class Runtime:
 
     def end_backends(self) -> None:
         """Kill what has outlived the last known server, without a look at its disk, which may be busy or hang."""
-        postmaster.end_family(self._place)
+        postmaster.kill_backends_in(self._place)
 
     def crashed(self, at: float | None = None) -> None:
         """Count a crash, or a start that has failed. `at`: its Unix time (None: now)."""

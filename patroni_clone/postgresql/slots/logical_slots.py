@@ -32,7 +32,8 @@ from msgspec import Struct
 from ...domain.model import ServerSnapshot, SlotPlan, StartResult, Upstream
 from ...domain.ports import CriticalTask
 from ...domain.values import format_lsn
-from ...system.threads import Thread
+from ...system.log_once import LogOnce
+from ...system.threads import Thread, start_thread
 from ..server.connection import Connection, QueryError, run_once
 from ..server.postmaster import wait_until
 from ..server.runtime import Runtime
@@ -127,7 +128,7 @@ class LogicalSlots:
         self._look_at = 0.0
         self._copied: dict[str, LeaderSlot] = {}
         self._spoiled: dict[str, LeaderSlot] = {}  # as they were when they were copied in vain
-        self._told: dict[str, str] = {}
+        self._log_once = LogOnce(logger)
         self._failures: list[str] = []  # since the last round began
 
     # -- for the loop
@@ -155,13 +156,10 @@ class LogicalSlots:
         return obtainable
 
     def _begin(self, plan: SlotPlan, snapshot: ServerSnapshot, found: _Findings) -> None:
-        round_ = Thread(target=self._round, args=(plan, snapshot, found), name="logical slots")
         try:
-            round_.start()
+            self._thread = start_thread("logical slots", self._round, plan, snapshot, found)
         except RuntimeError as error:  # no thread to be had: another cycle tries again
             self._tell("thread", f"The logical replication slots are not maintained: {error}")
-            return
-        self._thread = round_
 
     @contextmanager
     def halted(self) -> Iterator[None]:
@@ -304,8 +302,7 @@ class LogicalSlots:
 
     def _tell(self, topic: str, text: str) -> None:
         """Once while it does not change."""
-        logger.log(logging.DEBUG if self._told.get(topic) == text else logging.WARNING, "%s", text)
-        self._told[topic] = text
+        self._log_once.log(logging.WARNING, "%s", text, topic=topic)
         self._failures.append(text)
 
     # -- copying

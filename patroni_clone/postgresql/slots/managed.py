@@ -11,6 +11,7 @@ import logging
 import os
 from collections.abc import Collection, Set
 
+from ...system.log_once import LogOnce
 from ..server.permissions import file_mode, write_atomically
 
 logger = logging.getLogger(__name__)
@@ -27,7 +28,7 @@ class ManagedSlots:
         self._names: frozenset[str] | None = None
         self._written: tuple[int, int] | None = None
         """Inode and time of the file as this object has written it. A copy or a rewind brings another server's file."""
-        self._failing = False
+        self._log_once = LogOnce(logger, debug_repeats=False)
 
     def __contains__(self, name: str) -> bool:
         return name in self._known()
@@ -61,8 +62,8 @@ class ManagedSlots:
             write_atomically(self._path, json.dumps(sorted(names)), mode=file_mode(self._path, self.data_dir))
         except OSError as error:
             self._written = None  # the next cycle tries again
-            if not self._failing:
-                logger.warning("The names of the managed slots could not be saved in %s: %s", self._path, error)
-            self._failing = True
+            text = "The names of the managed slots could not be saved in %s: %s"
+            self._log_once.log(logging.WARNING, text, self._path, error, key=True)
             return
-        self._written, self._failing = self._found(), False
+        self._written = self._found()
+        self._log_once.forget()

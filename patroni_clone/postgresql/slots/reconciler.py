@@ -14,7 +14,7 @@ from typing import Any
 from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan
 from ...domain.timing import Deadline
 from ...domain.values import format_lsn, slot_name
-from ...system.threads import Thread
+from ...system.threads import try_start_thread
 from ..directory import primary_slots
 from ..server.connection import QueryError, Unreachable
 from .managed import ManagedSlots
@@ -286,10 +286,8 @@ class Slots:
 
         logger.info("Logical replication slot %s waits for transactions that have begun before it", name)
         self._making.add(name)
-        try:
-            Thread(target=make, name=f"slot {name}").start()
-        except RuntimeError:  # the machine can start no more: the next cycle tries again
-            self._making.discard(name)
+        if not try_start_thread(f"slot {name}", make):
+            self._making.discard(name)  # the next cycle tries again
 
     def _complain(self, text: str, *, failure: bool = True) -> None:
         """Warn once while it holds, then quietly."""

@@ -16,10 +16,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.model import Upstream
+from ...system.files import fsync_directory
 from ..configuration.conninfo import source_conn
 from ..server.connection import LONG_ROLE_OPTIONS, Unreachable, run_once
 from ..server.controldata import major_version, wal_dir
-from ..server.permissions import directory_mode, file_mode, fsync_directory, write_atomically
+from ..server.permissions import directory_mode, file_mode, write_atomically
 from ..server.settings import APPLICATION, CONNECT_TIMEOUT, PgSettings
 
 _QUERY = (

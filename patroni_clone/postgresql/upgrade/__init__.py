@@ -20,13 +20,13 @@ from ...domain.upgrading import Examination, Finding, Upgrade
 from ...domain.values import format_major, parse_int, parse_lsn
 from ..configuration.conninfo import source_conn
 from ..configuration.pgpass import secret_environment
-from ..directory.directories import removed
-from ..directory.kept_copies import take_along
+from ..directory.directories import remove_data_directory
+from ..directory.kept_copies import move_kept_copies
 from ..server import controldata
 from ..server.commands import Commands
 from ..server.connection import LONG_ROLE_OPTIONS, QueryError, run_once
 from ..server.runtime import Runtime
-from . import carried, kept, layout, rollback_slots, seed
+from . import carry_over, kept, layout, rollback_slots, seed
 from .checks import QUERY_SECONDS, Checker
 from .conversion import Conversion, ConversionError, forget_former, replaced
 from .empty_server import EmptyServerError, initdb_options
@@ -172,9 +172,9 @@ class Upgrader:
         self._runtime.converting, began = True, time.monotonic()
         try:
             extra = {
-                **carried.parameters(settings, target, examined.relations, self._base),
-                **carried.slots(major, target.major),
-                **carried.plugins(settings, target, self._base),
+                **carry_over.parameters(settings, target, examined.relations, self._base),
+                **carry_over.slots(major, target.major),
+                **carry_over.plugins(settings, target, self._base),
             }
             self._keep_wal(conversion)
             conversion.run(old, target, options[0].partition("=")[2], extra, self._runtime.commands)
@@ -226,13 +226,13 @@ class Upgrader:
         def query(sql: str) -> Sequence[tuple[Any, ...]]:
             return run_once(login, sql, timeout=QUERY_SECONDS)
 
-        self._base, self._files = carried.base_settings(query, self._runtime.settings), carried.tls_files(query)
+        self._base, self._files = carry_over.base_settings(query, self._runtime.settings), carry_over.tls_files(query)
 
     def _carry_over(self, conversion: Conversion, target: Target) -> None:
-        old = carried.Places.of(self._runtime.settings)
-        made = carried.Places(conversion.new_dir, conversion.config_dir)
-        carried.carry_over(old, made, target.program("postgres"), self._base, conversion.target_dir)
-        carried.expect(self._files, old, made)
+        old = carry_over.Places.of(self._runtime.settings)
+        made = carry_over.Places(conversion.new_dir, conversion.config_dir)
+        carry_over.carry_over(old, made, target.program("postgres"), self._base, conversion.target_dir)
+        carry_over.expect(self._files, old, made)
 
     def undo(self) -> None:
         """See `upgrade_port.Upgrader`."""
@@ -416,17 +416,17 @@ class Upgrader:
 
     def use(self, upgrade: Upgrade) -> None:
         """See `upgrade_port.Upgrader`."""
-        old, target = carried.Places.of(self._runtime.settings), self._target(upgrade.version)
+        old, target = carry_over.Places.of(self._runtime.settings), self._target(upgrade.version)
         try:
             if target.config_dir and not os.path.exists(os.path.join(target.config_dir, f"{old.base_name}.base.conf")):
-                new = carried.Places(target.data_dir, target.config_dir, old.base_name)
-                carried.configure(old, new, target.program("postgres"), self._base)
+                new = carry_over.Places(target.data_dir, target.config_dir, old.base_name)
+                carry_over.configure(old, new, target.program("postgres"), self._base)
         except OSError as error:
             raise UpgradeError(f"the configuration cannot be written: {_text(error)}") from None
         self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
         place = self._runtime.settings.data_dir
-        take_along(old.data_dir, place)
-        if replaced(place) and not removed(place):
+        move_kept_copies(old.data_dir, place)
+        if replaced(place) and not remove_data_directory(place):
             raise UpgradeError(f"{place} holds the remains of an earlier upgrade, and could not be removed")
 
     def keeps(self, system_identifier: str) -> bool:

@@ -24,7 +24,7 @@ from ..server.commands import Commands
 from ..server.connection import QueryError, run_once
 from ..server.runtime import Runtime
 from . import layout
-from .carried import Places, of_others, plugins, slots
+from .carry_over import Places, of_others, plugins, slots
 from .collations import collation_versions
 from .compatibility import Compatibility, listed
 from .conversion import Conversion

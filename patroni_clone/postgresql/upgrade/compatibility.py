@@ -15,7 +15,7 @@ from ..configuration.guc import GucCheck
 from ..server.connection import QueryError
 from ..server.runtime import Runtime
 from . import collations
-from .carried import Places, effective
+from .carry_over import Places, effective
 from .empty_server import EmptyServer
 from .facts import Facts, Query
 

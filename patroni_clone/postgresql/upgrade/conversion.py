@@ -25,18 +25,18 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.values import format_major
+from ...system.files import fsync_directory
 from ..configuration.guc import quoted
-from ..directory.directories import empty_directory, removed
-from ..directory.kept_copies import take_along
+from ..directory.directories import empty_directory, remove_data_directory
+from ..directory.kept_copies import move_kept_copies
 from ..directory.sidecar_notes import Note, noted_place, stamp
 from ..server.commands import Commands, Completed, child_environment, kill_tree
 from ..server.controldata import major_version
 from ..server.durable import make_durable
-from ..server.orphans import badge, workers
-from ..server.permissions import fsync_directory
+from ..server.orphans import marker_environment, workers
 from ..server.postmaster import await_ends
 from . import failure
-from .carried import of_others
+from .carry_over import of_others
 from .target import Target
 
 logger = logging.getLogger(__name__)
@@ -114,7 +114,7 @@ class Conversion(Struct, frozen=True):
         self.begin()
         wal = [f"--waldir={self.wal_dir}"] if self.wal_dir else []
         argv = [target.program("initdb"), *options, *wal, "--auth=trust", "--no-sync", self.new_dir]
-        done = commands.run(argv, env=badge(self.work_dir), c_locale=True)
+        done = commands.run(argv, env=marker_environment(self.work_dir), c_locale=True)
         if not done.ok:
             raise ConversionError(f"initdb: {done.tail()}")
 
@@ -128,7 +128,11 @@ class Conversion(Struct, frozen=True):
         if not found and of_others(self.config_dir):
             raise ConversionError(f"{self.config_dir} is not empty. Remove it if it is not needed")
         former = self.replaced_dir  # left by an earlier upgrade
-        if former != self.data_dir and os.path.lexists(former) and not (replaced(former) and removed(former)):
+        if (
+            former != self.data_dir
+            and os.path.lexists(former)
+            and not (replaced(former) and remove_data_directory(former))
+        ):
             raise ConversionError(f"{former} exists. Remove it if it is not needed")
         self.write_note()
         self._clean()
@@ -183,7 +187,7 @@ class Conversion(Struct, frozen=True):
         with os.fdopen(os.memfd_create("output"), "w+b") as output:  # the disk may become full
             child = subprocess.Popen(
                 argv,
-                env=child_environment(badge(self.work_dir), c_locale=True),
+                env=child_environment(marker_environment(self.work_dir), c_locale=True),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -286,7 +290,7 @@ class Conversion(Struct, frozen=True):
                 Note(self.target_dir, KEPT if self.keep else FORMER).write(self.replaced_dir)
             os.rename(self.new_dir, self.target_dir)
             fsync_directory(os.path.dirname(self.target_dir))
-        take_along(self.data_dir, self.target_dir)
+        move_kept_copies(self.data_dir, self.target_dir)
         shutil.rmtree(self.work_dir, ignore_errors=True)
         Note(self.data_dir, "upgrade").remove()
 
@@ -341,7 +345,7 @@ def forget_former(data_dir: str) -> None:
     former = noted_place(data_dir, FORMER)
     if not former:
         return
-    if replaced(former) and not removed(former):
+    if replaced(former) and not remove_data_directory(former):
         text = "%s could not be removed: remove it by hand. Until then dropped tables free no disk space"
         logger.warning(text, former)
     Note(data_dir, FORMER).discard()

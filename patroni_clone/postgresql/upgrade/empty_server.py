@@ -9,7 +9,7 @@ from typing import Any
 from ..configuration.guc import quoted
 from ..server.commands import Completed
 from ..server.connection import QueryError, run_once
-from ..server.orphans import badge
+from ..server.orphans import marker_environment
 from .scratch_server import START_SECONDS, STOP_SECONDS, EmptyServerError, ScratchServer
 from .target import Target
 
@@ -65,7 +65,7 @@ class EmptyServer(ScratchServer):
         """Raises EmptyServerError. `options`: see `initdb_options`."""
         self._user = options[0].partition("=")[2]
         argv = [self.target.program("initdb"), *options, "--auth=trust", "--no-sync", self.data_dir]
-        done = self._run(argv, env=badge(self._place), c_locale=True)
+        done = self._run(argv, env=marker_environment(self._place), c_locale=True)
         if not done.ok:
             raise EmptyServerError(f"initdb: {done.tail()}")
 

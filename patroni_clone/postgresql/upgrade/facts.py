@@ -10,7 +10,7 @@ from msgspec import Struct, field
 
 from ..configuration.recovery import as_configured
 from ..server.settings import PgSettings
-from .carried import base_settings
+from .carry_over import base_settings
 from .collations import Collation, used
 from .empty_server import initdb_options
 

@@ -15,11 +15,11 @@ import tempfile
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
+from ...system.files import fsync_directory
 from ..directory.directories import linked_directories, rename_aside
 from ..directory.sidecar_notes import Note, noted_place, stamp
 from ..server.controldata import read_head
 from ..server.durable import flush_disks
-from ..server.permissions import fsync_directory
 from .conversion import FORMER, KEPT, REPLACED, Conversion, ConversionError, replaced
 
 logger = logging.getLogger(__name__)

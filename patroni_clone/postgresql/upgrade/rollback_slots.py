@@ -13,7 +13,7 @@ import os
 import shutil
 import struct
 
-from ..server.permissions import fsync_directory
+from ...system.files import fsync_directory
 
 logger = logging.getLogger(__name__)
 

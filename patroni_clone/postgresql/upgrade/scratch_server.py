@@ -15,7 +15,7 @@ from typing import TypeVar
 import psutil
 
 from ..server.commands import child_environment, kill_tree
-from ..server.orphans import badge, end_orphans
+from ..server.orphans import marker_environment, stop_orphans
 from ..server.postmaster import await_ends, read_pid_file
 
 START_SECONDS, STOP_SECONDS = 60.0, 20.0
@@ -42,7 +42,7 @@ class ScratchServer:
 
     def __enter__(self: _Self) -> _Self:
         """Raises EmptyServerError, OSError."""
-        if problem := end_orphans(self._place) or end_orphans(self.data_dir):  # left by a daemon that was killed
+        if problem := stop_orphans(self._place) or stop_orphans(self.data_dir):  # left by a daemon that was killed
             raise EmptyServerError(problem)
         self._remove()
         try:
@@ -75,7 +75,7 @@ class ScratchServer:
             with open(log, "wb") as output:
                 self._server = subprocess.Popen(
                     argv,
-                    env=child_environment(badge(self._place), for_server=True, c_locale=True),
+                    env=child_environment(marker_environment(self._place), for_server=True, c_locale=True),
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,

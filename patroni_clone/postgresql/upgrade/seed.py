@@ -13,6 +13,7 @@ import json
 import os
 import re
 import shutil
+import tarfile
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
@@ -22,8 +23,9 @@ from msgspec import Struct, convert, to_builtins
 
 from ...domain.upgrading import Upgrade
 from ...domain.values import format_major
+from ...system.files import fsync_directory
 from ..server.durable import flush_disks
-from ..server.permissions import directory_mode, fsync_directory
+from ..server.permissions import directory_mode
 
 PLACE = "pgsql_tmp.upgrade"
 """In the new data directory: base backups leave this name out, and restarts keep it."""
@@ -98,8 +100,6 @@ def keep_wal(old_dir: str, new_dir: str, last: str) -> None:
 def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[int, int]:
     """Write the seed into the new data, before their first start. Gives its size in bytes and the number of links.
     Raises OSError."""
-    import tarfile
-
     place = os.path.join(new_dir, PLACE)
     os.mkdir(place, 0o700)
     known = {(found.st_dev, found.st_ino): name for name, found in _files(old_dir, format_major(old_major))}
@@ -264,8 +264,6 @@ def _private(path: str, flags: int) -> int:
 def plant(old_dir: str, new_dir: str, wal_dir: str, fetched: str, give: Callable[[str, str], None] = os.link) -> None:
     """Make the new data of a replica, whose old server is stopped exactly at the mark. `fetched`: where its seed is;
     `give`: makes a new file out of an old one. Raises SeedError, OSError."""
-    import tarfile
-
     mode = directory_mode(old_dir)
     os.makedirs(new_dir, mode)
     os.mkdir(os.path.join(new_dir, "pg_tblspc"), mode)

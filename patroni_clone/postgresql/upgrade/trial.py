@@ -28,7 +28,7 @@ from ..server.permissions import inside
 from ..server.runtime import Runtime
 from ..server.settings import PgSettings, without_timeouts
 from . import seed
-from .carried import Places, carry_over
+from .carry_over import Places, carry_over
 from .scratch_server import START_SECONDS, EmptyServerError, ScratchServer
 from .target import Target
 

@@ -22,9 +22,9 @@ import psutil
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ...system.threads import Thread
+from ...system.threads import try_start_thread
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
-from .directories import empty_directory, forget, linked_directories, renamed, unmounted
+from .directories import empty_directory, linked_directories, remove_renamed, rename_and_recreate, unmounted
 from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
@@ -43,7 +43,7 @@ class _Record(Struct, frozen=True):
     boot: str = ""
 
 
-class FilledPlaces:
+class ExternalDirs:
     """What a copy into this data directory fills elsewhere. Methods raise OSError where nothing else is said."""
 
     def __init__(self, data_dir: str, programs: Collection[str] = ()) -> None:
@@ -140,9 +140,9 @@ class FilledPlaces:
             return _Record(math.inf, {})  # an unreadable note proves nothing
 
 
-def missing_places(data_dir: str) -> str:
+def missing_external_dirs(data_dir: str) -> str:
     """Why no server may run on these data, see `unmounted`; '' if it may. A copy that was killed counts no more."""
-    places = FilledPlaces(data_dir)
+    places = ExternalDirs(data_dir)
     try:
         places.settle()
     except OSError as error:
@@ -182,9 +182,7 @@ def _links(data_dir: str, timeout: float) -> Collection[str] | None:
             found.update(linked_directories(data_dir).values())
         looked.set()
 
-    try:
-        Thread(target=look, name="places of a server").start()
-    except RuntimeError:  # no thread to be had
+    if not try_start_thread("places of a server", look):
         return None
     return found if looked.wait(timeout) else None
 
@@ -220,8 +218,8 @@ def _put_aside(path: str) -> bool:
     path = os.path.realpath(path)  # it may be a link to a larger disk, which stays
     aside = f"{path}{ASIDE}"
     try:
-        forget(aside)
-        renamed(path, aside)
+        remove_renamed(aside)
+        rename_and_recreate(path, aside)
     except OSError:
         return False  # as a mount point
     logger.warning("%s has been renamed to %s: a copy did not complete there", path, aside)

@@ -38,7 +38,7 @@ def test_a_standby_does_not_wait_for_its_retry_interval(tmp_path: Path) -> None:
             eventually(lambda: not streams(member)())
             assert leader.server.start(Role.PRIMARY) is StartResult.UP
             eventually(streams(member))
-            eventually(lambda: not member.server._monitor.lifeline._lost)
+            eventually(lambda: not member.server._monitor.replication._lost)
 
 
 def test_a_standby_that_was_never_connected_is_helped_too(tmp_path: Path) -> None:
@@ -106,7 +106,7 @@ def test_a_diverged_standby_does_not_keep_the_loop_busy(tmp_path: Path) -> None:
             reports.append(time.monotonic())
             reported.set()
 
-        other.server._monitor.lifeline._on_stream = told
+        other.server._monitor.replication._on_stream = told
         assert other.server.follow(member.upstream, Role.REPLICA) is not StartResult.FAILED
         until = time.monotonic() + 8
         while (left := until - time.monotonic()) > 0:

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.postgresql.directory import filled_places
-from patroni_clone.postgresql.directory.directories import vacated
-from patroni_clone.postgresql.directory.filled_places import FilledPlaces, missing_places, user_of
+from patroni_clone.postgresql.directory import external_dirs
+from patroni_clone.postgresql.directory.directories import vacate
+from patroni_clone.postgresql.directory.external_dirs import ExternalDirs, missing_external_dirs, user_of
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import eventually
@@ -45,7 +45,7 @@ def later(path: Path) -> None:
 
 def killed(data_dir: Path, *places: Path, **more: object) -> None:
     """A copy into these places; the next daemon knows only its note."""
-    FilledPlaces(str(data_dir)).begin(map(str, places))
+    ExternalDirs(str(data_dir)).begin(map(str, places))
     note = Path(f"{data_dir}.tablespaces")
     if more:
         note.write_text(json.dumps({**json.loads(note.read_text()), **more}))
@@ -64,7 +64,7 @@ def test_half_a_copy_is_not_the_tablespace_of_data_that_are_mounted_late(tmp_pat
         (tmp_path / "kept" / "PG_16_202307071").rename(space / "PG_16_202307071")
     else:
         rows(space, "half")
-    problem = missing_places(str(old))
+    problem = missing_external_dirs(str(old))
     assert ("is its file system mounted?" in problem) is not moved
     assert [path.read_text() for path in space.rglob("16401")] == ["all" if moved else "half"]
 
@@ -75,8 +75,8 @@ def test_data_that_came_after_the_copy_keep_their_tablespaces(tmp_path: Path) ->
     killed(tmp_path / "data", space)
     restored = data(tmp_path / "data", space=space)
     rows(space, "all")
-    assert missing_places(str(restored)) == ""
-    FilledPlaces(str(restored)).empty()
+    assert missing_external_dirs(str(restored)) == ""
+    ExternalDirs(str(restored)).empty()
     assert list(space.rglob("16401"))
 
 
@@ -86,7 +86,7 @@ def test_wal_of_another_server_that_is_down_is_not_removed(tmp_path: Path) -> No
     wal.mkdir()
     killed(tmp_path / "data", wal)
     (wal / "000000010000000000000009").write_text("commits")
-    FilledPlaces(str(tmp_path / "data")).empty()
+    ExternalDirs(str(tmp_path / "data")).empty()
     assert [path.read_text() for path in tmp_path.rglob("*0009")] == ["commits"]
     assert not wal.exists() or not os.listdir(wal)
 
@@ -98,7 +98,7 @@ def test_a_reboot_may_give_other_device_numbers(tmp_path: Path) -> None:
         space.mkdir()
         killed(tmp_path / "data", space, devices={str(space): space.stat().st_dev + 1}, boot=boot)
         rows(space, "half")
-        FilledPlaces(str(tmp_path / "data")).empty()
+        ExternalDirs(str(tmp_path / "data")).empty()
         assert len(os.listdir(space)) == left
         shutil.rmtree(space)
 
@@ -114,7 +114,7 @@ def test_a_copy_whose_note_cannot_be_written_is_removed_all_the_same(
     monkeypatch.setattr(Note, "write", full)
     space = tmp_path / "space"
     space.mkdir()
-    places = FilledPlaces(str(tmp_path / "data"))
+    places = ExternalDirs(str(tmp_path / "data"))
     with pytest.raises(OSError, match="No space left"):
         places.begin([str(space)])
     half = data(tmp_path / "data", space=space)
@@ -129,11 +129,11 @@ def test_a_server_whose_disk_hangs_holds_up_no_copy(tmp_path: Path, monkeypatch:
     """It may have its WAL there, so the place is not touched."""
     hung, wal = data(tmp_path / "hung"), tmp_path / "wal"
     wal.mkdir()
-    monkeypatch.setattr(filled_places, "_served", lambda _: [str(hung)])
+    monkeypatch.setattr(external_dirs, "_served", lambda _: [str(hung)])
     assert user_of(str(wal)) == ""
     fifo = tmp_path / "gate"
     os.mkfifo(fifo)
-    monkeypatch.setattr(filled_places, "linked_directories", lambda _: {"": fifo.read_text()})
+    monkeypatch.setattr(external_dirs, "linked_directories", lambda _: {"": fifo.read_text()})
     assert user_of(str(wal), limits=TimeLimits(foreign_directory=0.05)) == str(hung)
     fifo.write_text("")  # the thread ends
 
@@ -160,7 +160,7 @@ def test_the_wal_of_a_copy_that_is_being_made_has_a_user(tmp_path: Path) -> None
 def test_a_link_to_the_place_for_wal_stays(tmp_path: Path) -> None:
     """It leads to a larger disk."""
     wal, disk = tmp_path / "wal", tmp_path / "disk"
-    for put_away in (lambda: FilledPlaces(str(tmp_path / "data")).empty(), lambda: vacated(str(wal))):
+    for put_away in (lambda: ExternalDirs(str(tmp_path / "data")).empty(), lambda: vacate(str(wal))):
         disk.mkdir(exist_ok=True)
         wal.unlink(missing_ok=True)
         wal.symlink_to(disk)
