@@ -1,7 +1,8 @@
-"""The small ports through which the loop acts, so that the same loop runs on real parts and in a simulation.
+"""The interfaces through which the loop acts. The daemon implements them with real parts, and the simulation with
+models.
 
-Every call that can take long has a deadline of its own or is documented to be run as a long action. Blocking happens
-only inside these ports; nothing in `ha` sleeps or waits by other means.
+Every call that can take long either has its own deadline or is marked *Long* and runs as a long action. Only these
+interfaces may block: the loop never sleeps or waits in any other way.
 """
 
 from __future__ import annotations
@@ -40,21 +41,21 @@ from .upgrading import Examination
 
 
 class CriticalTask:
-    """An irreversible step (promote, spawn a server) that the loop may still prevent.
+    """An irreversible step, such as a promotion or a server start, that the loop may still prevent.
 
-    The worker does the step inside `with task:` after looking at `cancelled`, and calls `complete`. `cancel` succeeds
-    only when the step has not been done.
+    The worker enters `with task:`, checks `cancelled`, performs the step and calls `complete`. `cancel` succeeds only
+    if the step has not been performed.
     """
 
     def __init__(self, allowed: Callable[[], bool] = lambda: True) -> None:
-        """`allowed` is asked at the last moment: it may forbid the step without anybody having cancelled it."""
+        """`allowed` is called immediately before the step, and can forbid it even if `cancel` was never called."""
         self._lock = threading.Lock()
         self._allowed = allowed
         self._cancelled = False
         self.result: Any = None
         self.done = False
         self.outrun = False
-        """Another thread ends the server that the worker waits for: nothing is left for that to do."""
+        """Another thread is killing the server that the worker waits for, so the worker has nothing left to do."""
 
     def __enter__(self) -> CriticalTask:
         self._lock.acquire()
@@ -66,15 +67,15 @@ class CriticalTask:
     @property
     def cancelled(self) -> bool:
         if not self._allowed():
-            self._cancelled = True  # for good: what was refused once is not done a moment later
+            self._cancelled = True  # a refusal is final, even if `allowed` returns True later
         return self._cancelled
 
     def complete(self, result: object) -> None:
-        """Call while holding the task."""
+        """Record that the step has been performed. The caller must be inside `with task:`."""
         self.result, self.done = result, True
 
     def cancel(self) -> bool:
-        """Prevent the step; False when it has already been done (see `result`)."""
+        """Prevent the step. Return False if it has already been performed; `result` then has its outcome."""
         with self._lock:
             if self.done:
                 return False
@@ -83,49 +84,51 @@ class CriticalTask:
 
 
 class Alarm(Protocol):
-    """What the loop sleeps on. `set` may be called from any thread and from a signal handler."""
+    """The event on which the loop sleeps. Any thread or signal handler may call `set`."""
 
     def set(self) -> None: ...
 
     def wait(self, seconds: float) -> bool:
-        """Sleep until set or until the time is over; true if it was set. Resets it."""
+        """Sleep until the alarm is set or the time is over, then reset it. Return True if it was set."""
         ...
 
 
 class Runtime(Protocol):
-    """Time and threads."""
+    """Clocks, threads and locks."""
 
     def monotonic(self) -> float:
-        """Seconds, for durations."""
+        """Return the monotonic time in seconds, for measuring durations."""
         ...
 
     def wall(self) -> datetime:
-        """Aware time of day, for people and schedules."""
+        """Return the current time with its time zone, for messages and schedules."""
         ...
 
     def sleep(self, seconds: float) -> None: ...
 
     def spawn(self, name: str, function: Callable[[], None]) -> None:
-        """Run on a thread of its own."""
+        """Run `function` in a new thread."""
         ...
 
     def lock(self) -> AbstractContextManager[object]:
-        """A mutex."""
+        """Return a new mutex."""
         ...
 
     def alarm(self) -> Alarm: ...
 
 
 class KeptVerdict(Protocol):
-    """What was found out about the local data, kept beside them: the next daemon may have nobody to compare them with.
-    It goes away with the data."""
+    """The result of the last divergence check, stored beside the data directory and valid only for that directory.
+
+    It is stored because the next daemon may have no primary to compare the data with.
+    """
 
     def read(self) -> str:
-        """'' if there is none."""
+        """Return the stored result, or '' if there is none."""
         ...
 
     def write(self, text: str) -> None:
-        """'' removes it. Errors are logged."""
+        """Store the result, or remove it if `text` is empty. Errors are logged."""
         ...
 
 
@@ -133,26 +136,34 @@ class ServerStatus(Protocol):
     """Reads the state of the local server."""
 
     def observe(self) -> ServerSnapshot:
-        """What is known now: at most one SQL statement, within retry_timeout / 2. Also notices that a starting server
-        has become ready (or has failed), that a running one has crashed, and that the data directory is gone."""
+        """Return the current state, using at most one SQL statement and half of `retry_timeout`.
+
+        This call also detects that a starting server has become ready or has failed, that a running server has crashed,
+        and that the data directory has disappeared.
+        """
         ...
 
     def live_status(self, *, published: bool = False) -> ServerSnapshot:
-        """The same for other threads, by its own connection; does not change any state. `published`: what GET /patroni
-        does not show may be missing."""
+        """Like `observe`, for other threads. It uses a separate connection and changes no state.
+
+        With `published`, fields that GET /patroni does not show may be missing.
+        """
         ...
 
     def parameters(self) -> Catalogue:
-        """For other threads: the parameters that the running server knows; empty if it does not answer."""
+        """Return the parameters that the running server knows, or none if it does not answer. Any thread may call
+        this."""
         ...
 
     def connections(self) -> tuple[int, int]:
-        """For other threads: connections of clients that there are, and that there may be beside the reserved ones;
-        zeros if the server does not answer."""
+        """Return the number of client connections and their limit, not counting the reserved ones.
+
+        Both are zero if the server does not answer. Any thread may call this.
+        """
         ...
 
     def current(self) -> tuple[PgState, Role]:
-        """State and role as remembered, without looking."""
+        """Return the last known state and role, without checking the server."""
         ...
 
     def options(self) -> ServerOptions: ...
@@ -160,7 +171,7 @@ class ServerStatus(Protocol):
     def control_data(self) -> ControlData: ...
 
     def timeline_history(self, timeline: int) -> tuple[HistoryLine, ...]:
-        """The local `.history` file of a timeline; empty if there is none."""
+        """Return the lines of a timeline's local `.history` file, or none if the file does not exist."""
         ...
 
 
@@ -168,38 +179,49 @@ class DataDirectory(Protocol):
     """Creates and removes the data directory."""
 
     def bootstrap(self, task: CriticalTask | None = None) -> bool:
-        """initdb (or the custom method), pg_hba, configuration files, start. The task can prevent the start."""
+        """Long. Run initdb or the custom method, write the configuration files and start the server.
+
+        Cancelling `task` prevents the start.
+        """
         ...
 
     def post_bootstrap(self) -> bool:
-        """Roles, post_bootstrap script, final configuration; the server is a running primary."""
+        """Long. On the running new primary, create the roles, run the script and apply the final configuration."""
         ...
 
     def clone(self, source: Upstream | None, *, basebackup_only: bool = False, creating: bool = False) -> bool:
-        """Create the data directory as a copy of `source` (None: by methods that need no leader). A database cluster
-        that is there is not replaced: remove it first. `creating`: it is the first one of a standby cluster. Until
-        `initialize_key_settled` is called, the next daemon knows that the empty initialize key is this member's."""
+        """Long. Create the data directory from `source` or, if that is None, by a method that needs no leader.
+
+        An existing database cluster is never replaced; clear the data directory first. `creating` means that this is
+        the first member of a standby cluster. In that case, until `initialize_key_settled` is called, the next daemon
+        knows that the empty initialize key belongs to this member.
+        """
         ...
 
     def initialize_key_wanted(self) -> None:
-        """The empty initialize key is about to be created: from now on it may be this member's."""
+        """Record that the empty initialize key is about to be created, and so may belong to this member from now on."""
         ...
 
     def initialize_key_settled(self) -> None:
-        """It is somebody else's, or the initialize key of a bootstrap here has got its value, or is removed."""
+        """Record that the initialize key belongs to another member, has received its value, or has been removed."""
         ...
 
     def clear_data_directory(self, keep: str = "", *, source: Upstream | None = None, reusable: bool = False) -> bool:
-        """Long. Make room for a copy of `source`; the server is stopped. `keep` says why the data directory may be the
-        only good copy of something: then it is moved aside, as postgresql.keep_data_directories says, else removed.
-        False (logged): it is still there, and is not to be replaced.
+        """Long. Clear the data directory of the stopped server, so that `source` can be cloned into it.
 
-        `reusable`: if the first replica method has `keep_data`, the files stay in place as an unfinished copy."""
+        `keep` gives the reason why the directory may contain the only copy of some data. With a reason, the directory
+        is renamed as `postgresql.keep_data_directories` specifies; without one, it is removed. With `reusable`, the
+        files stay in place as an unfinished clone if the first replica method has `keep_data`.
+
+        Return False, and log why, if the directory is still there and must not be replaced.
+        """
         ...
 
     def move_data_directory_aside(self) -> None:
-        """Give up what a bootstrap has made: rename it (with its WAL directory and tablespaces) to `<data>.failed`. Its
-        initialize key is remembered, see `initialize_key_settled`."""
+        """Abandon a bootstrap: rename the data directory, its WAL directory and its tablespaces to `<name>.failed`.
+
+        The initialize key still counts as this member's until `initialize_key_settled` is called.
+        """
         ...
 
 
@@ -218,8 +240,10 @@ class ServerControl(Protocol):
         timeout: float | None = None,
         task: CriticalTask | None = None,
     ) -> StartResult:
-        """Long. Start in a role; standbys follow `upstream` (None: nobody). Waits until it accepts connections, at
-        most `timeout` seconds (None: pg_ctl_timeout)."""
+        """Long. Start the server in a role. A standby follows `upstream`, or no server if that is None.
+
+        Wait until the server accepts connections, for at most `timeout` seconds (by default `pg_ctl_timeout`).
+        """
         ...
 
     def stop(
@@ -233,54 +257,68 @@ class ServerControl(Protocol):
         quiet: bool = False,
         checkpoint_timeout: float | None = None,
     ) -> bool:
-        """Stop; true when no postmaster is left. After `timeout` seconds an immediate stop follows (None: wait for
-        ever), and a few seconds after the order to that the server is killed. A server that has no clients left at that
-        point may write its shutdown checkpoint until `checkpoint_timeout`.
+        """Stop the server, and return True if no postmaster is left. Long, except when the loop calls it for a
+        demotion.
 
-        May be called while another thread stops the server: an immediate stop ends both. `before_stop` holds up only
-        orderly stops (with `checkpoint` or `on_shutdown`), for pg_ctl_timeout at most; beside others it just runs.
-        `on_shutdown` is called once, as soon as pg_control says that a primary is cleanly shut down (the postmaster
-        may still be there, busy with archiving). If it gives True, the server starts again at once: then the end of the
-        archiving is not waited for. `on_safe` is called when no client backend is left. `quiet` suppresses on_stop.
-        Called by the loop itself for demotions, else long."""
+        After `timeout` seconds (None means never), an immediate shutdown follows, and a few seconds later the server is
+        killed. A server that has no clients left at the timeout may go on writing its shutdown checkpoint until
+        `checkpoint_timeout`.
+
+        This method may be called while another thread is stopping the server; an immediate shutdown ends both calls.
+        The `before_stop` script delays only a clean stop (one with `checkpoint` or `on_shutdown`), for at most
+        `pg_ctl_timeout`. In other cases it runs concurrently.
+
+        * `on_shutdown` is called once, as soon as pg_control shows that a primary has shut down cleanly. The postmaster
+          may still be archiving WAL. If the hook returns True, the server is about to be started again, and the wait
+          for the archiver is limited.
+        * `on_safe` is called when no client backend is left.
+        * `quiet` suppresses the on_stop callback.
+        """
         ...
 
     restart_refusal: str
-    """Why the last `restart` did not even stop the server; empty if it did."""
+    """Why the last `restart` refused to stop the server, or '' if it did stop it."""
 
     def restart(self, *, timeout: float | None = None, task: CriticalTask | None = None) -> StartResult:
-        """Long. Stop (fast) and start in the same role, following the same server. A server that could not start again
-        is not stopped."""
+        """Long. Do a fast shutdown, and start in the same role with the same upstream.
+
+        A server that would be unable to start again is not stopped.
+        """
         ...
 
     def archives_wal(self) -> bool:
-        """Whether this server, as a primary, hands its WAL to an archive_command."""
+        """Return True if this server, as a primary, archives its WAL with an archive_command."""
         ...
 
     def archive_shutdown_checkpoint(self) -> bool:
-        """Long. Archive what a cleanly stopped primary has left, at last the segment that its shutdown checkpoint is
-        in: whoever restores from the archive needs it to know that nothing follows."""
+        """Long. Archive the remaining WAL of a cleanly stopped primary, ending with the shutdown checkpoint's segment.
+
+        A server that restores from the archive needs that segment to know that no more WAL follows.
+        """
         ...
 
     def checkpoint(self, timeout: float | None = None) -> str | None:
-        """CHECKPOINT, waited for as long as it takes, or for `timeout` seconds; then the server goes on with it. The
-        error text if it is not done. Runs on a thread of its own."""
+        """Run CHECKPOINT, and return the error message if it did not complete. The loop calls this in a separate
+        thread.
+
+        After `timeout` seconds (None means never) the call returns, but the server continues the checkpoint.
+        """
         ...
 
     def crash_recovery(self) -> bool:
-        """Long. Clean shutdown state of a crashed data directory by a single-user server."""
+        """Long. Bring a crashed data directory to a clean shutdown state, using single-user mode."""
         ...
 
     def abort_start(self) -> None:
-        """End a server that is being started, at once."""
+        """Immediately stop a server that is starting."""
         ...
 
     def begin_action(self) -> None:
-        """A long action begins: forget that an earlier one was cancelled. Once, before its first step."""
+        """Clear the cancellation of an earlier long action. Call this once, before the first step of a new one."""
         ...
 
     def cancel(self) -> None:
-        """End the child commands of the running long action; its further steps fail at once."""
+        """Terminate the child processes of the running long action. Its remaining steps fail immediately."""
         ...
 
 
@@ -295,12 +333,15 @@ class Standby(Protocol):
         timeout: float | None = None,
         task: CriticalTask | None = None,
     ) -> StartResult:
-        """Make the server a standby of `upstream` (None: of nobody): starts a stopped one, reloads or restarts a
-        running one, whichever suffices. Long unless `recovery_change` said RELOAD or NONE."""
+        """Make the server a standby of `upstream`, or of no server if that is None.
+
+        A stopped server is started. A running one is reloaded if that suffices, and otherwise restarted. This is a long
+        action unless `recovery_change` has returned RELOAD or NONE.
+        """
         ...
 
     def recovery_change(self, upstream: Upstream | None, role: Role = Role.REPLICA) -> RecoveryChange:
-        """What `follow` would have to do to the running standby."""
+        """Return what `follow` would have to do to the running standby."""
         ...
 
     def detach(self, upstream: Upstream | None, *, may_stop: bool) -> ServerSnapshot | None:
@@ -312,12 +353,14 @@ class Standby(Protocol):
     def resume_replay(self) -> None: ...
 
     def promote(self, *, wait_seconds: float, task: CriticalTask | None = None) -> bool:
-        """Long. pre_promote script, then promotion; false when it was refused or cancelled."""
+        """Long. Run the pre_promote script and promote the server. Return False if that was refused or cancelled."""
         ...
 
     def reserve_timelines(self, known: Sequence[HistoryLine]) -> None:
-        """Make a promotion that follows choose a number beyond all timelines that `known` (rows of `/history`) tells
-        of. Two servers that give the same number to different timelines could not be told apart afterwards."""
+        """Make the next promotion choose a timeline after all those in `known`, the rows of `/history`.
+
+        If two servers gave the same number to different timelines, these could not be distinguished afterwards.
+        """
         ...
 
 
@@ -327,23 +370,27 @@ class Divergence(Protocol):
     def rewind_support(self) -> RewindSupport: ...
 
     def local_position(self) -> LocalPosition | None:
-        """Where the local WAL ends; None while it cannot be told."""
+        """Return where the local WAL ends, or None if that cannot be determined yet."""
         ...
 
     def clean_end(self) -> ShutdownLsns | None:
-        """Where the WAL of a primary ends that has stopped cleanly; None: it runs, has crashed, or was a standby."""
+        """Return where the WAL of a cleanly stopped primary ends, or None if it is running, crashed or was a
+        standby."""
         ...
 
     def remote_position(self, source: Upstream) -> RemotePosition | None:
-        """Timeline and history of the leader, by SQL and the replication protocol; None when it cannot be asked."""
+        """Query the timeline and history of `source`. Return None if it is unreachable."""
         ...
 
     def same_wal(self, source: Upstream, local: LocalPosition, remote: RemotePosition) -> bool | None:
-        """Whether the last WAL of this stopped former primary is the leader's, as far as that goes. None: not known."""
+        """Return True if the last WAL of this stopped former primary matches that of `source`, or None if unknown.
+
+        Only WAL that both servers should have is compared.
+        """
         ...
 
     def rewind(self, source: Upstream) -> RewindResult:
-        """Long. Archive what is left to archive, then pg_rewind from `source`; the server is stopped."""
+        """Long. Archive the stopped server's remaining WAL, then run pg_rewind against `source`."""
         ...
 
 
@@ -351,18 +398,24 @@ class Replication(Protocol):
     """Manages replication slots and synchronous replication."""
 
     def apply_slots(self, plan: SlotPlan) -> Sequence[str]:
-        """Create, advance and drop slots; gives the names of logical slots that `copy_slots` could get."""
+        """Create, advance and drop slots. Return the names of the logical slots that `copy_slots` could fetch."""
         ...
 
     def copy_slots(
         self, source: Upstream, wanted: Mapping[str, Mapping[str, Any]], *, task: CriticalTask | None = None
     ) -> bool:
-        """Long. Copy logical slots (names with database and plugin) from the leader, with a restart in between. True
-        when the server was restarted; what cannot be copied is found out before."""
+        """Long. Copy logical slots from `source`, which needs a restart. Return True if the server was restarted.
+
+        `wanted` maps each name to its database and plugin. Slots that cannot be copied are identified before the
+        restart.
+        """
         ...
 
     def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
-        """Write and reload; None: remove the parameter. `prevail`: reset what `ALTER SYSTEM` has set instead."""
+        """Write the parameter, or remove it if `value` is None, and reload.
+
+        With `prevail`, a value that was set by `ALTER SYSTEM` is reset.
+        """
         ...
 
 
@@ -381,8 +434,11 @@ class Peers(Protocol):
     def ask(
         self, members: Sequence[Member], *, enough: Callable[[Mapping[str, PeerAnswer]], bool] | None = None
     ) -> dict[str, PeerAnswer]:
-        """GET /patroni of each in parallel, two seconds, no retry; one answer for each member. As soon as the answers
-        are `enough`, those that are missing are given up (they are errors from the beginning)."""
+        """Send GET /patroni to all members in parallel, with a timeout of two seconds and no retry.
+
+        The result has an answer for each member; one that is missing is an error. The call returns as soon as `enough`
+        accepts the answers so far.
+        """
         ...
 
     def request_votes(self, members: Sequence[Member], candidate: str, needed: int) -> dict[str, PeerAnswer]:
@@ -393,97 +449,113 @@ class Peers(Protocol):
     def request_consent(
         self, members: Sequence[Member], ping: FailsafePing, *, seconds: float, others: Sequence[Member] = ()
     ) -> dict[str, Consent]:
-        """POST /failsafe to each in parallel, `seconds` for each of two tries; one answer for each member. `others` are
-        asked too, and waited for a moment only."""
+        """Send POST /failsafe to all members in parallel, and return an answer for each.
+
+        Each request is tried twice, for `seconds` each time. `others` receive it too, but the call waits only briefly
+        for them.
+        """
         ...
 
     def examine(
         self, members: Sequence[Member], to: int, bin_dir: str | None
     ) -> Callable[[Callable[[], bool]], dict[str, Examination]]:
-        """Begin `Upgrader.examine` on each. The result waits for the findings; no answer is one, too. Its argument is
-        asked each second whether to wait no longer."""
+        """Start `Upgrader.examine` on each member, and return a function that waits for the results.
+
+        A missing answer is reported as a result, too. The function's argument is called every second, and ends the wait
+        by returning True.
+        """
         ...
 
 
 class Watchdog(Protocol):
-    """The dead man's switch."""
+    """Stops a primary whose daemon no longer renews the leader lock."""
 
     @property
     def running(self) -> bool: ...
 
     @property
     def healthy(self) -> bool:
-        """False only when it is required and cannot be used."""
+        """False only if the watchdog is required and cannot be used."""
         ...
 
     @property
     def spares_leader(self) -> bool:
-        """Whether a member that leads already may go on, though it could not take the lock now."""
+        """True if a member that is already the leader may remain so, although it could not acquire the lock now."""
         ...
 
     @property
     def acts_at(self) -> float | None:
-        """Monotonic time at which it acts unless it is fed before; None: it is not armed."""
+        """The monotonic time at which the watchdog fires without another keepalive, or None if it is not armed."""
         ...
 
     @property
     def resets_machine(self) -> bool:
-        """Whether a device is armed, which ends all processes of this machine unless it is fed."""
+        """True if a watchdog device is armed, which resets this machine unless it receives keepalives."""
         ...
 
     def prepare(self, wanted: bool) -> None:
-        """A takeover may be near (or is not any more): do ahead of `activate` what takes time and arms nothing."""
+        """Do the slow part of `activate` in advance, without arming. `wanted` is True while a promotion may be near."""
         ...
 
     def activate(self, since: float | None = None) -> bool:
-        """Before writes are accepted; false when it is required and not usable. `since`: monotonic time at which the
-        last confirmed renewal of the lock began (None: now)."""
+        """Arm the watchdog before the server accepts writes. Return False if it is required and cannot be used.
+
+        `since` is the monotonic time at which the last confirmed renewal of the leader lock began; None means now.
+        """
         ...
 
     def keepalive(self, since: float | None = None) -> None:
-        """Right after a confirmed renewal of the lock that began at `since`."""
+        """Call immediately after a confirmed renewal of the leader lock that began at `since`."""
         ...
 
     def disable(self) -> None: ...
 
 
 class Fitness(Protocol):
-    """Proves whether the local server can serve, and ends one that cannot. No method raises, none waits for a disk."""
+    """Probes the health of the local server, and kills an unhealthy one. No method raises or waits for a disk."""
 
     def look(self, watch: Watch | None) -> Vitals:
-        """Once a cycle, on the loop: begin the proofs that are due, and tell what is known. None: no proofs, and no
-        reserve. A proof that changes the picture wakes the loop."""
+        """Start the probes that are due, and return the current results. The loop calls this once per cycle.
+
+        If `watch` is None, no probes run and no disk space is reserved. A probe that changes the results wakes the
+        loop.
+        """
         ...
 
     def resume(self) -> None:
-        """SIGCONT to all processes of the server."""
+        """Send SIGCONT to all processes of the server."""
         ...
 
     def remove_reserve(self) -> None:
-        """Before a start on a full disk. `Server.stop` removes it by itself, after the order to stop."""
+        """Remove the ballast file before a start on a full disk. `Server.stop` does so itself, after signalling."""
         ...
 
     def freeze(self) -> bool:
-        """Long. SIGSTOP to the postmaster and all its processes, except walsenders and the session that `flushed` uses.
-        False: a process could not be stopped; then none is."""
+        """Long. Send SIGSTOP to the server's processes, except walsenders and the session that `flushed` uses.
+
+        Return False if a process could not be stopped. All of them are then resumed.
+        """
         ...
 
     def flushed(self) -> int:
-        """End of the flushed WAL of the frozen server, in bytes; the last known one if it does not answer."""
+        """Return the flush LSN of the frozen server, or the last known one if the server does not answer."""
         ...
 
     def thaw(self) -> None:
-        """Let all frozen processes go on."""
+        """Resume all frozen processes."""
         ...
 
     def kill(self) -> Sequence[str]:
-        """Long. SIGKILL to all processes of the server. Gives those that may still acknowledge a commit: neither gone,
-        nor a zombie, nor in state D with SIGKILL pending. Empty: the lock may be released."""
+        """Long. Send SIGKILL to all processes of the server, and return those that may still acknowledge a commit.
+
+        A process cannot if it has exited, is a zombie, or is in state D with SIGKILL pending. The leader lock may be
+        released only if the result is empty.
+        """
         ...
 
 
 class NothingProved:
-    """`Fitness` where nothing can be proved: nothing is known, so the server never counts as unable."""
+    """A `Fitness` that runs no probes, so the server never counts as unhealthy."""
 
     def look(self, watch: Watch | None) -> Vitals:
         return Vitals()

@@ -1,7 +1,4 @@
-"""The local PostgreSQL server and its data directory: the facade through which the loop acts.
-
-Each topic has a module of its own; `Postgresql` puts them together as the port `ports.Server`.
-"""
+"""`Postgresql`, which assembles the modules of this package into an implementation of `ports.Server`."""
 
 from __future__ import annotations
 
@@ -62,7 +59,7 @@ from .slots.managed import ManagedSlots
 
 logger = logging.getLogger(__name__)
 
-_MOVE_WAL = (
+_GENERATE_WAL = (
     "DO $$BEGIN IF NOT pg_catalog.pg_is_in_recovery() THEN"
     " PERFORM pg_catalog.set_config('synchronous_commit', 'off', true), pg_catalog.txid_current(); END IF; END$$"
 )
@@ -70,11 +67,12 @@ _FAILED_STATES = (PgState.START_FAILED, PgState.RESTART_FAILED, PgState.CRASHED)
 
 
 class Postgresql:
-    """Implements `ports.Server` with a real server; what each method means is said there.
+    """Implements `ports.Server`, which documents the methods, with a real server.
 
-    `on_exit` is called from a thread of its own within milliseconds of the postmaster's end, also of an adopted one;
-    `on_change` after each change of state or role, from whichever thread made it; `on_stream` when a standby that was
-    cut off streams again. `place_of` tells where the user has set a parameter, for messages.
+    * `on_exit` is called from a separate thread within milliseconds after the postmaster exits, even an adopted one.
+    * `on_change` is called after each change of state or role, in the thread that made the change.
+    * `on_stream` is called when a disconnected standby is streaming again.
+    * `place_of` returns where the user has set a parameter, for messages.
     """
 
     def __init__(
@@ -86,7 +84,7 @@ class Postgresql:
         on_stream: Callable[[], None] = lambda: None,
         place_of: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """Raises ValueError when the password file's path is taken by something else."""
+        """Raises ValueError if the path of the password file exists but is not a regular file."""
         if os.path.exists(settings.pgpass) and not os.path.isfile(settings.pgpass):
             raise ValueError(f"postgresql.pgpass: {settings.pgpass} exists and is no file; choose another path")
         self.runtime = Runtime(settings, on_exit, on_change)
@@ -102,24 +100,24 @@ class Postgresql:
         self._slots = Slots(
             queries.run, queries.in_database, managed=managed, patient_in=queries.in_database_without_timeout
         )
-        self._logical_slots = LogicalSlots(self.runtime, self._wal_level, self._restart_as_it_is)
+        self._logical_slots = LogicalSlots(self.runtime, self._wal_level, self._restart_standby)
         self._installed = InstalledVersion(lambda: self.settings.program("postgres"), settings.limits)
         self._last, self._control = ServerSnapshot(), ControlData()
         self._complaints: set[str] = set()
         self.restart_refusal = ""
         self.published_url: str | None = None
         """The last result of `conn_url`. A new daemon sets it from the member key of its predecessor."""
-        promotion.withdraw(settings.data_dir)  # of a daemon that was killed while it gave the order
+        promotion.withdraw(settings.data_dir)  # a daemon may have been killed while requesting a promotion
         self._release_timelines()
         role = controldata.role_of(settings.data_dir)
-        # a primary that is found stopped may have been replaced meanwhile
-        running = self.runtime.postmaster() is not None  # from here on its end is noticed
+        # A primary that is found stopped counts as demoted, because another member may have been promoted.
+        running = self.runtime.postmaster() is not None  # this also starts watching for its exit
         if not running:
             postmaster.kill_backends(settings.data_dir)
         self.runtime.set_role(Role.DEMOTED if role is Role.PRIMARY and not running else role)
         self._provisioner.claim_data_directory()
         self.runtime.unfinished = found = unfinished.find_leftover(settings.data_dir, running=running)
-        self.runtime.bootstrapping = found is not None and found.half_made  # no callback runs for it
+        self.runtime.bootstrapping = found is not None and found.half_made  # this suppresses callbacks
         self._housekeeper = Housekeeper(self.runtime, self._archive_gap)
 
     @property
@@ -127,7 +125,7 @@ class Postgresql:
         return self.runtime.settings
 
     def close(self) -> None:
-        """End all threads and sessions. The server keeps running."""
+        """Stop all threads and close all sessions. The server keeps running."""
         self._housekeeper.close()
         self._archive_gap.end()
         self._monitor.replication.close()
@@ -203,10 +201,11 @@ class Postgresql:
             # Normally the start as a standby reports `replica` next, but no start follows without pg_control.
             final = role is Role.DEMOTED and not self.control_data().system_identifier
             self.runtime.fire("on_role_change", Role.REPLICA if final else None)
-        if self.runtime.config_role != section and self.runtime.state is PgState.RUNNING and self._role_sections():
+        if self.runtime.config_role != section and self.runtime.state is PgState.RUNNING and self._depends_on_role():
             self.configuration.apply()
 
-    def _role_sections(self) -> bool:
+    def _depends_on_role(self) -> bool:
+        """Return True if the configuration depends on the server's role."""
         names = ("primary", "replica", "standby_leader")
         keys = ("parameters", "pg_hba", "pg_ident")
         other = "idle_replication_slot_timeout" in {str(name).lower() for name in self.settings.parameters}
@@ -217,10 +216,10 @@ class Postgresql:
     def reload(
         self, config: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing, *, force: bool = False
     ) -> None:
-        """Put a new configuration in force, on a running server too as far as that goes without a restart.
+        """Switch to a new configuration, and apply to a running server all that needs no restart.
 
-        `force`: write all files even if nothing changed (SIGHUP). Raises ValueError when the configuration is not
-        usable; then the old one stays.
+        With `force` (SIGHUP), all files are written even if nothing has changed. Raises ValueError if the configuration
+        is unusable; the old one then stays in effect.
         """
         before = self.settings.data_dir
         try:
@@ -315,8 +314,8 @@ class Postgresql:
         wanted = known or recovery.recovery_settings(self.settings, upstream, str(role), self.runtime.major)
         return self._follower.restart(role, wanted, timeout, task)
 
-    def _restart_as_it_is(self, between: Callable[[], None], task: CriticalTask | None) -> StartResult:
-        """A standby, with the recovery settings it has."""
+    def _restart_standby(self, between: Callable[[], None], task: CriticalTask | None) -> StartResult:
+        """Restart a standby with its current recovery settings."""
         return self._follower.restart(self.runtime.role, self.configuration.recovery, None, task, between=between)
 
     def follow(
@@ -329,8 +328,8 @@ class Postgresql:
     ) -> StartResult:
         section = self.runtime.config_role
         result = self._follower.follow(upstream, role, timeout, task)
-        if self.runtime.config_role != section and result is StartResult.UP and self._role_sections():
-            self.configuration.apply()  # a mere change of role has touched no file yet
+        if self.runtime.config_role != section and result is StartResult.UP and self._depends_on_role():
+            self.configuration.apply()  # a change of role alone has not rewritten any file
         return result
 
     def recovery_change(self, upstream: Upstream | None, role: Role = Role.REPLICA) -> RecoveryChange:
@@ -356,8 +355,8 @@ class Postgresql:
             promoted = promotion.promote(self.runtime, wait_seconds, task)
         if not promoted:
             self._release_timelines()
-        if self.runtime.config_role != section and self._role_sections():
-            self.configuration.outdated = True  # the next look at the server applies them: no writer waits for that
+        if self.runtime.config_role != section and self._depends_on_role():
+            self.configuration.outdated = True  # the next observation applies them, so that clients need not wait
         return promoted
 
     def reserve_timelines(self, known: Sequence[HistoryLine]) -> None:
@@ -382,7 +381,7 @@ class Postgresql:
         return archive.archive_shutdown_checkpoint(self.settings, self.runtime.commands, self.control_data())
 
     def checkpoint(self, timeout: float | None = None) -> str | None:
-        if timeout is None:  # else nobody may wait for the disk
+        if timeout is None:  # a caller with a timeout must not wait for the disk
             archive.skip_incomplete_segments(self.settings)
         try:
             run_once(self.runtime.long_conn_kwargs(), "CHECKPOINT", timeout=timeout)
@@ -411,13 +410,14 @@ class Postgresql:
     # -- divergence
 
     def rewind_support(self) -> RewindSupport:
-        """By the last pg_control that could be read."""
+        """Decide from the last pg_control that could be read."""
         control = self.control_data()
         self._control = control if control.labels else self._control
         return self._rewinder().support(self._control)
 
     def local_position(self) -> LocalPosition | None:
-        seen = self._last if self.runtime.postmaster() else ServerSnapshot()  # it may have been stopped since
+        # It may have stopped since the last observation.
+        seen = self._last if self.runtime.postmaster() else ServerSnapshot()
         found = self._rewinder().local_position(seen, self.control_data(), self.runtime.replication_kwargs())
         return found and replace(found, history=self.timeline_history(found.timeline))
 
@@ -449,7 +449,7 @@ class Postgresql:
 
     def apply_slots(self, plan: SlotPlan) -> Sequence[str]:
         if self.runtime.disk_silent():
-            return ()  # each change of a slot is written
+            return ()  # every change of a slot writes to the disk
         self.configuration.set_hot_standby_feedback(plan.feedback)
         missing = self._slots.apply(plan, self._last)
         self.runtime.remarks.put("slots", *self._slots.failures)
@@ -468,19 +468,21 @@ class Postgresql:
     def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
         done = self.configuration.set_synchronous_standby_names(value, prevail=prevail)
         if self.runtime.role in (Role.PRIMARY, Role.PROMOTED) and self.runtime.state is PgState.RUNNING:
-            self._move_wal()
+            self._generate_wal()
         return done
 
-    def _move_wal(self) -> None:
-        """Commits that wait are looked at again only when a standby replies, so give the standbys something to reply
-        to. Must not itself wait for a standby."""
+    def _generate_wal(self) -> None:
+        """Write some WAL, without waiting for a standby.
+
+        PostgreSQL reconsiders waiting commits only when a standby replies, and new WAL makes the standbys reply.
+        """
         try:
-            self._queries.run(_MOVE_WAL)
+            self._queries.run(_GENERATE_WAL)
         except QueryError as error:
             logger.debug("No transaction after the change of synchronous_standby_names: %s", error)
 
     def manages_slot(self, name: str) -> bool:
-        """Whether the daemon has made this slot, for a member or as a permanent one."""
+        """Return True if the daemon has created this slot, either for a member or as a permanent slot."""
         return name in self._slots.managed
 
 

@@ -37,7 +37,7 @@ class Provisioner:
         return self.runtime.settings
 
     def claim_data_directory(self) -> bool:
-        """Whether no program of a killed daemon, or of another one, is at work on the data directory."""
+        """Stop the programs that a killed daemon has left. Return False if a program still changes the directory."""
         problem = orphans.stop_orphans(self.settings.data_dir, self.settings.limits)
         if problem:
             logger.error("The data directory is left unchanged: %s", problem)
@@ -67,8 +67,10 @@ class Provisioner:
         data_dir, found = self.settings.data_dir, self.runtime.unfinished
         leftover = found if found and found.half_made else None
         reused = leftover is Unfinished.COPY and not creating and reuse.is_marked(data_dir)
-        complete = not reused and controldata.read_head(data_dir).system_identifier  # or an operator has brought data
-        # the first copy of a standby cluster begins again in place, like any other, also where nothing can be renamed
+        # An operator may have put data there.
+        complete = not reused and controldata.read_head(data_dir).system_identifier
+        # The first clone of a standby cluster starts again in place, like any other clone. That also works where the
+        # directory cannot be renamed.
         if leftover and (complete or (leftover is Unfinished.BOOTSTRAP and not creating)) and not move_aside(data_dir):
             return False
         with self._monitor.acting(), self.runtime.remarks.attempt("clone"):
@@ -90,7 +92,7 @@ class Provisioner:
             elif begun_in not in (None, unfinished.place(data_dir)):
                 self.runtime.unfinished = unfinished.find_leftover(
                     data_dir
-                )  # of the data on a volume that was mounted late
+                )  # a volume with its own record was mounted late
             elif not half_made:
                 unfinished.end(data_dir)
             self.runtime.set_role(Role.REPLICA if created else controldata.role_of(data_dir))
@@ -129,7 +131,7 @@ class Provisioner:
         with self._monitor.acting(), self.runtime.remarks.attempt("data directory"):
             if not Keeper(self.settings, keep_data=keep_data, cancelled=lambda: commands.cancelled).clear(keep, needed):
                 if complete and os.path.exists(os.path.join(data_dir, "global", "pg_control")):
-                    links.forget(data_dir)  # the operator may move the directory aside, and its links go with it
+                    links.forget(data_dir)  # the operator may move the directory, and its links with it
                 return False
             if keep_data:
                 self.runtime.unfinished = Unfinished.COPY
@@ -137,7 +139,7 @@ class Provisioner:
         return True
 
     def _holds_no_complete_data(self) -> bool:
-        """Whether the directory holds at most an incomplete copy. Kept, it would displace a complete one."""
+        """Return True if the directory holds at most an incomplete clone. Keeping it would displace a complete one."""
         data_dir = self.settings.data_dir
         if self.runtime.unfinished is Unfinished.COPY:
             return reuse.is_marked(data_dir) or not os.path.lexists(os.path.join(data_dir, "global", "pg_control"))
@@ -148,6 +150,6 @@ class Provisioner:
         self.runtime.set_role(Role.UNINITIALIZED)
         self.runtime.unfinished, self.runtime.bootstrapping = Unfinished.KEY, False
         if not unfinished.noted(data_dir):
-            unfinished.begin(data_dir, Unfinished.KEY, emptying=True)  # whole data count until they are moved
+            unfinished.begin(data_dir, Unfinished.KEY, emptying=True)  # complete data stay valid until they are moved
         if move_aside(data_dir):
             unfinished.begin(data_dir, Unfinished.KEY)

@@ -71,7 +71,7 @@ def test_a_member_that_no_longer_leads_asks_the_archive_for_no_more_files(leader
 
 def test_nothing_is_fetched_to_a_disk_that_is_nearly_full(leader: PgSettings, monkeypatch: pytest.MonkeyPatch) -> None:
     """The server would lack the room for its next WAL file, and end."""
-    monkeypatch.setattr(archive_gap, "_ROOM", 1 << 60)
+    monkeypatch.setattr(archive_gap, "_SPACE_FACTOR", 1 << 60)
     asked = Path(leader.data_dir).parent / "asked"
     leader.raw["recovery_conf"]["restore_command"] = "echo %f >> ../asked; false"
     with pytest.raises(OSError, match="too little room"):

@@ -42,7 +42,7 @@ def test_a_standby_that_writes_its_last_checkpoint_is_not_taken_for_one(tmp_path
         try:
             server.send_signal(signal.SIGINT)
             eventually(lambda: server.children() == [checkpointer])
-            assert not Stopping(member.server.runtime, postmaster, StopMode.FAST, None, None, None)._forgotten()
+            assert not Stopping(member.server.runtime, postmaster, StopMode.FAST, None, None, None)._shutdown_is_stuck()
         finally:
             checkpointer.resume()
         assert member.server.stop()

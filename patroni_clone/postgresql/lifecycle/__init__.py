@@ -1,1 +1,1 @@
-"""Starting, promoting and stopping the server, and what watches over it."""
+"""Starting, promoting and stopping the server, and keeping its replication and archiving intact."""

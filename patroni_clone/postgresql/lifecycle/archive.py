@@ -28,22 +28,25 @@ logger = logging.getLogger(__name__)
 _READY = re.compile(r"^([0-9A-F]{24}(?:\.partial)?|[0-9A-F]{8}\.history)\.ready$")
 _SEGMENT = re.compile(r"^[0-9A-F]{24}$")
 _QUICK_SECONDS = 5.0  # a reachable archive refuses or returns a file within this time
-_SPARE_BYTES = 64 << 20  # for the server, and for the notes of a rewind
+_SPARE_BYTES = 64 << 20  # left free for the server and the rewind marker
 _OLDEST_SEGMENT = "000000010000000000000001"
-_PRIMARY = ("in production", "shutting down", "shut down", "in crash recovery")  # by pg_control
+_PRIMARY = ("in production", "shutting down", "shut down", "in crash recovery")  # states in pg_control
 _PAGE = struct.Struct("=HHIQ")  # XLogPageHeaderData since 9.3: magic number, flags, timeline, position
 
 
 def run_command(
     command: str, data_dir: str, segment: str, commands: Commands, timeout: float | None = None, name: str = ""
 ) -> Completed:
-    """An archive_command or restore_command for one file of the WAL directory, run as the server does: in the data
-    directory, with a path relative to that. So commands with relative paths work, and a data directory with a blank.
-    `name`: what the file is called there, if not as in the archive."""
+    """Run an archive_command or restore_command for one file. `name` is its local name, if not that in the archive.
+
+    Like the server, this runs the command in the data directory with a relative path. Commands with relative paths
+    therefore work, and so does a data directory whose name contains a space.
+    """
     path = os.path.join(os.path.basename(wal_dir(data_dir, major_version(data_dir))), name or segment)
     values = {"p": path, "f": segment, "r": _OLDEST_SEGMENT, "%": "%"}
     text = re.sub(r"%(.)", lambda m: values.get(m[1], m[0]), command)
-    # pgBackRest would hand only those files over that PostgreSQL has marked, and one at a time is wanted here
+    # In asynchronous mode, pgBackRest pushes only the files that PostgreSQL has marked. Here it must push exactly the
+    # given one.
     at_once = {"PGBACKREST_ARCHIVE_ASYNC": "n"}
     return commands.run(text, shell=True, cwd=data_dir, script=True, timeout=timeout, env=at_once)
 
@@ -57,9 +60,11 @@ def _ready_segments(directory: str) -> list[str]:
 
 
 def archive_ready_segments(settings: PgSettings, commands: Commands, seconds: float = math.inf) -> None:
-    """Run archive_command for each segment that still waits for it. What fails is logged and stays waiting. If that
-    takes long, so does the rest: the archive is away, and this member may be the only one that can lead. So does what
-    is left after `seconds`."""
+    """Run archive_command for each segment that is marked as ready. A failure is logged, and the segment stays ready.
+
+    The remaining segments also stay ready after `seconds`, or after a slow failure. That means the archive is
+    unreachable, and this member may be the only one that can become the primary.
+    """
     mark_finished(settings)
     directory = wal_dir(settings.data_dir, major_version(settings.data_dir))
     segments = _ready_segments(directory)
@@ -89,10 +94,12 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, seconds: fl
 
 
 def _is_archived(settings: PgSettings, segment: str, commands: Commands) -> bool:
-    """Whether restore_command finds the same file in the archive. A power cut can undo the mark that it is there; a
-    command that overwrites nothing then refuses it for ever."""
+    """Return True if restore_command finds the same file in the archive.
+
+    A power failure can lose the `.done` status. A command that never overwrites would then refuse the file forever.
+    """
     path = os.path.join(wal_dir(settings.data_dir, major_version(settings.data_dir)), segment)
-    if segment.endswith(".partial"):  # no recovery reads it, and members promoted in one segment have different ones
+    if segment.endswith(".partial"):  # recovery never reads it, and it differs between members
         same = can_restore(settings, segment, commands)
     else:
         same = can_restore(settings, segment, commands, lambda found: filecmp.cmp(path, found, shallow=False))
@@ -104,25 +111,27 @@ def _is_archived(settings: PgSettings, segment: str, commands: Commands) -> bool
 def mark_already_archived(
     settings: PgSettings, commands: Commands, timeline: int, go_on: Callable[[], bool] = lambda: True
 ) -> None:
-    """Files of timelines before this one that still wait, though another member has archived them since it led. A
-    command that overwrites nothing would refuse them for ever, and all later ones would wait. Raises OSError."""
+    """Mark ready files of timelines before `timeline` as done if another primary has archived them. Raises OSError.
+
+    A command that never overwrites would refuse them forever, and so block all later files.
+    """
     directory = wal_dir(settings.data_dir, major_version(settings.data_dir))
     for name in _ready_segments(directory):
         if int(name[:8], 16) < timeline and go_on() and _is_archived(settings, name, commands):
             path = os.path.join(directory, "archive_status", name)
-            with contextlib.suppress(FileNotFoundError):  # the server itself has been quicker
+            with contextlib.suppress(FileNotFoundError):  # the archiver was faster
                 os.rename(f"{path}.ready", f"{path}.done")
 
 
 def has_restore_command(settings: PgSettings) -> bool:
-    """Whether the archive can be asked what it has."""
+    """Return True if the content of the archive can be checked."""
     return bool(settings.recovery_conf.get("restore_command"))
 
 
 def can_restore(
     settings: PgSettings, name: str, commands: Commands, fits: Callable[[str], bool] = os.path.exists
 ) -> bool:
-    """Whether restore_command finds a file of this name, which `fits`."""
+    """Return True if restore_command fetches a file of this name, and `fits` accepts its path."""
     if not has_restore_command(settings):
         return False
     command = str(settings.recovery_conf["restore_command"])
@@ -139,20 +148,22 @@ def can_restore(
 
 
 def archive_file(settings: PgSettings, name: str, commands: Commands) -> bool:
-    """Have archive_command take a file of the WAL directory; trouble is logged."""
+    """Run archive_command for one file of the WAL directory. A failure is logged."""
     command = _command(settings)
     return bool(command) and _archive(command, settings, name, commands, settings.limits.archive_command)
 
 
 def all_segments(directory: str) -> list[str]:
-    """The segments in a WAL directory. Raises OSError."""
+    """Return the sorted names of the segments in a WAL directory. Raises OSError."""
     return sorted(filter(_SEGMENT.match, os.listdir(directory)))
 
 
 def mark_copied_wal_archived(settings: PgSettings) -> None:
-    """After a copy of the leader's files: what was waiting for its archive_command there is archived there, like all
-    that a standby receives. If this member led one day, it would archive the same again, and a command that overwrites
-    nothing would refuse it for ever. Errors are logged."""
+    """After a clone or rewind, mark the copied WAL as archived, because the source archives it. Errors are logged.
+
+    A standby treats all received WAL in this way. Otherwise this member would archive the files again after a
+    promotion, and a command that never overwrites would refuse them forever.
+    """
     if value_after_restart(settings, "archive_mode") == "always":
         return
     status = os.path.join(wal_dir(settings.data_dir, major_version(settings.data_dir)), "archive_status")
@@ -162,22 +173,27 @@ def mark_copied_wal_archived(settings: PgSettings) -> None:
                 path = os.path.join(status, name)
                 os.rename(path, f"{path.removesuffix('.ready')}.done")
     except FileNotFoundError:
-        return  # PostgreSQL makes the directory
+        return  # PostgreSQL creates the directory
     except OSError as error:
         logger.error("WAL files that the leader archives may be archived again by this member: %s", error)
     skip_incomplete_segments(settings, copied=True)
 
 
 def skip_incomplete_segments(settings: PgSettings, *, copied: bool = False) -> None:
-    """The segment that a standby had begun to receive when its timeline ended stays in its WAL directory, without a
-    status, and is copied with that. Mostly the former leader has archived the whole one. A primary would archive this
-    one, too, some checkpoints later, and a command that overwrites nothing would refuse it for ever. What this server
-    has written itself has a status, see `mark_finished`. `copied`: it has written nothing. Errors are logged."""
+    """Mark the last, incomplete segments of ended timelines as archived. Errors are logged.
+
+    The segment that a standby was receiving when its timeline ended stays in pg_wal without a status file, and clones
+    inherit it. The former primary has usually archived the complete segment. A new primary would archive the incomplete
+    one a few checkpoints later, and a command that never overwrites would refuse it forever.
+
+    Segments that this server has written itself have a status; see `mark_finished`. `copied` means that it has written
+    none.
+    """
     directory = wal_dir(settings.data_dir, major_version(settings.data_dir))
     try:
         segments, unmarked = _without_status(directory)
         left = [name for name in sorted(unmarked) if name[:8] < segments[-1][:8]]
-        left += _finished(directory, segments, unmarked) if copied else []
+        left += _complete_segments(directory, segments, unmarked) if copied else []
         if left and value_after_restart(settings, "archive_mode") in ("on", "off"):
             for name in left:
                 _set_status(directory, f"{name}.done")
@@ -187,15 +203,17 @@ def skip_incomplete_segments(settings: PgSettings, *, copied: bool = False) -> N
 
 
 def mark_finished(settings: PgSettings) -> None:
-    """Mark the segments of a stopped primary for archive_command if a power cut has undone that. A primary does so
-    some checkpoints later. A standby never does, and there would be a gap for point-in-time recovery. Errors are
-    logged."""
+    """Mark the complete segments of a stopped primary as ready if a power failure has lost their status.
+
+    A primary would do so a few checkpoints later, but a standby never does, which would leave a gap for PITR. Errors
+    are logged.
+    """
     restored = os.path.exists(os.path.join(settings.data_dir, "backup_label"))
     if restored or read_head(settings.data_dir).state not in _PRIMARY:
         return
     directory = wal_dir(settings.data_dir, major_version(settings.data_dir))
     try:
-        finished = _finished(directory, *_without_status(directory))
+        finished = _complete_segments(directory, *_without_status(directory))
         if finished and _archive_mode(settings):
             for name in finished:
                 _set_status(directory, f"{name}.ready")
@@ -204,24 +222,24 @@ def mark_finished(settings: PgSettings) -> None:
         logger.error("WAL segments that are not marked for archive_command may be missing in the archive: %s", error)
 
 
-def _finished(directory: str, segments: list[str], unmarked: set[str]) -> list[str]:
-    """Those without a status that are whole, of the newest timeline. Raises OSError."""
+def _complete_segments(directory: str, segments: list[str], unmarked: set[str]) -> list[str]:
+    """Return the complete segments of the newest timeline that have no status. Raises OSError."""
     found = []
     for name, following in pairwise(segments):
         if name in unmarked and name[:8] == segments[-1][:8]:
-            if not _begun(os.path.join(directory, following)):
+            if not _was_written(os.path.join(directory, following)):
                 break
             found.append(name)
     return found
 
 
 def _without_status(directory: str) -> tuple[list[str], set[str]]:
-    """All segments, and those that PostgreSQL has neither archived nor marked for that. Raises OSError."""
+    """Return all segments, and the set of those that are marked neither ready nor done. Raises OSError."""
     found = all_segments(directory)
     try:
         marked = {os.path.splitext(name)[0] for name in os.listdir(os.path.join(directory, "archive_status"))}
     except FileNotFoundError:
-        return found, set()  # PostgreSQL makes the directory
+        return found, set()  # PostgreSQL creates the directory
     return found, set(found) - marked
 
 
@@ -230,8 +248,9 @@ def _set_status(directory: str, name: str) -> None:
         pass
 
 
-def _begun(path: str) -> bool:
-    """Whether the server has written to this segment. One that it only keeps ready has the content of an older one."""
+def _was_written(path: str) -> bool:
+    """Return True if the server has written to this segment. A recycled one still has the content of an older
+    segment."""
     with open(path, "rb") as stream:
         head, size = stream.read(_PAGE.size), os.fstat(stream.fileno()).st_size
     if len(head) < _PAGE.size:
@@ -241,7 +260,7 @@ def _begun(path: str) -> bool:
 
 
 def unarchived_bytes(settings: PgSettings) -> int:
-    """The room that `keep_unarchived` takes from the file system of the data directory."""
+    """Return the disk space that `keep_unarchived` would use on the data directory's file system."""
     data_dir = settings.data_dir.rstrip("/")
     place, directory = f"{data_dir}.unarchived", wal_dir(data_dir, major_version(data_dir))
     try:
@@ -258,9 +277,11 @@ def _missing_bytes(directory: str, place: str, segments: list[str]) -> int:
 
 
 def keep_unarchived(settings: PgSettings) -> str:
-    """Save the segments that archive_command has not taken from a rewind, which removes them: into
-    `<data_dir>.unarchived`. Why that failed, '' if it did not. Then it has left nothing: on a disk that it had filled,
-    no rewind could begin even when the archive works again, and no server start."""
+    """Copy the unarchived segments to `<data_dir>.unarchived`, because pg_rewind removes them.
+
+    Return an error message, or ''. After an error the new copies are removed. If they filled the disk, neither a rewind
+    nor the server could start, even once the archive works again.
+    """
     directory = wal_dir(settings.data_dir, major_version(settings.data_dir))
     segments = _ready_segments(directory)
     if not segments or not _archive_mode(settings):
@@ -270,14 +291,14 @@ def keep_unarchived(settings: PgSettings) -> str:
     try:
         os.makedirs(place, 0o700, exist_ok=True)
         free, missing = shutil.disk_usage(place).free, _missing_bytes(directory, place, segments)
-        if missing and 0 < free < missing + _SPARE_BYTES:  # some file systems say 0, and take data: see `disk_program`
+        if missing and 0 < free < missing + _SPARE_BYTES:  # some writable file systems report 0
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         for segment in segments:
             target = os.path.join(place, segment)
             made += [f"{target}.new"] if os.path.exists(target) else [f"{target}.new", target]
             shutil.copy2(os.path.join(directory, segment), f"{target}.new")
             with open(f"{target}.new", "rb") as stream:
-                os.fsync(stream.fileno())  # soon there is no other
+                os.fsync(stream.fileno())  # this will soon be the only copy
             os.replace(f"{target}.new", target)
         fsync_directory(place)
         fsync_directory(os.path.dirname(place))
@@ -298,7 +319,7 @@ def keep_unarchived(settings: PgSettings) -> str:
 
 
 def archives_wal(settings: PgSettings) -> bool:
-    """Whether the server archives its WAL by an archive_command."""
+    """Return True if the server archives its WAL with an archive_command."""
     return _archive_mode(settings) and bool(_command(settings))
 
 
@@ -329,7 +350,7 @@ def _command(settings: PgSettings) -> str:
 def _archive(
     command: str, settings: PgSettings, segment: str, commands: Commands, timeout: float | None = None
 ) -> bool:
-    """Hand one file of the WAL directory to the command; trouble is logged."""
+    """Run the command for one file of the WAL directory. A failure is logged."""
     done = run_command(command, settings.data_dir, segment, commands, timeout)
     if not done.ok:
         text = f"archive_command failed for WAL segment {segment}: code {done.code}"

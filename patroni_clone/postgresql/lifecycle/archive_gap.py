@@ -1,12 +1,12 @@
-"""WAL files that a lost leader has not archived any more.
+"""Archives the WAL files that a failed primary did not get to archive.
 
-A standby marks all that it receives as archived, whether the leader has done that or not. If the leader never comes
-back, the archive has a gap: no backup from before can be recovered beyond it. A missing history file is worse. A
-recovery to the latest timeline looks for one number after the other, ends at the first that is missing, and without an
-error lacks all that was written since.
+A standby marks all received WAL as archived, whether or not the primary has archived it. If that primary never returns,
+the archive has a gap, and no earlier backup can be recovered past it. A missing history file is worse: recovery to the
+latest timeline probes one number after another and stops at the first missing one, so it silently lacks everything
+written since.
 
-So the new leader asks the archive for the last files that it has received, and hands over what is missing. They are
-still there: their successor keeps `wal_keep_size`, and what the slot of the former leader holds.
+The new primary therefore checks the archive for the last files that it received, and archives those that are missing.
+It still has them because of `wal_keep_size` and the former primary's replication slot.
 """
 
 from __future__ import annotations
@@ -31,13 +31,16 @@ from . import archive
 
 logger = logging.getLogger(__name__)
 
-_ENOUGH = 3  # files in a row that are there, until all before count as archived: tools send several at once
-_ROOM = 8  # times the file that is fetched for comparison: the server must not lack it for its own WAL
-_TRIES = 6  # every 5 minutes: the slot of a lost leader holds its WAL for half an hour
+# After this many consecutive archived files, all earlier ones count as archived; one is too few, because tools archive
+# in parallel.
+_ENOUGH = 3
+# Free space needed to fetch a file, in multiples of its size, so that the server has enough for its own WAL.
+_SPACE_FACTOR = 8
+_TRIES = 6  # one every 5 minutes; a failed primary's slot retains its WAL for half an hour
 
 
 class ArchiveGap:
-    """Closes the gap that a lost leader has left, without holding up anybody."""
+    """Closes the gap that a failed primary has left, in the background."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -46,31 +49,31 @@ class ArchiveGap:
         self._tries = 0
 
     def promoted(self) -> None:
-        """This server leads since a moment ago."""
+        """Start the first attempt. Call this just after a promotion."""
         self._tries = _TRIES
         self.again()
 
     def again(self) -> None:
-        """Try once more if the archive was away."""
-        if self._tries and self._leads():
+        """Try again if the archive was unreachable."""
+        if self._tries and self._is_primary():
             try:
                 start_thread("archive gap", self._close)
             except RuntimeError as error:
                 logger.warning("WAL that the former leader has not archived has to wait: %s", error)
 
     def end(self) -> None:
-        """The daemon ends."""
+        """Cancel all attempts, because the daemon is exiting."""
         self._tries = 0
         self._commands.cancel()
 
-    def _leads(self) -> bool:
+    def _is_primary(self) -> bool:
         return self._runtime.role is Role.PRIMARY and not self._runtime.disk_silent()
 
     def _close(self) -> None:
         if not self._lock.acquire(blocking=False):
             return
         try:
-            left = close(self._runtime.settings, self._commands, self._leads)
+            left = close(self._runtime.settings, self._commands, self._is_primary)
             self._tries = max(0, self._tries - 1) if left else 0
         except OSError as error:
             logger.error("WAL that the former leader has not archived cannot be found: %s", error)
@@ -89,15 +92,17 @@ class ArchiveGap:
 
 
 def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = lambda: True) -> list[str]:
-    """Archive what the archive lacks of ended timelines. Gives the files that archive_command has refused. Without a
-    restore_command nothing is known, and nothing done. Raises OSError."""
+    """Archive the files of ended timelines that the archive lacks, and return those that archive_command refused.
+
+    Without a restore_command the archive cannot be checked, and nothing is done. Raises OSError.
+    """
     if not archive.has_restore_command(settings) or value_after_restart(settings, "archive_mode") != "on":
         return []
     directory = wal_dir(settings.data_dir, major_version(settings.data_dir))
     newest = newest_segment(directory)
     own = file_name(newest)
-    # a standby that found the history of a lost timeline, but not yet this one, would not start
-    if not wait_until(lambda: not (_waits(directory, own) and go_on()), settings.limits.history_archived, 0.1):
+    # The current history goes first. A standby that found only the history of a lost timeline would not start.
+    if not wait_until(lambda: not (_is_ready(directory, own) and go_on()), settings.limits.history_archived, 0.1):
         return [own]
     archive.mark_already_archived(settings, commands, newest, go_on)
     histories = [file_name(number) for number in range(newest - 1, 1, -1)]
@@ -116,13 +121,13 @@ def close(settings: PgSettings, commands: Commands, go_on: Callable[[], bool] = 
 
 
 def _missing(settings: PgSettings, commands: Commands, directory: str, names: Iterable[str]) -> list[str]:
-    """Those of the names, from the newest on, that are here and not in the archive."""
+    """Return the files that exist here but not in the archive. `names` begins with the newest."""
     missing, present = [], 0
     for name in names:
         path = os.path.join(directory, name)
-        if _waits(directory, name) or not os.path.exists(path):
+        if _is_ready(directory, name) or not os.path.exists(path):
             continue
-        if shutil.disk_usage(directory).free < _ROOM * os.path.getsize(path):
+        if shutil.disk_usage(directory).free < _SPACE_FACTOR * os.path.getsize(path):
             raise OSError(f"{directory} has too little room to fetch {name} from the archive")
         if archive.can_restore(settings, name, commands):
             present += 1
@@ -134,13 +139,13 @@ def _missing(settings: PgSettings, commands: Commands, directory: str, names: It
     return missing
 
 
-def _waits(directory: str, name: str) -> bool:
-    """Whether the server itself is to archive the file."""
+def _is_ready(directory: str, name: str) -> bool:
+    """Return True if the file is marked as ready, so that the server will archive it."""
     return os.path.exists(os.path.join(directory, "archive_status", f"{name}.ready"))
 
 
 def _received(directory: str, newest: int) -> list[str]:
-    """Complete segments of the timelines that ended before the newest one, from the last on."""
+    """Return the complete segments of the timelines before `newest`, the latest first."""
     segments = archive.all_segments(directory)
     if not segments:
         return []

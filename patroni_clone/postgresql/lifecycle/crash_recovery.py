@@ -1,4 +1,4 @@
-"""Recovery of a crashed data directory by a single-user server, so that it can be rewound or made a standby."""
+"""Recovers a crashed data directory in single-user mode, so that it can be rewound or started as a standby."""
 
 from __future__ import annotations
 
@@ -21,15 +21,16 @@ from .archive import archive_ready_segments, mark_finished
 logger = logging.getLogger(__name__)
 
 _STILL_IN_USE = "pre-existing shared memory block"
-_TRIES, _PAUSE_SECONDS = 40, 0.25  # 10 seconds for the last processes of the crashed server to end
-_ARCHIVING_SECONDS = 30.0  # nobody may lead meanwhile; the rest is archived by the server, or before a rewind
-_DONE, _ARCHIVED = ".done", ".archived"  # PostgreSQL does not know the latter
+_TRIES, _PAUSE_SECONDS = 40, 0.25  # 10 seconds for the crashed server's last processes to exit
+# Short, because the cluster may have no primary meanwhile; the rest is archived by the server or before a rewind.
+_ARCHIVING_SECONDS = 30.0
+_DONE, _ARCHIVED = ".done", ".archived"  # PostgreSQL ignores the second suffix
 _EXCLUSIVE = "BACKUP METHOD: pg_start_backup"
 _OPTION = re.compile(r'"--([^="]+)=([^"]*)"')
 
 
 def postmaster_options(data_dir: str) -> dict[str, str]:
-    """The `--name=value` arguments of the last start, from postmaster.opts; empty when it cannot be read."""
+    """Return the `--name=value` arguments of the last start from postmaster.opts, or none if it cannot be read."""
     try:
         with open(os.path.join(data_dir, "postmaster.opts"), encoding="utf-8", errors="surrogateescape") as stream:
             return {name.replace("-", "_"): value for name, value in _OPTION.findall(stream.read())}
@@ -38,9 +39,11 @@ def postmaster_options(data_dir: str) -> dict[str, str]:
 
 
 def has_unfinished_backup(data_dir: str, major: int) -> bool:
-    """Whether the directory is a copy or a restored backup, whose recovery must be left to the ordinary start: a
-    single-user server would end its WAL with a record that the leader does not have. Before 15 the label of an
-    exclusive backup may also be in the directory of a crashed primary."""
+    """Return True if the directory is a base backup, which only a normal start may recover.
+
+    Single-user mode would end its WAL with a record that the primary does not have. Before PostgreSQL 15, a crashed
+    primary may also contain the label of an exclusive backup, which does not count.
+    """
     try:
         with open(os.path.join(data_dir, "backup_label"), encoding="utf-8", errors="replace") as label:
             return major >= 150000 or _EXCLUSIVE not in label.read()
@@ -49,7 +52,7 @@ def has_unfinished_backup(data_dir: str, major: int) -> bool:
 
 
 def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
-    """Bring a crashed server's data to a clean shutdown; false when that failed or must not be done (logged)."""
+    """Bring a crashed server to a clean shutdown state. Return False, and log why, if that fails or is not allowed."""
     major = major_version(settings.data_dir)
     if not major:
         logger.error("No crash recovery: %s/PG_VERSION cannot be read", settings.data_dir)
@@ -70,13 +73,13 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
     archive_ready_segments(settings, commands, _ARCHIVING_SECONDS)
     try:
         remove_unusable_pid_file(settings.data_dir)
-        _forget_archived(wal_dir(settings.data_dir, major))
+        _hide_done_files(wal_dir(settings.data_dir, major))
         remove_signals(settings)
     except OSError as error:
         logger.error("Crash recovery cannot prepare %s: %s", settings.data_dir, error)
         return False
     options = {"config_file": settings.postgresql_conf, **postmaster_options(settings.data_dir)}
-    # the file may still name the directory from before a move
+    # The file may still name the directory's location before a move.
     options.update(data_directory=os.path.abspath(settings.data_dir))
     options.update(archive_mode="on", archive_command="false", lc_messages="C")
     argv = [settings.program("postgres"), "--single", "-D", settings.data_dir]
@@ -88,7 +91,7 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
         recall_archived(wal_dir(settings.data_dir, major))  # nothing removes them before the next start
     except OSError as error:
         logger.warning("WAL files may be archived again: %s", error)
-    mark_finished(settings)  # whether the last segment is whole is known only now
+    mark_finished(settings)  # only now is it known whether the last segment is complete
     if not done.ok:
         logger.error(
             "Crash recovery in single-user mode failed with code %s; stdout: %s; stderr: %s",
@@ -98,10 +101,10 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
 
 
 def _run(argv: list[str], data_dir: str, commands: Commands) -> Completed:
-    """Run it after the last backend of the crashed server has ended, which takes a moment."""
+    """Run the single-user server, and retry while backends of the crashed server are still exiting."""
     env = marker_environment(data_dir)
     if stranger := foreign_pid(data_dir):
-        env["PG_GRANDPARENT_PID"] = str(stranger)  # has the old server's pid by chance, or is a remaining process of it
+        env["PG_GRANDPARENT_PID"] = str(stranger)  # an unrelated or leftover process has the old server's pid
     for _ in range(_TRIES):
         done = commands.run(argv, env=env)
         if _STILL_IN_USE not in done.stderr or not commands.pause(_PAUSE_SECONDS):
@@ -109,9 +112,11 @@ def _run(argv: list[str], data_dir: str, commands: Commands) -> Completed:
     return done
 
 
-def _forget_archived(directory: str) -> None:
-    """Keep the single-user server from removing segments that are archived: pg_rewind may need them. What still waits
-    goes on waiting; without it there would be a gap for point-in-time recovery."""
+def _hide_done_files(directory: str) -> None:
+    """Rename the `.done` files, so that the single-user server keeps archived segments that pg_rewind may need.
+
+    Segments that are marked as ready stay so, because PITR needs them.
+    """
     status = os.path.join(directory, "archive_status")
     waiting = []
     for entry in sorted(os.listdir(status)):
@@ -127,8 +132,11 @@ def _forget_archived(directory: str) -> None:
 
 
 def recall_archived(directory: str) -> None:
-    """Undo `_forget_archived`, before another server runs. That would archive these segments again, an archive_command
-    that overwrites nothing would refuse them, and no later segment would be archived or removed. Raises OSError."""
+    """Undo `_hide_done_files` before another server runs. Raises OSError.
+
+    That server would otherwise archive these segments again. An archive_command that never overwrites would refuse
+    them, and no later segment would be archived or removed.
+    """
     status = os.path.join(directory, "archive_status")
     with contextlib.suppress(FileNotFoundError):
         for entry in os.listdir(status):

@@ -1,4 +1,4 @@
-"""Promotion: the user's veto, the order to the server, and seeing it carried out."""
+"""Promotes a standby: runs the pre_promote script, signals the server, and removes whatever delays the promotion."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from . import stop
 
 logger = logging.getLogger(__name__)
 
-_ORDER = "promote"  # the file that the server looks for when it gets SIGUSR1
-_POLL_SECONDS = 0.01  # every writer waits for the promotion
-_WAKE_SECONDS = 0.05  # an idle standby is promoted by then; then twice as long each time
+_PROMOTE_FILE = "promote"  # the file that the server looks for when it receives SIGUSR1
+_POLL_SECONDS = 0.01  # short, because the cluster accepts no writes until the promotion
+_WAKE_SECONDS = 0.05  # an idle standby is promoted by then; the interval doubles each time
 _STARTUP = re.compile(r"postgres: (?:.*: )?startup\b")
 _SLOT_SYNC = re.compile(r"postgres: (?:.*: )?slotsync worker\b")
-_CONFLICT_SECONDS = 1.0  # between two looks whether queries hold up the replay
+_CONFLICT_SECONDS = 1.0  # between two checks for queries that block the replay
 _QUERY_SECONDS = 2.0
-_SCRIPT_SECONDS = 3600.0  # for pre_promote, which may rightly take long: then another member tries it
+_SCRIPT_SECONDS = 3600.0  # pre_promote may legitimately take long; after this, another member tries
 _END_QUERIES = """
 SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(session.pid))
   FROM pg_catalog.pg_stat_get_activity(NULL) AS session, pg_catalog.pg_stat_get_activity(NULL) AS startup
@@ -42,11 +42,15 @@ SELECT pg_catalog.count(pg_catalog.pg_terminate_backend(session.pid))
                  OR (startup.wait_event IS NULL AND %s))
         OR session.wait_event = 'ClientWrite' AND startup.wait_event = 'ProcSignalBarrier')
 """
-"""The condition with a parameter is for versions that do not show all conflicts, and true if the replay stands still.
-The last one is for 19: each session has to hear of the promotion, and cannot while its client has stopped reading."""
+"""Terminates the sessions that block the startup process.
+
+The parameter is for versions that do not show all conflicts, and is true if the replay is not advancing. The last
+condition is for PostgreSQL 19, where every session must acknowledge the promotion, but cannot while its client has
+stopped reading.
+"""
 
 _RESUME = "SELECT pg_catalog.pg_wal_replay_resume() WHERE pg_catalog.pg_is_in_recovery()"
-"""Before version 13 a server whose replay somebody has paused is not promoted before the end of the pause."""
+"""Before PostgreSQL 13, a server whose replay is paused is not promoted until the pause ends."""
 
 
 def promote(runtime: Runtime, wait_seconds: float, task: CriticalTask | None) -> bool:
@@ -59,39 +63,42 @@ def promote(runtime: Runtime, wait_seconds: float, task: CriticalTask | None) ->
         if guarded.cancelled:
             logger.info("The promotion has been cancelled")
             return False
-        problem = _order(runtime)
+        problem = _request_promotion(runtime)
         guarded.complete(not problem)
     if problem:
         logger.error("PostgreSQL could not be promoted: %s", problem)
-        # the order may have reached the server all the same: it must not become a primary when the lock is given up
+        # The request may have reached the server anyway. It must not become a primary after the leader lock has been
+        # released.
         stop.stop(runtime, StopMode.IMMEDIATE, timeout=runtime.settings.timing.retry_timeout)
         return False
     runtime.set_role(Role.PROMOTED)
     runtime.fire("on_role_change")
-    if not _completed(runtime, wait_seconds) and runtime.postmaster() is not None:
+    if not _await_primary_role(runtime, wait_seconds) and runtime.postmaster() is not None:
         try_start_thread(
-            "promotion", _completed, runtime, float("inf")
-        )  # no more threads: it then takes as long as the queries
+            "promotion", _await_primary_role, runtime, float("inf")
+        )  # without a thread, the promotion waits for conflicting queries
     return True
 
 
-def _completed(runtime: Runtime, wait_seconds: float) -> bool:
-    """Whether the server has become a primary within this time; then it has that role."""
-    done = _in_production(runtime, wait_seconds)
+def _await_primary_role(runtime: Runtime, wait_seconds: float) -> bool:
+    """Wait for the server to become a primary, and set that role. Return False if it did not in time."""
+    done = _await_production(runtime, wait_seconds)
     if done:
         runtime.set_role(Role.PRIMARY, only_from=Role.PROMOTED)
     return done
 
 
-def _order(runtime: Runtime) -> str:
-    """What `pg_ctl promote` does (pg_promote() would need a session), without the start of a program for which every
-    writer would wait. Gives what went wrong."""
+def _request_promotion(runtime: Runtime) -> str:
+    """Do what `pg_ctl promote` does, and return an error message or ''.
+
+    Starting that program would prolong the outage, and pg_promote() would need a session.
+    """
     data_dir, postmaster = runtime.settings.data_dir, runtime.postmaster()
     state = controldata.read_head(data_dir).state
     if postmaster is None or postmaster.single_user or state != "in archive recovery":
         return f"there is no running standby, pg_control says '{state}'"
     try:
-        if not _written(data_dir, runtime.settings.limits.promote_file):
+        if not _create_promote_file(data_dir, runtime.settings.limits.promote_file):
             return "the disk of its data directory does not answer"
         postmaster.signal(signal.SIGUSR1)
     except (OSError, RuntimeError) as error:
@@ -100,14 +107,17 @@ def _order(runtime: Runtime) -> str:
     return ""
 
 
-def _written(data_dir: str, timeout: float) -> bool:
-    """Make the file of the order, on a thread of its own: on a disk that hangs this never ends, and the loop would
-    renew the lock for a server that is not promoted. Raises OSError."""
+def _create_promote_file(data_dir: str, timeout: float) -> bool:
+    """Create the promote file, and return False after `timeout` seconds. Raises OSError.
+
+    A separate thread creates it, because that never returns if the disk hangs. The loop would then keep renewing the
+    leader lock for a server that is not promoted.
+    """
     made, given_up, errors = Event(), Event(), list[OSError]()
 
     def make() -> None:
         try:
-            os.close(os.open(os.path.join(data_dir, _ORDER), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+            os.close(os.open(os.path.join(data_dir, _PROMOTE_FILE), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
         except OSError as error:
             errors.append(error)
         made.set()
@@ -126,9 +136,9 @@ def _written(data_dir: str, timeout: float) -> bool:
 
 
 def withdraw(data_dir: str) -> None:
-    """Take back an order whose signal was not sent: the server would follow it at the next signal from anywhere."""
+    """Remove a promote file whose signal was not sent. Otherwise any later SIGUSR1 would promote the server."""
     with contextlib.suppress(OSError):
-        os.unlink(os.path.join(data_dir, _ORDER))
+        os.unlink(os.path.join(data_dir, _PROMOTE_FILE))
 
 
 def _pre_promote(runtime: Runtime) -> bool:
@@ -147,8 +157,11 @@ def _pre_promote(runtime: Runtime) -> bool:
     return done.ok
 
 
-def _in_production(runtime: Runtime, wait_seconds: float) -> bool:
-    """Whether the server is a primary within this time. Nothing may hold it up: nobody can write before."""
+def _await_production(runtime: Runtime, wait_seconds: float) -> bool:
+    """Wait for pg_control to show a primary, and return False after `wait_seconds`.
+
+    Whatever delays the promotion is removed, because the cluster accepts no writes until then.
+    """
     began, promoted = time.monotonic(), runtime.postmaster()
     pause, look_at, replayed = _WAKE_SECONDS, _CONFLICT_SECONDS, -1
     while controldata.read_head(runtime.settings.data_dir).state != "in production":
@@ -158,11 +171,11 @@ def _in_production(runtime: Runtime, wait_seconds: float) -> bool:
         if runtime.role is not Role.PROMOTED:
             return False  # it was demoted meanwhile
         if waited >= pause:
-            _wake(postmaster)
+            _wake_startup_process(postmaster)
             pause *= 2
         if waited >= look_at:
-            replayed = _end_conflicts(runtime, replayed)
-            _end_restore(runtime, postmaster)
+            replayed = _terminate_conflicts(runtime, replayed)
+            _kill_hung_restore(runtime, postmaster)
             end_slot_sync(postmaster)
             look_at = time.monotonic() - began + _CONFLICT_SECONDS
         postmaster.wait(_POLL_SECONDS if waited < _QUERY_SECONDS else 10 * _POLL_SECONDS)
@@ -170,9 +183,11 @@ def _in_production(runtime: Runtime, wait_seconds: float) -> bool:
 
 
 def end_slot_sync(postmaster: Postmaster) -> None:
-    """End the process that synchronizes logical slots. The server waits for it before it becomes a primary. Before
-    PostgreSQL 17.10 and 18.4 the process does not react to that while it waits for an answer of the old leader: until
-    TCP gives up, which takes a quarter of an hour if the machine is lost."""
+    """Terminate the slot sync worker, for which the server waits before it becomes a primary.
+
+    Before PostgreSQL 17.10 and 18.4, the worker ignores the promotion while it waits for the old primary. If that
+    machine is down, TCP takes a quarter of an hour to give up.
+    """
     for child in postmaster.children():
         with contextlib.suppress(psutil.Error, IndexError):
             if _SLOT_SYNC.match(child.cmdline()[0]):
@@ -180,11 +195,13 @@ def end_slot_sync(postmaster: Postmaster) -> None:
                 child.terminate()
 
 
-def _end_restore(runtime: Runtime, postmaster: Postmaster) -> None:
-    """End a `restore_command` that hangs. The server looks for WAL and timelines in the archive before it becomes a
-    primary, and has no limit for that. It ends with the command, and starts again without an archive."""
+def _kill_hung_restore(runtime: Runtime, postmaster: Postmaster) -> None:
+    """Kill a `restore_command` that hangs. The server then exits, and is started again without the archive.
+
+    The server searches the archive for WAL and timelines before it becomes a primary, and has no timeout for that.
+    """
     if "recovery_end_command" in {str(name).lower() for name in runtime.settings.recovery_conf}:
-        return  # that runs in the same place, and may take long
+        return  # it is also a child of the startup process, and may take long
     timeout = runtime.settings.limits.restore_command
     for child in postmaster.children():
         with contextlib.suppress(psutil.Error, IndexError):
@@ -201,12 +218,14 @@ def _end_restore(runtime: Runtime, postmaster: Postmaster) -> None:
                 kill_all([*hanging, *(below for p in hanging for below in p.children(recursive=True))])
 
 
-def _end_conflicts(runtime: Runtime, before: int) -> int:
-    """End the queries that hold up the replay: it waits for them as long as `max_standby_streaming_delay` allows, also
-    after the order to promote. `before`: the position at the last look. Gives the present one."""
+def _terminate_conflicts(runtime: Runtime, before: int) -> int:
+    """Terminate the queries that block the replay, and return the replay LSN. `before` is the previous result.
+
+    Even after a promotion request, the replay waits for them as long as `max_standby_streaming_delay` allows.
+    """
     lsn = "pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_last_wal_replay_lsn(), '0/0')::bigint"
     if runtime.known_major < 100000:
-        return before  # the startup process cannot be seen
+        return before  # pg_stat_activity does not show the startup process
     try:
         if runtime.known_major < 130000:
             runtime.heartbeat.query(_RESUME, timeout=_QUERY_SECONDS)
@@ -221,9 +240,12 @@ def _end_conflicts(runtime: Runtime, before: int) -> int:
     return int(replayed or 0)
 
 
-def _wake(postmaster: Postmaster) -> None:
-    """Wake the startup process by SIGHUP. A standby that gets the order to promote while it connects to the old leader
-    would first sleep for its `wal_retrieve_retry_interval` (5 s)."""
+def _wake_startup_process(postmaster: Postmaster) -> None:
+    """Wake the startup process with SIGHUP.
+
+    A standby that is asked to promote while it is connecting to the old primary would otherwise first sleep for
+    `wal_retrieve_retry_interval` (5 s).
+    """
     for child in postmaster.children():
         with contextlib.suppress(psutil.Error, IndexError):
             if _STARTUP.match(child.cmdline()[0]):

@@ -27,7 +27,7 @@ class ReplicationLogin:
         self._next_at: float | None = None
 
     def check(self, upstream: Upstream | None) -> None:
-        """Call in each cycle with the upstream to which the standby is not connected, or else with None."""
+        """Call in each cycle. Pass the upstream if the standby is not connected to it, and otherwise None."""
         now = time.monotonic()
         if upstream is None or not upstream.conn_kwargs.get("host"):
             self._next_at = None
@@ -36,9 +36,9 @@ class ReplicationLogin:
             self._next_at = now + self._runtime.settings.timing.loop_wait / 2  # a walreceiver needs a moment
         elif now >= self._next_at:
             self._next_at = now + _INTERVAL_SECONDS
-            try_start_thread("replication login", self._try, upstream)
+            try_start_thread("replication login", self._try_login, upstream)
 
-    def _try(self, upstream: Upstream) -> None:
+    def _try_login(self, upstream: Upstream) -> None:
         login, text = self._runtime.settings.replication, ""
         try:
             conn = source_conn(upstream, login, replication="1", connect_timeout=CONNECT_TIMEOUT)

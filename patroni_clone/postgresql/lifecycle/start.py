@@ -1,4 +1,5 @@
-"""Starting the server: configuration, a detached postmaster, the wait for readiness; or why it did not start."""
+"""Starts the server: writes its configuration, spawns a detached postmaster, and waits for it or explains its
+failure."""
 
 from __future__ import annotations
 
@@ -35,21 +36,21 @@ from .crash_recovery import recall_archived
 
 logger = logging.getLogger(__name__)
 
-_POLL_SECONDS = 0.015  # clients wait for this server
-_PROBE_EVERY = 0.25  # pg_isready is a process: ten times the cost of reading the pid file
+_POLL_SECONDS = 0.015  # short, because clients are waiting for this server
+_PROBE_EVERY = 0.25  # running pg_isready costs ten times as much as reading the pid file
 _LOG_LINES = 5
 _STANDBY_STATES = ("in archive recovery", "shut down in recovery", "")
 _FAILURE_WORDS = ("FATAL", "PANIC", "ERROR")
 
 
 class Starter:
-    """Starts the server of one data directory and follows its way to readiness."""
+    """Starts the server of one data directory, and detects when it is ready."""
 
     def __init__(self, runtime: Runtime, configuration: Configuration) -> None:
         self.runtime = runtime
         self.configuration = configuration
-        self._logged: Mapping[str, int] = {}  # the server's log files before its start, and their sizes
-        self._recovering = 0  # pid of a postmaster whose status line does not count
+        self._logged: Mapping[str, int] = {}  # sizes of the server's log files before its start
+        self._recovering = 0  # pid of a postmaster whose pid file wrongly shows "ready"
 
     def start(
         self,
@@ -60,7 +61,10 @@ class Starter:
         task: CriticalTask | None = None,
         callback: Action | None = "on_start",
     ) -> StartResult:
-        """Start in a role with these recovery settings (None: no recovery). `callback` fires once it is accepting."""
+        """Start the server in a role. `standby` has the recovery settings, or is None for a start without recovery.
+
+        `callback` runs when the server accepts connections.
+        """
         runtime = self.runtime
         if running := runtime.postmaster():
             logger.error("PostgreSQL is already running (pid %d), it is not started again", running.pid)
@@ -102,7 +106,7 @@ class Starter:
         kill_backends(settings.data_dir)
         remove_unusable_pid_file(settings.data_dir)
         undo_interrupted(settings.data_dir)
-        links.forget(settings.data_dir)  # of a replacement that did not take place
+        links.forget(settings.data_dir)  # left over from a reinitialization that did not take place
         major = runtime.major
         if not major:
             raise ConfigError(f"{settings.data_dir} has no readable PG_VERSION; is its file system mounted?")
@@ -145,7 +149,7 @@ class Starter:
     def _spawn(self, argv: list[str], task: CriticalTask | None) -> Postmaster | None:
         env = child_environment(for_server=True)
         if stranger := foreign_pid(self.runtime.settings.data_dir):
-            # the server would take this process, which has its old pid by chance, for itself still running
+            # An unrelated process has the old pid, and the server would mistake it for a running postmaster.
             env["PG_GRANDPARENT_PID"] = str(stranger)
         with task or CriticalTask() as guarded:
             if guarded.cancelled:
@@ -161,13 +165,12 @@ class Starter:
     # -- readiness
 
     def restarts_in_place(self) -> None:
-        """After the crash of a session the postmaster recovers without a new start, and its pid file goes on saying
-        that it is ready."""
+        """Note that the postmaster is recovering from a backend crash. Its pid file still shows "ready" meanwhile."""
         postmaster = self.runtime.postmaster()
         self._recovering = postmaster.pid if postmaster else 0
 
     def await_ready(self, postmaster: Postmaster, timeout: float) -> StartResult:
-        """Wait until it accepts connections, has ended, or `timeout` seconds have passed."""
+        """Wait until the server accepts connections, the server exits, or `timeout` seconds have passed."""
         end = time.monotonic() + timeout
         while True:
             if self.look():
@@ -179,14 +182,14 @@ class Starter:
             postmaster.wait(_POLL_SECONDS if self.runtime.major >= 100000 else _PROBE_EVERY)
 
     def look(self) -> bool:
-        """Whether a starting server is up now; sets the state for that and for its failure."""
+        """Return True if the server is up. If it was starting, update the state to RUNNING or START_FAILED."""
         runtime = self.runtime
         if not runtime.starting:
             return runtime.state is PgState.RUNNING
         postmaster = runtime.postmaster()
         if postmaster is None:
             if runtime.set_state(PgState.START_FAILED):
-                text = f"PostgreSQL did not start: {self._why()}"
+                text = f"PostgreSQL did not start: {self._failure_reason()}"
                 # The server's log may quote a statement or a command with credentials, and remarks are public.
                 self._report_failure(text, "PostgreSQL did not start; see the log" if self._server_log() else "")
                 if not runtime.start_aborted:
@@ -194,11 +197,11 @@ class Starter:
             return False
         if not self.accepting(postmaster):
             return False
-        self._ready()
+        self._on_ready()
         return True
 
     def accepting(self, postmaster: Postmaster) -> bool:
-        """By the status line that the server itself keeps in its pid file (from 10), else by pg_isready."""
+        """Check the status line in the server's pid file or, before PostgreSQL 10, run pg_isready."""
         if self.runtime.major >= 100000:
             pid_file = read_pid_file(self.runtime.settings.data_dir)
             ready = pid_file is not None and pid_file.pid == postmaster.pid and pid_file.status == "ready"
@@ -209,7 +212,7 @@ class Starter:
         return self.isready_code() not in (1, 2)
 
     def isready_code(self) -> int:
-        """0: accepting, 1: rejecting, 2: no answer, else: it could not be asked rightly."""
+        """Run pg_isready: 0 means accepting, 1 rejecting, 2 no response, and anything else that the check failed."""
         settings = self.runtime.settings
         kwargs = self.runtime.conn_kwargs()
         argv = [settings.program("pg_isready"), "-p", str(kwargs["port"]), "-d", settings.database]
@@ -224,7 +227,7 @@ class Starter:
             )
         return 3 if done.code is None else done.code
 
-    def _ready(self) -> None:
+    def _on_ready(self) -> None:
         runtime = self.runtime
         callback, runtime.pending_callback = runtime.pending_callback, None
         if not runtime.set_state(PgState.RUNNING):
@@ -235,19 +238,19 @@ class Starter:
         if callback:
             runtime.fire(callback)
 
-    # -- why not
+    # -- diagnosing a failed start
 
-    def _why(self) -> str:
-        """Why the server ended before it accepted connections, for the operator."""
+    def _failure_reason(self) -> str:
+        """Explain to the operator why the server exited before it accepted connections."""
         self._compare_versions(self.runtime.major)
         settings = self.runtime.settings
         reasons = self._server_log()
         if not reasons and parse_bool(self.configuration.written.get("logging_collector")):
-            # the collector may write the last lines after the server's end
+            # The collector may write its last lines after the postmaster has exited.
             wait_until(lambda: bool(self._server_log()), settings.limits.log_collector)
             reasons = self._server_log()
         if not reasons:
-            # all checks of a start, without one; not to be run as a server, so it touches nothing
+            # This runs all startup checks without starting a server or changing anything.
             argv = [settings.program("postgres"), "-C", "shared_memory_size", "-D", settings.data_dir]
             done = controldata.run_tool([*argv, f"--config-file={settings.postgresql_conf}"])
             if not done.ok and "unrecognized configuration parameter" not in done.stderr:
@@ -262,7 +265,7 @@ class Starter:
         return " | ".join(filter(None, reasons)) or "see its messages above, or in its log_directory"
 
     def _server_log(self) -> list[str]:
-        """The last error lines that the server's logging collector has written since the start."""
+        """Return the last error lines that the logging collector has written since the start."""
         grown = {path: size for path, size in self._log_files().items() if size > self._logged.get(path, 0)}
         try:
             newest = max(grown, key=os.path.getmtime, default=None)
@@ -276,7 +279,7 @@ class Starter:
         return [line for line in lines if any(word in line for word in _FAILURE_WORDS)][-_LOG_LINES:]
 
     def _log_files(self) -> dict[str, int]:
-        """Files of the logging collector and their sizes in bytes."""
+        """Return the logging collector's files with their sizes in bytes."""
         directory = self.configuration.written.get("log_directory", "log")
         try:
             with os.scandir(os.path.join(self.runtime.settings.data_dir, directory)) as entries:

@@ -1,4 +1,5 @@
-"""Stopping the server: fast when it can be, certain when it must be, and telling when its data are safe."""
+"""Stops the server, escalates to an immediate shutdown and SIGKILL if necessary, and reports when its WAL is
+complete."""
 
 from __future__ import annotations
 
@@ -29,15 +30,15 @@ from ..server.time_limits import TimeLimits
 logger = logging.getLogger(__name__)
 
 _SIGNALS = {StopMode.SMART: signal.SIGTERM, StopMode.FAST: signal.SIGINT, StopMode.IMMEDIATE: signal.SIGQUIT}
-_POLL_SECONDS = 0.005  # a successor waits for "shut down" in pg_control, and every writer for the successor
-_BACKENDS_EVERY = 0.05  # listing the server's processes takes 1 ms for each hundred
-_CLIENTS_EVERY = 1.0  # the same while nobody waits for their end
-_END_SECONDS = 1.0  # that a killed process needs, unless it waits for a disk
+_POLL_SECONDS = 0.005  # short, because a switchover waits for "shut down" in pg_control
+_BACKENDS_EVERY = 0.05  # seconds between two process listings, which take 1 ms per hundred
+_CLIENTS_EVERY = 1.0  # the same interval if no hook waits for the clients to exit
+_END_SECONDS = 1.0  # a killed process exits within this time, unless it waits for a disk
 _BUSY_SECONDS = 5.0
 _QUESTION_SECONDS = 1.0
-_QUIT_SECONDS = 5.0  # that an immediate shutdown may take before the server is killed
+_QUIT_SECONDS = 5.0  # an immediate shutdown may take this long before the server is killed
 
-# titles of processes that serve no client (postmaster children), behind `postgres: ` and the cluster name
+# Titles of the postmaster's children that serve no client, after `postgres: ` and the cluster name.
 _AUXILIARY = re.compile(
     r"^(archiver|startup|autovacuum (launcher|worker)|checkpointer|logger|stats collector|wal ?receiver|wal ?writer"
     r"|writer|checkpointer|syslogger|wal sender process|walsender|background writer|logical replication launcher"
@@ -50,17 +51,17 @@ _RECOVERING = ("in crash recovery", "in archive recovery")
 _ARCHIVER = re.compile(r"^postgres: (?:.*: )?archiver\b")
 _SENDER = re.compile(r"^postgres: (?:.*: )?(?:walsender|wal sender process)\b")
 _CLIENT = re.compile(r"^(?!walsender |wal sender process )\S+ .*(?:\[local\]|\(\d+\))(?: |$)")
-"""Role, database and address: a role may be called like an auxiliary process."""
+"""Matches role, database and address, because a role may have the name of an auxiliary process."""
 _IDLE = re.compile(r"^postgres: (?:.*: )?(?:checkpointer|io worker \d+|logger|background writer)\s*$")
-_IDLE_TIMES = 3  # in a row, a second apart
+_IDLE_TIMES = 3  # consecutive checks, one second apart
 _CONSUMERS = """
 SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE backend_type = 'walsender' AND datid <> 0
 """
-"""Physical replication has no database."""
+"""Selects the logical walsenders. A physical one is not connected to a database."""
 
 
 def client_backends(postmaster: Postmaster, cluster_name: str) -> list[str]:
-    """Titles of the processes that serve clients."""
+    """Return the titles of the processes that serve clients."""
     clients = []
     for child in postmaster.children():
         try:
@@ -77,14 +78,14 @@ def client_backends(postmaster: Postmaster, cluster_name: str) -> list[str]:
     return clients
 
 
-def _idle(process: psutil.Process) -> bool:
-    """By its title, and by its state: with `update_process_title = off` no title shows a checkpoint."""
+def _is_idle(process: psutil.Process) -> bool:
+    """Check both title and process state, because no title shows a checkpoint with `update_process_title = off`."""
     return bool(_IDLE.match((process.cmdline() or [""])[0])) and process.status() == psutil.STATUS_SLEEPING
 
 
 @dataclass
 class Stopping:
-    """One stop in progress: the hooks still to be called, and what to do when time runs out."""
+    """One shutdown in progress, with its timeouts and the hooks that have not been called yet."""
 
     runtime: Runtime
     postmaster: Postmaster
@@ -93,13 +94,13 @@ class Stopping:
     on_shutdown: Callable[[ShutdownLsns], object] | None
     on_safe: Callable[[], None] | None
     returns: bool = False
-    """The server starts again at once."""
+    """True if the server will be started again immediately."""
     consumers: frozenset[int] = frozenset()
-    """Processes that serve clients of logical decoding."""
+    """The pids of the logical walsenders."""
     impatient: int = 0
-    """How often the archiver was told to end."""
+    """How many times the archiver has been asked to exit."""
     complete_since: float | None = None
-    """When its last checkpoint was first seen on disk."""
+    """When the shutdown checkpoint was first seen on disk."""
     began: float = field(default_factory=time.monotonic)
     checkpoint_timeout: float | None = None
     """Replaces `timeout` while only the shutdown checkpoint is left to do."""
@@ -110,38 +111,45 @@ class Stopping:
         return self.runtime.settings.limits
 
     def wait(self) -> bool:
-        """Wait for the postmaster's end. After `timeout` order an immediate shutdown, some seconds later kill it: a
-        former leader that still runs takes writes that get lost."""
+        """Wait for the postmaster to exit. Return False if it could not be killed.
+
+        After `timeout`, request an immediate shutdown, and a few seconds later kill the server. A former primary that
+        keeps running would accept writes that are then lost.
+        """
         quit_at = self.began if self.mode is StopMode.IMMEDIATE else None
         patience = _QUIT_SECONDS if self.timeout is None else min(self.timeout, _QUIT_SECONDS)
         next_look, next_report = self.began + _BACKENDS_EVERY, self.began + self._limits.stop_report_interval
         next_doubt, idle = self.began + 1.0, 0
         while not self.postmaster.wait(_POLL_SECONDS):
             now = time.monotonic()
-            self._tell_shutdown()
+            self._call_on_shutdown()
             if now >= next_look:
                 left = client_backends(self.postmaster, self.runtime.settings.scope)
                 self.runtime.held_up_since = self.began if left and self.mode is StopMode.FAST else None
                 next_look = now + (_BACKENDS_EVERY if self.on_safe else _CLIENTS_EVERY) if left else float("inf")
                 if not left:
-                    self._tell_safe()
+                    self._call_on_safe()
             if self.consumers and now - self.began >= self._limits.logical_consumers:
-                self._end_consumers()
+                self._terminate_consumers()
             if quit_at is None and now >= next_doubt:
-                next_doubt, idle = now + 1.0, idle + 1 if self._forgotten() else 0
+                next_doubt, idle = now + 1.0, idle + 1 if self._shutdown_is_stuck() else 0
                 if idle == _IDLE_TIMES:
                     quit_at = now
                     logger.warning("PostgreSQL does not finish its shutdown; stopping it immediately")
-                    self._quit()
-            if quit_at is None and self._archives_in_vain(now) and not self._end_archiving():
+                    self._request_immediate_shutdown()
+            if quit_at is None and self._archiver_overdue(now) and not self._interrupt_archiving():
                 quit_at = now
                 logger.warning("PostgreSQL does not finish its shutdown; stopping it immediately")
-                self._quit()
+                self._request_immediate_shutdown()
             if now >= next_report:
                 next_report = now + self._limits.stop_report_interval
                 self._report(now)
             if quit_at is None:
-                if self.timeout is not None and now - self.began > self.timeout and not self._checkpointing(now):
+                if (
+                    self.timeout is not None
+                    and now - self.began > self.timeout
+                    and not self._may_finish_checkpoint(now)
+                ):
                     quit_at = now
                     self._escalate()
             elif now - quit_at > patience:
@@ -154,11 +162,11 @@ class Stopping:
         self.runtime.end_backends()  # another program may have killed it
         if self.on_shutdown:
             _await_disk(self.runtime)
-        self._tell_shutdown()
-        self._tell_safe()
+        self._call_on_shutdown()
+        self._call_on_safe()
         return True
 
-    def _checkpointing(self, now: float) -> bool:
+    def _may_finish_checkpoint(self, now: float) -> bool:
         """Return True if the server may finish its shutdown checkpoint although `timeout` has expired.
 
         It can acknowledge no commit once its clients are gone, and killing it would cost a crash recovery. The
@@ -178,10 +186,13 @@ class Stopping:
             self.complete_since = now
         return self.complete_since is None or now - self.complete_since < _END_SECONDS
 
-    def _end_archiving(self) -> bool:
-        """End the connections of receivers, and let the archiver take no further file: a command that is ended in the
-        middle of one may leave half of it, and refuse that file from then on. The next time, end that command, too.
-        Then PostgreSQL finishes in order, and keeps its statistics. False: all of that was done before."""
+    def _interrupt_archiving(self) -> bool:
+        """Hurry a shutdown that waits for the archiver or a standby. Return False if both attempts have been made.
+
+        The first call terminates the walsenders and tells the archiver to start no further file. Its running command is
+        spared, because it might leave a partial file in the archive and refuse that file from then on. The second call
+        terminates that command, too. PostgreSQL then shuts down cleanly and keeps its statistics.
+        """
         if self.impatient > 1:
             return False
         if not self.impatient:
@@ -201,9 +212,12 @@ class Stopping:
         self.impatient, self.complete_since = self.impatient + 1, None
         return True
 
-    def _archives_in_vain(self, now: float) -> bool:
-        """PostgreSQL ends when the archiver has taken all that waits, and each receiver its last record. It sets no
-        limit, and nobody can write meanwhile. What is on disk then is complete."""
+    def _archiver_overdue(self, now: float) -> bool:
+        """Return True if a restart has waited too long after the shutdown checkpoint.
+
+        PostgreSQL waits without a timeout until the archiver has finished and each standby has the last record. The
+        cluster accepts no writes meanwhile, although the data on disk are already complete.
+        """
         if not self.returns or self.runtime.disk_silent():
             return False
         if self.complete_since is None:
@@ -211,9 +225,12 @@ class Stopping:
             self.complete_since = now if state in (_COMPLETE, _COMPLETE_STANDBY) else None
         return self.complete_since is not None and now - self.complete_since >= self._limits.archiver_exit
 
-    def _end_consumers(self) -> None:
-        """PostgreSQL shuts down only when each client of logical decoding has confirmed all changes. It sets no
-        limit, and a client may wait for a lock. The client gets the rest when it connects again."""
+    def _terminate_consumers(self) -> None:
+        """Terminate the logical walsenders. Their clients receive the remaining changes when they reconnect.
+
+        PostgreSQL waits without a timeout until each client has confirmed all changes, but a client may be blocked by a
+        lock.
+        """
         consumers, self.consumers = self.consumers, frozenset()
         for child in self.postmaster.children():
             if child.pid in consumers:
@@ -226,10 +243,10 @@ class Stopping:
                     child.terminate()
 
     def _abandon(self) -> None:
-        """It is killed, and waits for a disk that hangs before it ends."""
+        """Stop waiting for a killed postmaster that cannot exit because its disk hangs."""
         logger.warning("PostgreSQL (pid %d) is killed, but waits for its disk before it ends", self.postmaster.pid)
         self.runtime.abandon(self.postmaster)
-        self._tell_safe()
+        self._call_on_safe()
 
     def _escalate(self) -> None:
         clients = client_backends(self.postmaster, self.runtime.settings.scope)
@@ -237,23 +254,26 @@ class Stopping:
             "PostgreSQL did not stop within %g seconds (%d client backends left: %s); stopping it immediately",
             *(self.timeout, len(clients), ", ".join(clients[:5]) or "none"),
         )
-        self._quit()
+        self._request_immediate_shutdown()
 
-    def _forgotten(self) -> bool:
-        """Whether PostgreSQL waits for nothing. If it restarts after the crash of a session, and is told to stop before
-        its recovery has begun, the checkpointer and the I/O workers are never told: up to 18 at least. Before 14 the
-        checkpointer does not show that it is at work."""
+    def _shutdown_is_stuck(self) -> bool:
+        """Return True if the shutdown is stuck with nothing to wait for.
+
+        If PostgreSQL (up to 18 at least) is restarting after a backend crash and is asked to stop before recovery has
+        begun, it never signals the checkpointer and the I/O workers. Before 14 this cannot be detected, because the
+        checkpointer does not show when it is busy.
+        """
         if self.runtime.known_major < 140000 or self.runtime.disk_silent():
             return False
         if controldata.read_head(self.runtime.settings.data_dir).state not in _RECOVERING:
             return False
         try:
             left = self.postmaster.children()
-            return bool(left) and all(map(_idle, left))
+            return bool(left) and all(map(_is_idle, left))
         except psutil.Error:
             return False
 
-    def _quit(self) -> None:
+    def _request_immediate_shutdown(self) -> None:
         try:
             self.postmaster.signal(signal.SIGQUIT)
         except OSError as error:
@@ -261,7 +281,7 @@ class Stopping:
 
     def _report(self, now: float) -> None:
         clients = client_backends(self.postmaster, self.runtime.settings.scope)
-        silent = self.runtime.disk_silent()  # to look there would hold up the stop for good
+        silent = self.runtime.disk_silent()  # reading a disk that hangs would block the shutdown forever
         state = "nothing" if silent else controldata.read_head(self.runtime.settings.data_dir).state
         waiting = f"client backends: {', '.join(clients[:5])}" if clients else "replication or archiving to finish"
         logger.info(
@@ -269,7 +289,7 @@ class Stopping:
             *(now - self.began, state, waiting),
         )
 
-    def _tell_shutdown(self) -> None:
+    def _call_on_shutdown(self) -> None:
         if self.on_shutdown is None or self.mode is StopMode.IMMEDIATE or self.runtime.disk_silent():
             return
         state = controldata.read_head(self.runtime.settings.data_dir).state
@@ -281,16 +301,16 @@ class Stopping:
         hook, self.on_shutdown = self.on_shutdown, None
         if hook and lsns:
             self.returns = hook(lsns) is True or self.returns
-            self._tell_safe()
+            self._call_on_safe()
 
-    def _tell_safe(self) -> None:
+    def _call_on_safe(self) -> None:
         hook, self.on_safe = self.on_safe, None
         if hook:
             hook()
 
 
 def _await_disk(runtime: Runtime) -> bool:
-    """Whether the data directory can be looked at: one that is only busy lets its probe wait for some seconds."""
+    """Return True if the data directory can be read. Wait first, because a busy disk delays its probe by seconds."""
     until = time.monotonic() + _BUSY_SECONDS
     while runtime.disk_silent() and time.monotonic() < until:
         time.sleep(_POLL_SECONDS)
@@ -308,9 +328,12 @@ def _checkpoint_before(runtime: Runtime, timeout: float | None) -> None:
 
 
 @contextmanager
-def _without_checkpoint(runtime: Runtime, postmaster: Postmaster, mode: StopMode) -> Iterator[None]:
-    """On a full disk: hold the checkpointer by SIGSTOP. Within a tenth of a second after the order to stop it would
-    begin the last checkpoint, and PANIC, while this process waits for a processor before it removes the reserve."""
+def _checkpointer_suspended(runtime: Runtime, postmaster: Postmaster, mode: StopMode) -> Iterator[None]:
+    """On a full disk, suspend the checkpointer with SIGSTOP during the block.
+
+    Otherwise it would begin the shutdown checkpoint within a tenth of a second, and PANIC if the daemon has not had the
+    CPU to remove the ballast file by then.
+    """
     full = mode is not StopMode.IMMEDIATE and runtime.disk_full() and not runtime.disk_silent()
     pid = processes.checkpointer(postmaster.pid) if full else None
     checkpointer = processes.read(pid) if pid else None
@@ -324,7 +347,7 @@ def _without_checkpoint(runtime: Runtime, postmaster: Postmaster, mode: StopMode
         processes.send(checkpointer, signal.SIGCONT)
 
 
-def _consumers(runtime: Runtime) -> frozenset[int]:
+def _logical_walsenders(runtime: Runtime) -> frozenset[int]:
     if runtime.known_major < 100000:
         return frozenset()
     try:
@@ -335,9 +358,10 @@ def _consumers(runtime: Runtime) -> frozenset[int]:
 
 
 def _before_stop(runtime: Runtime, postmaster: Postmaster, *, wait: bool) -> None:
-    """Run the user's script for at most pg_ctl_timeout seconds, once for each server, even if the stop is repeated.
+    """Run the user's script for at most `pg_ctl_timeout` seconds, once per postmaster even if the stop is repeated.
 
-    Only an orderly stop waits for it (`wait`), and only while the server runs: a more urgent stop may end it.
+    Only a clean stop waits for the script (`wait`), and only while the server runs, because a more urgent stop may
+    intervene.
     """
     script, seconds = runtime.settings.before_stop, float(runtime.settings.pg_ctl_timeout)
     if not script or not runtime.claim_before_stop(postmaster):
@@ -381,11 +405,11 @@ def stop(
     quiet: bool = False,
     checkpoint_timeout: float | None = None,
 ) -> bool:
-    """Stop the server, see `Server.stop`. `restarting`: leave the state alone and call no callback.
+    """Stop the server; see `Server.stop`. With `restarting`, keep the state and run no callback.
 
-    May be called while another thread stops it, which then ends, too. The before_stop script holds up an orderly stop
-    only: one with a checkpoint first or with somebody to hand over to. Who has lost the right to be a primary stops at
-    once, with the script beside.
+    This may be called while another thread is stopping the server; both calls then return. The before_stop script
+    delays only a clean stop, that is, one with a preceding checkpoint or with `on_shutdown`. A primary that has lost
+    the leader lock stops immediately, while the script runs concurrently.
     """
     postmaster = runtime.postmaster()
     if postmaster is None:
@@ -403,24 +427,24 @@ def stop(
         runtime, postmaster, mode, timeout, on_shutdown, on_safe, restarting, checkpoint_timeout=checkpoint_timeout
     )
     if mode is StopMode.FAST and (timeout is None or timeout > runtime.settings.limits.logical_consumers):
-        stopping.consumers = _consumers(runtime)  # in less time nobody waits for them, nor for this answer
+        stopping.consumers = _logical_walsenders(runtime)  # a shorter stop waits neither for them nor for this query
     try:
         if postmaster.single_user:
             raise PermissionError("a single-user server holds the data directory")
-        with _without_checkpoint(runtime, postmaster, mode):
+        with _checkpointer_suspended(runtime, postmaster, mode):
             postmaster.signal(_SIGNALS[mode])
             if not runtime.disk_silent():
-                ballast.release(runtime.settings.data_dir)  # not before the signal: no client is to use the room
-                if runtime.disk_full():  # by a quota, or for want of inodes, of which the free bytes tell nothing
+                ballast.release(runtime.settings.data_dir)  # only after the signal, so that no client uses the space
+                if runtime.disk_full():  # a quota or a lack of inodes does not show in the free bytes
                     ballast.remove(runtime.settings.data_dir)
     except ProcessLookupError:
-        pass  # it has just ended
+        pass  # it has just exited
     except OSError as error:
         logger.error("Cannot stop PostgreSQL (pid %d): %s", postmaster.pid, error)
         runtime.set_state(PgState.STOP_FAILED)
         return False
     if mode is StopMode.SMART:
-        runtime.close_sessions()  # it waits for all clients, also for the daemon's own sessions
+        runtime.close_sessions()  # a smart shutdown would wait for the daemon's own sessions, too
     try:
         ended = stopping.wait()
     finally:
@@ -436,7 +460,7 @@ def stop(
 
 
 def abort_start(runtime: Runtime) -> None:
-    """End a server that is being started, at once."""
+    """Immediately stop a server that is starting."""
     postmaster = runtime.postmaster()
     if postmaster is None:
         return
