@@ -464,7 +464,7 @@ class _Daemon:
         if settled and ours and not self._server.runtime.disk_silent():  # the loop would wait for the disk
             self._config.save_cache(server.postmaster_start_time)
             if status.cluster and not status.cluster.unlocked:
-                self._known_peers.seen(status.cluster)
+                self._known_peers.update(status.cluster)
         if settled:
             self._config.version_proved = True  # when these data are removed, those of another version do not count
         elif status.action is None and server.data_dir is DataDir.EMPTY and (late := self._config.late_version()):

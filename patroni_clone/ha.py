@@ -415,6 +415,7 @@ class HaLoop:
             watchdog_healthy=parts.watchdog.healthy,
             lease_until=state.lease.until,
             failsafe_offered=state.failsafe.offered,
+            known_peers=parts.fellows.addresses if parts.fellows is not None and former is None else {},
             cluster_at=state.view_at,
             stop_at=state.lease.stop_at if state.lease.until else 0.0,
         )

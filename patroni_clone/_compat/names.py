@@ -67,7 +67,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     # ------------------------------------------------------------------------------------ loop
     "loop.executor": {"Actor": "loop.executor:Executor"},
-    "loop.known_peers": {"Fellows": "loop.known_peers:KnownPeers"},
+    "loop.known_peers": {"Fellows": "_compat.loop:Fellows", "led_elsewhere": "_compat.loop:led_elsewhere"},
     "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
     "loop.requests": {"Desk": "loop.requests:RequestQueue"},
     "loop.scheduler": {"Pace": "loop.scheduler:Scheduler"},

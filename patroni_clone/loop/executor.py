@@ -19,7 +19,6 @@ from ..rules.replication import sync
 from ..rules.startup import divergence
 from ..rules.upgrade import comparable, newest
 from . import error_policy, procedures, upgrade
-from .known_peers import led_elsewhere
 from .leader_lock import Renewal
 from .log import logger
 from .long_action import LongAction
@@ -56,6 +55,8 @@ class Executor:
         self._methods: dict[type[s.Step], Callable[[Any, m.Observation], m.Observation]] = {
             s.Renew: self._renew,
             s.Acquire: self._acquire,
+            s.AskUnlistedPeers: self._ask_unlisted_peers,
+            s.DeclineLock: self._decline_lock,
             s.ReloadView: self._reload_view,
             s.AskPeers: self._ask_peers,
             s.AskConsent: self._ask_consent,
@@ -123,7 +124,7 @@ class Executor:
     def _failed(self, step: s.Step, obs: m.Observation, error: Exception) -> m.Observation:
         """Go on without the step; raises `error` where that is not possible."""
         answers = error_policy.instead(step)
-        if not isinstance(step, (s.Renew, s.Acquire, s.ReloadView)) and answers is None:
+        if not isinstance(step, (s.Renew, s.Acquire, s.AskUnlistedPeers, s.ReloadView)) and answers is None:
             raise error
         logger.error("%s failed, the cycle goes on without it: %s", type(step).__name__, error, exc_info=error)
         if answers is None:
@@ -153,8 +154,6 @@ class Executor:
         return self._answered(obs, renewed=True)
 
     def _acquire(self, step: s.Acquire, obs: m.Observation) -> m.Observation:
-        if led_elsewhere(self._parts.fellows, obs):
-            return self._answered(obs, acquired=False)
         try:
             acquired = self._state.lease.acquire(obs.cluster.status)
         except DcsError as error:
@@ -162,6 +161,15 @@ class Executor:
         if acquired:
             obs = self._remember(s.remember(sync=quorum_barrier.elected(obs, unproven=step.unproven)), obs)
         return self._answered(obs, acquired=acquired, reloaded=False)
+
+    def _ask_unlisted_peers(self, step: s.AskUnlistedPeers, obs: m.Observation) -> m.Observation:
+        assert self._parts.fellows is not None
+        return self._answered(obs, unlisted=self._parts.fellows.ask(step.members))
+
+    def _decline_lock(self, step: s.DeclineLock, obs: m.Observation) -> m.Observation:
+        assert self._parts.fellows is not None
+        logger.error("This member does not take the lock: %s", self._parts.fellows.describe_conflict(step.primary))
+        return self._answered(obs, acquired=False)
 
     def _release_lock(self, step: s.ReleaseLock, obs: m.Observation) -> m.Observation:
         self._state.lease.release(None, role=None)

@@ -1,34 +1,36 @@
-"""The other members as this daemon, or the one before it, has last seen them in the store; kept beside the data.
+"""The addresses of the other members, saved beside the data directory so that the next daemon knows them.
 
-A store without a trace of the cluster looks the same when it has lost its keys as when this member was given another
-store, or another `namespace` or `scope`, by mistake or one member after the other. In the second case the others still
-have a leader. So a daemon that has never seen a leader asks those that it knows of, before it takes the lock.
+`rules.failover.unlisted_primary` uses them to find a primary that the configured DCS does not list.
 """
 
 from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping, Sequence
+from typing import Protocol
 
 from ..domain.cluster import Cluster, Member
 from ..domain.model import PeerAnswer
 
-if TYPE_CHECKING:
-    from ..postgresql.directory.sidecar_notes import Note
-    from ..rules.model import Observation
-
 logger = logging.getLogger(__name__)
 
 
+class Note(Protocol):
+    """A short string that outlives the daemon. `str()` returns its location, and `write` raises OSError."""
+
+    def read(self) -> str | None: ...
+
+    def write(self, text: str) -> None: ...
+
+
 class KnownPeers:
-    """`ask`: GET /patroni of each of these members."""
+    """The other members as last seen in the DCS. `ask` sends GET /patroni to each of the given members."""
 
     def __init__(self, name: str, note: Note, ask: Callable[[Sequence[Member]], Mapping[str, PeerAnswer]]) -> None:
-        self._name, self._note, self._ask = name, note, ask
-        self._known = self._read()
-        self._leads: str | None = None  # who was found to lead in another store
+        self._name, self._note, self.ask = name, note, ask
+        self.addresses: Mapping[str, str] = self._read()
+        """The `api_url` of each member by name. The mapping is replaced, never modified."""
 
     def _read(self) -> dict[str, str]:
         try:
@@ -39,60 +41,34 @@ class KnownPeers:
 
     @property
     def names(self) -> frozenset[str]:
-        return frozenset(self._known)
+        return frozenset(self.addresses)
 
-    def seen(self, cluster: Cluster) -> None:
-        """Of a cluster that has a leader and the data of this server. Written only for a new address, as the loop
-        waits for the disk."""
-        self._leads = None
+    def update(self, cluster: Cluster) -> None:
+        """Save the members of a cluster that has a leader and this server's data.
+
+        The note is written only for a new address, because the loop waits for the disk."""
         members = {m.name: m.api_url for m in cluster.members if m.api_url and m.name != self._name}
-        if members.items() <= self._known.items():
+        if members.items() <= self.addresses.items():
             return
-        self._known = members
-        self._keep()
+        self.addresses = members
+        self._save()
 
     def move_to(self, note: Note) -> None:
-        """The data have another directory since an upgrade."""
+        """Save the addresses beside the new data directory after an upgrade."""
         self._note = note
-        self._keep()
+        self._save()
 
-    def _keep(self) -> None:
+    def _save(self) -> None:
         try:
-            self._note.write(json.dumps(self._known))
+            self._note.write(json.dumps(self.addresses))
         except OSError as error:
             logger.warning("The addresses of the other members cannot be kept in %s: %s", self._note, error)
 
-    def lead_elsewhere(self, system_identifier: str, listed: Collection[str]) -> str:
-        """Why this member must not lead: another one does, with data of the same cluster, but the store does not know
-        of it. '' if nobody is found. `listed`: members that the store shows, who are asked before each election.
-
-        Once such a leader was found, this member lacks what that one writes. So it does not lead either while that
-        leader is away, or starts, as for a restart with the new settings."""
-        if self._leads in listed:
-            self._leads = None
-        unlisted = [Member(name, {"api_url": url}) for name, url in self._known.items() if name not in listed]
-        for name, answer in self._ask(unlisted).items() if unlisted else ():
-            if answer.error:
-                continue
-            if not answer.in_recovery and answer.system_identifier == system_identifier:
-                self._leads = name
-            elif name == self._leads:
-                self._leads = None
-        if self._leads is None:
-            return ""
+    def describe_conflict(self, primary: str) -> str:
+        """Return the message that tells the operator what to do about an unlisted primary."""
         return (
-            f"{self._leads} leads this cluster, and the store that is configured here does not know of it. Compare the "
-            f"section of the store, namespace and scope with those of {self._leads}. If that is lost for good, "
+            f"{primary} leads this cluster, and the store that is configured here does not know of it. Compare the "
+            f"section of the store, namespace and scope with those of {primary}. If that is lost for good, "
             f"restart this daemon. If it belongs to another cluster, stop this daemon, remove {self._note}, and start "
             "it again"
         )
-
-
-def led_elsewhere(fellows: KnownPeers | None, obs: Observation) -> bool:
-    """Whether this member must not take the lock, as the cluster has a leader that the store does not know."""
-    if fellows is None or obs.memory.former is not None or obs.pause:
-        return False
-    why = fellows.lead_elsewhere(obs.server.system_identifier, obs.cluster.by_name)
-    if why:
-        logger.error("This member does not take the lock: %s", why)
-    return bool(why)

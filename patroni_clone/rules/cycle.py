@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ..domain.cluster import valid_system_identifier
 from ..domain.model import DataDir, PgState, Role
 from . import in_progress, leading, upgrade, upkeep
-from .failover import clean_stop, election, failsafe, manual, quorum_barrier
+from .failover import clean_stop, election, failsafe, manual, quorum_barrier, unlisted_primary
 from .failover.candidates import requested
 from .failover.still_writing import switchover_under_way
 from .health import step_down
@@ -54,7 +54,7 @@ def decide(obs: Observation) -> Decision:
     for row in ROWS:
         decision = row(obs)
         if decision is not None:
-            return decision
+            return unlisted_primary.apply_veto(obs, decision)
     raise AssertionError("the last row always decides")
 
 

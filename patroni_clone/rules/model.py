@@ -216,6 +216,8 @@ class Memory(Struct, frozen=True):
     """The position of the last clean stop that `unlocked_since` takes into account."""
     planned_demotion: bool = False
     """`patronictl demote-cluster` has made this cluster a standby cluster; see `demotion`."""
+    unlisted_primary: str | None = None
+    """The member that was found to be the primary although the DCS does not list it."""
 
 
 COPY_SLOTS = "copy_logical_slots"
@@ -331,6 +333,8 @@ class Answers(Struct, frozen=True):
     """Answers to POST /vote, by name."""
     detached: bool | None = None
     """Whether this standby has detached from the former primary."""
+    unlisted: Mapping[str, PeerAnswer] | None = None
+    """The answers of the known members that the DCS does not list, by name."""
 
 
 class Observation(Struct, frozen=True):
@@ -373,6 +377,8 @@ class Observation(Struct, frozen=True):
     """When a primary must begin to stop unless the lock is renewed; 0: this member has no lease."""
     vitals: Vitals = Vitals()
     """What is known of the ability of this member's server to serve."""
+    known_peers: Mapping[str, str] = field(default_factory=dict)
+    """The `api_url` of the other members, as saved beside the data directory; empty once a leader has been seen."""
 
     @property
     def pause(self) -> bool:

@@ -52,6 +52,18 @@ class Acquire(Step, frozen=True):
     unproven: bool = False
 
 
+class AskUnlistedPeers(Step, frozen=True):
+    """Send GET /patroni to known members that the DCS does not list; answers `unlisted`."""
+
+    members: tuple[Member, ...]
+
+
+class DeclineLock(Step, frozen=True):
+    """Leave the free lock alone, because the unlisted member `primary` is the primary; answers `acquired`."""
+
+    primary: str
+
+
 class ReloadView(Step, frozen=True):
     """Read the store again; answers `reloaded`."""
 

@@ -15,6 +15,7 @@ from ..domain.tags import Tags
 from ..domain.timing import Timing, adjusted
 from ..domain.upgrading import Examination, unexamined
 from ..ha import HaLoop
+from ..loop.known_peers import KnownPeers
 from ..loop.parts import Parts
 from ..loop.upgrade import settled
 from ..rules.reporting.member_key import Identity
@@ -175,6 +176,19 @@ class SimVerdict:
             self._server.data.verdict = text
 
 
+class SimNote:
+    """`loop.known_peers.Note`."""
+
+    def __init__(self) -> None:
+        self._text: str | None = None
+
+    def read(self) -> str | None:
+        return self._text
+
+    def write(self, text: str) -> None:
+        self._text = text
+
+
 class SimNode:
     """A machine with a server and a daemon. `ports.Node` explains what others may use."""
 
@@ -184,6 +198,9 @@ class SimNode:
         self.runtime = SimRuntime(self.host)
         self.loop: HaLoop | None = None
         self.dcs: SimDcs | None = None
+        self.peer_note: SimNote | None = None
+        """If a history sets this, the daemon saves the other members in it and looks for an unlisted primary."""
+        self._known_peers: KnownPeers | None = None
         self.answers: dict[str, PeerAnswer] = {}
         self.config = SimConfig(world.dynamic, Tags({}))
         self.disk = SimDisk(self)
@@ -235,6 +252,8 @@ class SimNode:
         dcs = SimDcs(self.world.store, self.host, self.name, self.config.timing, self._random)
         dcs.connected = self.name not in self.world.cut_from_store
         self.dcs = dcs
+        if self.peer_note is not None:
+            self._known_peers = KnownPeers(self.name, self.peer_note, SimPeers(self).ask)
         parts = Parts(
             self.name,
             "sim",
@@ -247,6 +266,7 @@ class SimNode:
             lambda: self._identity,
             upgrader=self.upgrader,
             fitness=self.disk,
+            fellows=self._known_peers,
             verdict=SimVerdict(self.server),
         )
         while True:
@@ -283,6 +303,8 @@ class SimNode:
             self.host.kernel.after(10.0, self.start_daemon)
 
     def _cycle_ended(self) -> None:
+        if self._known_peers is not None and self.loop is not None and not self.loop.view.unlocked:
+            self._known_peers.update(self.loop.view)
         now = self.host.kernel.now
         if now > self._second + 1.0:
             self._second, self._cycles = now, 0

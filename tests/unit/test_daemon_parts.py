@@ -64,7 +64,7 @@ def test_a_new_version_in_a_directory_of_its_own_keeps_its_guards(tmp_path: Path
     daemon._guard = Guard(str(old))
     daemon._known_peers = KnownPeers("n1", Note(str(old), "members"), lambda _: {})
     members = Member("n0", {"api_url": "http://n0"}), Member("n1", {"api_url": "http://me"})
-    daemon._known_peers.seen(Cluster(members=members, leader=Leader("n0")))
+    daemon._known_peers.update(Cluster(members=members, leader=Leader("n0")))
     known = Note(str(old), "members").read()
     new.mkdir(parents=True)
     daemon._switch_version("18", False)

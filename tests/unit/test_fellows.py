@@ -1,4 +1,4 @@
-"""Who leads the cluster in another store."""
+"""The veto against an unlisted primary over HTTP, through the released class `Fellows`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.model import PgState, Role
-from patroni_clone.loop.known_peers import KnownPeers
+from patroni_clone.loop.known_peers import Fellows
 from patroni_clone.postgresql.directory.sidecar_notes import Note
 from patroni_clone.system.peers import Peers
 from tests.support.api import GivenNode, node_status, running, snapshot
@@ -24,8 +24,8 @@ def peers() -> Iterator[Peers]:
         yield result
 
 
-def fellows(tmp_path: Path, peers: Peers) -> KnownPeers:
-    return KnownPeers("n1", Note(str(tmp_path / "data"), "members"), peers.ask)
+def fellows(tmp_path: Path, peers: Peers) -> Fellows:
+    return Fellows("n1", Note(str(tmp_path / "data"), "members"), peers.ask)
 
 
 def led_by(port: int) -> Cluster:

@@ -1,0 +1,35 @@
+"""Released functions and classes of `loop` that nothing replaces one to one."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from ..domain.cluster import Cluster
+from ..loop import known_peers
+from ..rules.failover import unlisted_primary
+from ..rules.model import Observation
+
+
+class Fellows(known_peers.KnownPeers):
+    """`KnownPeers` together with the veto that is now `rules.failover.unlisted_primary`."""
+
+    _primary: str | None = None
+
+    def seen(self, cluster: Cluster) -> None:
+        self._primary = None
+        self.update(cluster)
+
+    def lead_elsewhere(self, system_identifier: str, listed: Collection[str]) -> str:
+        members = unlisted_primary.unlisted_members(self.addresses, listed)
+        answers = self.ask(members) if members else {}
+        self._primary = unlisted_primary.find_primary(self._primary, listed, answers, system_identifier)
+        return "" if self._primary is None else self.describe_conflict(self._primary)
+
+
+def led_elsewhere(fellows: Fellows | None, obs: Observation) -> bool:
+    if fellows is None or obs.memory.former is not None or obs.pause:
+        return False
+    why = fellows.lead_elsewhere(obs.server.system_identifier, obs.cluster.by_name)
+    if why:
+        known_peers.logger.error("This member does not take the lock: %s", why)
+    return bool(why)
