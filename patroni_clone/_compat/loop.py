@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from ..domain.cluster import Cluster
 from ..loop import known_peers
+from ..loop.state import LoopState
 from ..rules.failover import unlisted_primary
 from ..rules.model import Observation
 
@@ -33,3 +34,7 @@ def led_elsewhere(fellows: Fellows | None, obs: Observation) -> bool:
     if why:
         known_peers.logger.error("This member does not take the lock: %s", why)
     return bool(why)
+
+
+def observed(state: LoopState, *, anew: bool = True) -> Observation | None:
+    return state.latest_observation(reload=anew)

@@ -67,8 +67,22 @@ NAMES: dict[str, dict[str, str]] = {
     },
     # ------------------------------------------------------------------------------------ loop
     "loop.executor": {"Actor": "loop.executor:Executor"},
+    "loop.handover": {
+        "follow_current_leader": "loop.following:follow_current_leader",
+        "forget_sync_names": "loop.following:forget_sync_names",
+        "keep_end": "loop.following:remember_clean_stop",
+        "leave_sync": "loop.following:leave_sync",
+        "let_somebody_connect": "loop.catchup:wait_for_connection",
+        "observed": "_compat.loop:observed",
+        "somebody_has": "loop.catchup:wait_for_catchup",
+    },
     "loop.known_peers": {"Fellows": "_compat.loop:Fellows", "led_elsewhere": "_compat.loop:led_elsewhere"},
     "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
+    "loop.procedures": {
+        "hand_over": "loop.handover:hand_over",
+        "observed": "_compat.loop:observed",
+        "somebody_has": "loop.catchup:wait_for_catchup",
+    },
     "loop.requests": {"Desk": "loop.requests:RequestQueue"},
     "loop.scheduler": {"Pace": "loop.scheduler:Scheduler"},
     "loop.shutdown": {"Leaving": "loop.shutdown:Shutdown"},

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from ..domain.model import Consent, PeerAnswer, RecoveryChange, Role
 from ..rules import model as m
 from ..rules import steps as s
-from . import handover, procedures
+from . import catchup, procedures
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState
@@ -96,7 +96,7 @@ class FailedCycles:
             state.remember(stood_back_at=self._parts.runtime.monotonic(), postponed_since=None)
             state.lease.release(None, role=None)
             return True
-        if not handover.somebody_has(state, 0):
+        if not catchup.wait_for_catchup(state, 0):
             return False
         logger.error("The cycles of this leader fail: it hands over to another member")
         procedure = s.GracefulDemote(None)

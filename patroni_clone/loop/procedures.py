@@ -43,34 +43,13 @@ from ..rules.steps import (
     StartStandby,
     UpgradeServer,
 )
-from .handover import (
-    demote_cluster,
-    follow_current_leader,
-    forget_sync_names,
-    graceful_demote,
-    hand_over,
-    keep_end,
-    leave_sync,
-    observed,
-    somebody_has,
-    start_after_demotion,
-)
+from .following import follow_current_leader, forget_sync_names, leave_sync, remember_clean_stop, start_after_demotion
+from .handover import demote_cluster, graceful_demote
 from .log import logger
 from .standby_upgrade import follow_upgrade
 from .state import LoopState
 from .stepping_down import give_way
 from .upgrade import come_along, go_back, upgrade
-
-__all__ = [
-    "follow_current_leader",
-    "hand_over",
-    "leave_sync",
-    "make_room",
-    "observed",
-    "restart",
-    "run",
-    "somebody_has",
-]
 
 
 def run(procedure: Procedure, state: LoopState, task: CriticalTask) -> bool:
@@ -162,7 +141,7 @@ def _start_primary(procedure: StartPrimary, state: LoopState, task: CriticalTask
 
 
 def _start_standby(procedure: StartStandby, state: LoopState, task: CriticalTask) -> bool:
-    keep_end(state)
+    remember_clean_stop(state)
     forget_sync_names(state)
     if state.last is not None and assessment.full(state.last.vitals):
         state.parts.fitness.remove_reserve()
@@ -215,7 +194,7 @@ def _copy_slots(procedure: CopySlots, state: LoopState, task: CriticalTask) -> b
 
 def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool:
     parts, source = state.parts, procedure.source
-    obs = observed(state)
+    obs = state.latest_observation()
     leader = obs.cluster.leader_member if obs else None
     known = leader is not None and leader.name == source.name and primary_role(leader.role or "")
     if not source.remote and (leader is None or not known or leader.checkpoint_after_promote is False):

@@ -27,7 +27,7 @@ from ..rules.startup import divergence, paused_restart
 from ..rules.startup.bootstrap import clone_sources
 from ..rules.steps import FollowUpgrade, Procedure, RestartServer, StartStandby, UpgradeServer
 from ..rules.upgrade import IN_PROGRESS
-from . import handover, procedures
+from . import following, procedures
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState
@@ -209,7 +209,7 @@ class RequestQueue:
         if reason := paused_restart.reason_for_standby(obs, self._parts.peers.ask(others).values()):
             logger.warning("PostgreSQL last ran as a primary, but is started as a standby because %s", reason)
             server.set_role(Role.DEMOTED)
-            handover.forget_sync_names(state)
+            following.forget_sync_names(state)
             return reason
         if not snapshot.standbys_required and (names := paused_restart.synchronous_standby_names(obs)):
             server.set_synchronous_standby_names(names)
@@ -298,13 +298,13 @@ class RequestQueue:
         return remote.clone_source(last, upstream_of(member)) if last else upstream_of(member)
 
     def _clone_anew(self, leader: Member, from_leader: bool, task: CriticalTask) -> bool:
-        handover.leave_sync(self._state, task)
+        following.leave_sync(self._state, task)
         try:
             if self._parts.peers.ask([leader])[leader.name].error:
                 # the store names a dead leader until its lock expires, and this member may have to take over
                 logger.error("reinitialize: the leader %s gives no answer, nothing was removed", leader.name)
                 return True
-            obs = handover.observed(self._state)
+            obs = self._state.latest_observation()
             sources = clone_sources(obs) if obs and not from_leader else []
             source = self._as_source(sources[0] if sources else leader)
             return self._cloned_anew(source, self._as_source(leader), from_leader, task)
@@ -329,7 +329,7 @@ class RequestQueue:
             logger.error("failed to reinitialize from %s", source.name)
             return False
         logger.info("reinitialized from %s", source.name)
-        return handover.follow_current_leader(state, task)
+        return following.follow_current_leader(state, task)
 
     # ------------------------------------------------------------------------------------ the cluster
 

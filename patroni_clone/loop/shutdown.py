@@ -14,7 +14,9 @@ from ..rules.health import assessment, step_down
 from ..rules.model import Answers, RunningAction
 from ..rules.replication import sync
 from ..rules.steps import Fence, GiveWay, GracefulDemote, Reason, ReleaseLock, WriteSync, done
-from .handover import hand_over, leave_sync, let_somebody_connect, observed, somebody_has
+from .catchup import wait_for_catchup, wait_for_connection
+from .following import leave_sync
+from .handover import hand_over
 from .log import logged, logger
 from .long_action import LongAction
 from .state import LoopState
@@ -84,7 +86,7 @@ class Shutdown:
 
     def _give_back(self) -> None:
         """A server that was not promoted yet has acknowledged nothing: who could lead before may lead again."""
-        obs = observed(self._state)
+        obs = self._state.latest_observation()
         if obs is None:
             return
         for step in sync.never_led(replace(obs, server=self._parts.server.observe())):
@@ -164,7 +166,7 @@ class Shutdown:
         if self._unconfirmed is None or not state.lease.until:
             return
         lsns, until = self._unconfirmed
-        if holders := somebody_has(state, lsns.checkpoint, seconds=0.0):
+        if holders := wait_for_catchup(state, lsns.checkpoint, seconds=0.0):
             self._end, self._reasons = state.stopped_at(lsns, holders), ()
         elif self._parts.runtime.monotonic() < until:
             return
@@ -198,7 +200,7 @@ class Shutdown:
             return
         self._asked_at = now
         state.last = replace(state.last, server=parts.server.live_status())  # WAL flushed from now on ends the trouble
-        obs = observed(state)
+        obs = state.latest_observation()
         assert obs is not None
         answers = Answers(renewed=True, peers=parts.peers.ask(candidates.candidates(obs)))
         running = RunningAction("the end of this daemon", now, GracefulDemote(None))
@@ -229,7 +231,7 @@ class Shutdown:
             if unfinished is not None:
                 logger.info("Stopping without waiting for the checkpoint: %s", unfinished)
             if takes_writes:
-                let_somebody_connect(self._state, until - self._parts.runtime.monotonic())
+                wait_for_connection(self._state, until - self._parts.runtime.monotonic())
         except Exception:
             logger.exception("Unexpected exception raised, please report it as a BUG")
 

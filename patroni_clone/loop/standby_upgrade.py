@@ -20,7 +20,7 @@ from ..domain.upgrading import Examination, Finding, differences
 from ..rules.model import Rewind
 from ..rules.remote_cluster import remote
 from ..rules.steps import FollowUpgrade
-from . import handover, upgrade
+from . import following, upgrade
 from .log import logger
 from .state import LoopState
 
@@ -66,7 +66,7 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
             parts.dcs.begin_anew(key.new, key.mark)
         except DcsError as error:
             logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
-    return handover.follow_current_leader(state, task)
+    return following.follow_current_leader(state, task)
 
 
 def examined(state: LoopState, found: Examination) -> Examination:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from msgspec.structs import replace
 
+from ..dcs import DcsError
 from ..domain.cluster import CleanStop, Cluster, Status
 from ..domain.dynamic import Dynamic
 from ..domain.model import Role, ShutdownLsns
 from ..domain.node import ScheduledRestart
-from ..rules.model import Checkpoint, Memory, Observation, Rewind
+from ..rules.failover.failsafe import led_by
+from ..rules.model import Answers, Checkpoint, Memory, Observation, Rewind
 from ..rules.steps import Decision
 from .failsafe import FailsafeState
 from .leader_lock import Lease
@@ -79,6 +82,20 @@ class LoopState:
         if known.data is not data:  # a Dynamic remembers what it has read
             self._dynamic = known = Dynamic(data)
         return known
+
+    def latest_observation(self, *, reload: bool = True) -> Observation | None:
+        """Return the last observation with the current view and memory, for rules that are evaluated outside a cycle.
+
+        Pass `reload=False` if there is no time to wait for the DCS. Return None before the first cycle."""
+        if self.last is None:
+            return None
+        view = self.view
+        if reload:
+            with suppress(DcsError):
+                view = self.parts.dcs.get_cluster()
+        view = led_by(view, self.failsafe.leader())
+        dynamic = self.dynamic(view)
+        return replace(self.last, cluster=view, dynamic=dynamic, answers=Answers(), memory=self.memory)
 
     def may_promote(self) -> bool:
         """Asked at the last moment: the lock is fresh, and the cluster has not become a standby cluster meanwhile."""

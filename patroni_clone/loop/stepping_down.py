@@ -20,15 +20,9 @@ from ..rules.health import assessment, step_down
 from ..rules.model import Answers, Rewind
 from ..rules.replication import sync
 from ..rules.steps import Decision, GiveWay, GracefulDemote, Reason, StartAfterDemotion, done
-from .handover import (
-    graceful_demote,
-    held_by_pause,
-    keep_end,
-    observed,
-    somebody_has,
-    start_after_demotion,
-    wait_for_leader,
-)
+from .catchup import wait_for_catchup, wait_for_remaining_wal
+from .following import remember_clean_stop, start_after_demotion, wait_for_leader
+from .handover import graceful_demote, held_by_pause
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState
@@ -125,7 +119,7 @@ def _read_only(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool
         return _called_off(state, "the rest of the server could not be stopped")
     parts.server.set_role(Role.DEMOTED)
     if not running:
-        keep_end(state)
+        remember_clean_stop(state)
     state.remember(rewind=Rewind.CHECK, read_only=True, crash_recovery_done=True)
     if not running:
         parts.fitness.remove_reserve()
@@ -140,7 +134,7 @@ def _read_only(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool
     if not running:  # the loop tries again, and abandons it if that fails, too
         return _called_off(state, "the server does not start read-only either")
     seconds = _RECEIVE_SECONDS if procedure.for_room else _CRASHING_RECEIVE_SECONDS
-    end, timeline, holders = _pass_on(state, task, seconds)
+    end, timeline, holders = wait_for_remaining_wal(state, seconds, lambda: task.cancelled or _overruled(state))
     if _overruled(state):
         return _called_off(state, "a failover to another member was requested")
     if not holders and not _covered(procedure, state):
@@ -181,28 +175,10 @@ def _replayed(state: LoopState, task: CriticalTask) -> bool:
         late = state.last is not None and parts.runtime.monotonic() >= until and step_down.replay_timed_out(state.last)
         if state.last is not None and assessment.disk_lost(state.last):
             return False
-        if late and somebody_has(state, 0, seconds=0.0):  # else the replay would begin anew, and nobody lead
+        if late and wait_for_catchup(state, 0, seconds=0.0):  # else the replay would begin anew, and nobody lead
             return False
         parts.runtime.sleep(_LOOK_SECONDS)
     return False
-
-
-def _pass_on(state: LoopState, task: CriticalTask, seconds: float) -> tuple[int, int, tuple[str, ...]]:
-    """Wait until a member that may take over has all WAL of this standby: where that ends, and who has it. For so many
-    seconds without progress."""
-    runtime, server = state.parts.runtime, state.parts.server
-    furthest, until = -1, runtime.monotonic() + seconds
-    while runtime.monotonic() < until and not task.cancelled and not _overruled(state):
-        snapshot = server.live_status()
-        if snapshot.in_recovery and not snapshot.replaying and snapshot.position:
-            holders = somebody_has(state, snapshot.position, seconds=0.0)
-            if holders:
-                return snapshot.position, snapshot.timeline, holders
-            known = max((m.lsn or 0 for m in state.view.members if m.name != state.parts.name), default=0)
-            if known > furthest:
-                furthest, until = known, runtime.monotonic() + seconds
-        runtime.sleep(_LOOK_SECONDS)
-    return 0, 0, ()
 
 
 # ------------------------------------------------------------------------------------------ the server hangs
@@ -225,7 +201,7 @@ def _fence(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
         if procedure.still and 0 < server.flush_lsn < end:  # 0: the server has not told it, as on a disk that hangs
             why = again
         else:
-            holders = somebody_has(state, end, seconds=_FROZEN_SECONDS)
+            holders = wait_for_catchup(state, end, seconds=_FROZEN_SECONDS)
             why = "" if holders or _may_lag(procedure, state) else "no other member has received all WAL"
             if procedure.still and fitness.flushed() > end:
                 why = again
@@ -245,7 +221,7 @@ def _fence(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
 
 def _may_lag(procedure: GiveWay, state: LoopState) -> bool:
     """Whether a candidate that lacks some WAL will do by now, and there is one."""
-    obs = observed(state) if procedure.may_lag else None
+    obs = state.latest_observation() if procedure.may_lag else None
     if obs is None:
         return False
     answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))

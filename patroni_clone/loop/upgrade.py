@@ -26,7 +26,7 @@ from ..rules.model import Rewind
 from ..rules.replication import sync
 from ..rules.steps import ComeAlong, FollowUpgrade, GoBack, StartAfterDemotion, UpgradeServer
 from ..rules.upgrade import RETRY_SECONDS, must_yield
-from . import handover
+from . import catchup, following
 from .log import DEFECT, logger
 from .state import LoopState
 
@@ -133,12 +133,12 @@ def _look_again(state: LoopState, procedure: UpgradeServer) -> None:
     """What may have changed since the checks would let the upgrade fail when nobody can write any more."""
     parts = state.parts
     expect_ready({parts.name: parts.upgrader.examine_again(procedure.to, procedure.bin_dir)})
-    position, obs = parts.server.observe().position, handover.observed(state)
+    position, obs = parts.server.observe().position, state.latest_observation()
     if obs is None:
         return
     if obs.cluster.failover is not None and not obs.cluster.failover.empty:
         raise UpgradeError("a switchover or failover is in progress or scheduled")
-    if candidates.candidates(obs) and not handover.somebody_has(state, position, seconds=LAG_SECONDS):
+    if candidates.candidates(obs) and not catchup.wait_for_catchup(state, position, seconds=LAG_SECONDS):
         raise UpgradeError(f"no replica that may take over has received the leader's WAL within {LAG_SECONDS:.0f} s")
 
 
@@ -197,8 +197,8 @@ def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
     if not stopped or not seen:
         raise UpgradeError("the server did not stop cleanly")
     still_wanted(task)
-    holders = handover.somebody_has(state, seen[0].checkpoint, seconds=seconds)
-    obs = handover.observed(state)
+    holders = catchup.wait_for_catchup(state, seen[0].checkpoint, seconds=seconds)
+    obs = state.latest_observation()
     if not holders and obs is not None and candidates.candidates(obs):
         raise UpgradeError(f"no replica has received all WAL within {seconds} seconds")
     # pg_upgrade starts the old server once more: its data then end where no other member has been
@@ -234,15 +234,8 @@ def _with_reserve(
 
 def _complete(state: LoopState, lsn: int) -> list[str]:
     """Replicas that may lead and have received this. Synchronous ones first: commits wait for them."""
-    runtime, view = state.parts.runtime, state.view
-    fit = [m for m in view.members if m.name != state.parts.name and not m.tags.nofailover]
-    until = runtime.monotonic() + _RESERVE_SECONDS
-    while True:
-        answers = state.parts.peers.ask(fit)
-        complete = [name for name, answer in answers.items() if not answer.error and answer.position >= lsn]
-        if len(complete) == len(fit) or runtime.monotonic() >= until:
-            break
-        runtime.sleep(0.1)
+    view = state.view
+    complete = catchup.wait_for_all_standbys(state, lsn, _RESERVE_SECONDS)
     return sorted(complete, key=lambda name: (not view.sync.lists(name), name))
 
 
@@ -324,7 +317,7 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     parts.server.set_role(Role.DEMOTED)
     state.remember(rewind=Rewind.CHECK)
     alone = state.last is not None and state.last.dcs_error is not None
-    handover.start_after_demotion(StartAfterDemotion(alone=alone), state, CriticalTask())
+    following.start_after_demotion(StartAfterDemotion(alone=alone), state, CriticalTask())
 
 
 def settled(dcs: Dcs, name: str) -> Upgrade | None:
@@ -434,7 +427,7 @@ def come_along(procedure: ComeAlong, state: LoopState, task: CriticalTask) -> bo
     if key.phase == "back" and parts.upgrader.keeps(key.new):
         if not _restored(state, key):
             return False
-        handover.start_after_demotion(StartAfterDemotion(), state, task)
+        following.start_after_demotion(StartAfterDemotion(), state, task)
         return _forgotten(state)
     try:
         reason = why_not_linked(state, key, leader, task)
@@ -456,7 +449,7 @@ def come_along(procedure: ComeAlong, state: LoopState, task: CriticalTask) -> bo
             parts.server.follow(None, Role.REPLICA, task=task)
         return False
     state.remember(rewind=Rewind.INITIAL, outdated_since=None)
-    handover.follow_current_leader(state, task)
+    following.follow_current_leader(state, task)
     return _forgotten(state)
 
 

@@ -114,7 +114,7 @@ def lease_kept_after_the_release(patch: Patch) -> None:
 
 @mutant()
 def released_before_the_checkpoint_arrived(patch: Patch) -> None:
-    patch.setattr(handover, "somebody_has", lambda state, lsn, **_: ("somebody",))
+    patch.setattr(handover, "wait_for_catchup", lambda state, lsn, **_: ("somebody",))
 
 
 @mutant()

@@ -40,7 +40,7 @@ def released_before_the_server_is_killed(patch: Patch) -> None:
 
 @mutant("unable_leader")
 def killed_although_nobody_has_the_rest(patch: Patch) -> None:
-    patch.setattr(stepping_down, "somebody_has", lambda state, end, seconds: ("n1", "n2", "n3"))
+    patch.setattr(stepping_down, "wait_for_catchup", lambda state, end, seconds: ("n1", "n2", "n3"))
 
 
 @mutant("scarce_room")
