@@ -68,8 +68,11 @@ NAMES: dict[str, dict[str, str]] = {
     # ------------------------------------------------------------------------------------ loop
     "loop.executor": {"Actor": "loop.executor:Executor"},
     "loop.handover": {
+        "demote_cluster": "loop.demotion:demote_cluster",
         "follow_current_leader": "loop.following:follow_current_leader",
         "forget_sync_names": "loop.following:forget_sync_names",
+        "graceful_demote": "loop.demotion:graceful_demote",
+        "hand_over": "loop.handover:release_after_catchup",
         "keep_end": "loop.following:remember_clean_stop",
         "leave_sync": "loop.following:leave_sync",
         "let_somebody_connect": "loop.catchup:wait_for_connection",
@@ -79,7 +82,7 @@ NAMES: dict[str, dict[str, str]] = {
     "loop.known_peers": {"Fellows": "_compat.loop:Fellows", "led_elsewhere": "_compat.loop:led_elsewhere"},
     "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
     "loop.procedures": {
-        "hand_over": "loop.handover:hand_over",
+        "hand_over": "loop.handover:release_after_catchup",
         "observed": "_compat.loop:observed",
         "somebody_has": "loop.catchup:wait_for_catchup",
     },

@@ -1,26 +1,198 @@
-"""Handing over: a leader stops, another member has all its WAL, the lock is released, and the former leader follows.
+"""The hand-over: the one way in which a primary is stopped on purpose.
 
-The parts of it, which `procedures`, `giving_way`, `upgrade` and the end of the daemon put together.
+Its phases are: prepare, stop, wait for a standby to catch up, release the leader lock, and then follow the new leader
+or resume as the primary. A `Policy` states how a caller differs from the others. A primary that has lost the lock or
+cannot stop cleanly does not come here; see `lease_enforcer` and `stepping_down`.
 """
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+from collections.abc import Callable
+from typing import Literal
 
-from ..domain.model import Role, ShutdownLsns, StopMode
+from msgspec import Struct
+
+from ..domain.cluster import Status
+from ..domain.model import Role, ShutdownLsns, StartResult, StopMode
 from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
 from ..rules.health import assessment
-from ..rules.model import Answers, Rewind
 from ..rules.replication import sync
-from ..rules.steps import Decision, DemoteCluster, GracefulDemote, Reason, StartAfterDemotion, done
-from .catchup import wait_for_catchup
-from .following import follow_current_leader, start_after_demotion, wait_for_leader
-from .log import logger
+from ..rules.steps import StartAfterDemotion
+from .catchup import wait_for_catchup, wait_for_connection
+from .following import start_after_demotion, wait_for_leader
+from .log import logged, logger
 from .state import LoopState
 
+_PREPARE_SECONDS = 5.0  # clients are still writing, but a service manager is waiting for the daemon to exit
 
-def hand_over(state: LoopState, lsns: ShutdownLsns, *, exited: bool = False) -> bool:
+
+class Policy(Struct, frozen=True, kw_only=True):
+    """How one kind of hand-over differs from the others."""
+
+    name: str
+    preparation: Literal["none", "announce", "announce and wait"] = "none"
+    """`announce` publishes the stop in the member key, and gives up if the DCS refuses that. `announce and wait` never
+    gives up, and also waits a few seconds for a checkpoint and for a standby to connect."""
+    checkpoint: Literal["none", "unless full", "always"] = "none"
+    """Whether a checkpoint precedes the stop, to shorten the outage. On a full disk it would cause a PANIC."""
+    limit_stop: bool = False
+    """Whether `primary_stop_timeout` applies."""
+    publish_end: Literal["no", "with any release", "at once"] = "no"
+    """When the end of the WAL is written to `/status`, apart from a release after catch-up, which always writes it."""
+    release: Literal["never", "if held", "unless paused", "always"] = "never"
+    """Whether the lock is released as soon as a standby has received the shutdown checkpoint."""
+    resume: Literal["never", "if paused", "always"] = "never"
+    """Whether the server starts as the primary again at once if no standby catches up."""
+
+
+SWITCHOVER = Policy(
+    name="switchover",
+    preparation="announce",
+    checkpoint="unless full",
+    limit_stop=True,
+    publish_end="with any release",
+    release="unless paused",
+    resume="always",
+)
+# policies
+
+
+class HandOver:
+    """One hand-over. The caller runs the phases that it needs, in the order of the methods."""
+
+    def __init__(self, state: LoopState, policy: Policy) -> None:
+        self._state, self._parts, self._policy = state, state.parts, policy
+        self.lsns: ShutdownLsns | None = None
+        """Where the primary has shut down cleanly, or None if it has not."""
+        self.end: Status | None = None
+        """The same position, in the form in which it is published."""
+        self.awaited_standby = False
+        """True if `stop` has waited for a standby in order to release the lock."""
+
+    # ------------------------------------------------------------------------------------ prepare
+
+    def prepare(self) -> bool:
+        """Do what can be done while clients still write. Return False if the hand-over must not begin."""
+        if self._policy.preparation == "announce":
+            return self._announce()
+        if self._policy.preparation == "announce and wait":
+            with logged:
+                self._announce_and_wait()
+        return True
+
+    def _announce(self) -> bool:
+        """Publish the stop in the member key. Return False if the DCS refuses the write, as it does when its disk is
+        full, because no member could acquire the lock either."""
+        self._state.remember(leaving=True)
+        try:
+            return self._state.touch() is not False
+        except Exception:
+            logger.exception("The stop could not be announced")  # a bug here must not keep this member the leader
+            return True
+        finally:
+            self._state.remember(leaving=False)
+
+    def _announce_and_wait(self) -> None:
+        """Publish the stop so that the standbys prepare, run a checkpoint, and let a standby connect.
+
+        Shortly after a promotion no standby is connected yet, and none could take over. The wait lasts only a few
+        seconds, because the lock may be lost meanwhile."""
+        state, runtime = self._state, self._parts.runtime
+        until = runtime.monotonic() + _PREPARE_SECONDS
+        state.remember(leaving=True)
+        dcs_writable = state.touch() is not False  # otherwise no other member could acquire the lock
+        if self._disk_full():
+            logger.info("Stopping without a checkpoint before: a disk has no room for it")
+            return
+        unfinished = self._parts.server.checkpoint(_PREPARE_SECONDS)
+        if unfinished is not None:
+            logger.info("Stopping without waiting for the checkpoint: %s", unfinished)
+        if dcs_writable:
+            wait_for_connection(state, until - runtime.monotonic())
+
+    def _disk_full(self) -> bool:
+        return self._state.last is not None and assessment.full(self._state.last.vitals)
+
+    # ------------------------------------------------------------------------------------ stop and release
+
+    def stop(self, then: Callable[[ShutdownLsns], None] = lambda lsns: None) -> bool:
+        """Stop the server with a fast shutdown, and return True if no postmaster is left.
+
+        As soon as the shutdown checkpoint is written, the lock is released if the policy allows it and a standby has
+        caught up, and `then` is called. The postmaster may still be archiving at that time."""
+        state, policy = self._state, self._policy
+        checkpoint = policy.checkpoint == "always" or (policy.checkpoint == "unless full" and not self._disk_full())
+        timeout = sync.stop_timeout(state.last) if policy.limit_stop else None
+
+        def on_shutdown(lsns: ShutdownLsns) -> bool:
+            self._after_shutdown_checkpoint(lsns)
+            then(lsns)
+            return self.must_resume
+
+        self._run_before_stop_hooks(checkpoint, timeout)
+        stopped = self._parts.server.stop(
+            StopMode.FAST, checkpoint=checkpoint, timeout=timeout, on_shutdown=on_shutdown, on_safe=state.clients_gone
+        )
+        if not stopped:
+            report_aborted(state, policy)
+        return stopped
+
+    def _run_before_stop_hooks(self, checkpoint: bool, timeout: float | None) -> None:
+        """Call the hooks after a checkpoint of their own, so that the checkpoint within the stop is short."""
+        if not self._parts.hooks or not is_primary(self._state):
+            return
+        if checkpoint and (problem := self._parts.server.checkpoint(timeout)):
+            logger.info("Stopping without waiting for the checkpoint: %s", problem)
+        for hooks in self._parts.hooks:
+            with logged:
+                hooks.before_stop(self._policy.name)
+
+    def _after_shutdown_checkpoint(self, lsns: ShutdownLsns) -> None:
+        state, lease = self._state, self._state.lease
+        self.lsns, self.end = lsns, state.stopped_at(lsns)
+        if self._policy.publish_end == "with any release":
+            lease.stopped_cleanly(self.end)
+        elif self._policy.publish_end == "at once":
+            with lease.renewal() as since:
+                if since is not None and lease.left > 0:
+                    self._parts.dcs.write_status(self.end)
+        if self._may_release():
+            self.awaited_standby = True
+            release_after_catchup(state, lsns)
+
+    def _may_release(self) -> bool:
+        if self._policy.release == "if held":
+            return bool(self._state.lease.until)
+        if self._policy.release == "unless paused":
+            return not held_by_pause(self._state)
+        return self._policy.release == "always"
+
+    def release_after_exit(self) -> None:
+        """Give the standbys a last chance to get the lock, now that the postmaster has exited."""
+        if self.lsns is not None and not self._state.lease.handed_over and self._may_release():
+            release_after_catchup(self._state, self.lsns, exited=True)
+
+    # ------------------------------------------------------------------------------------ follow or resume
+
+    @property
+    def must_resume(self) -> bool:
+        """True if the policy wants this member to remain the primary, as things stand."""
+        if self._state.lease.handed_over or self._policy.resume == "never":
+            return False
+        return self._policy.resume == "always" or held_by_pause(self._state)
+
+    def follow(self, task: CriticalTask) -> bool:
+        """Release the lock if that has not happened yet, and start the server as a standby of the next leader."""
+        state = self._state
+        self._parts.server.set_role(Role.DEMOTED)
+        if not state.lease.released:
+            state.lease.release(state.stopped_at(self.lsns) if self.lsns else None)
+        wait_for_leader(state)
+        return start_after_demotion(StartAfterDemotion(), state, task)
+
+
+def release_after_catchup(state: LoopState, lsns: ShutdownLsns, *, exited: bool = False) -> bool:
     """Release the lock after a clean shutdown if a standby that may be promoted has received the shutdown checkpoint.
 
     After the postmaster has `exited`, no more WAL arrives. Then the standbys are asked once, and the last commit is
@@ -32,151 +204,45 @@ def hand_over(state: LoopState, lsns: ShutdownLsns, *, exited: bool = False) -> 
     return bool(holders) and state.lease.release(state.stopped_at(lsns, holders))
 
 
+def start_as_primary(
+    state: LoopState,
+    task: CriticalTask,
+    before_start: Callable[[], None],
+    *,
+    timeout: float | None = None,
+    paused: bool = False,
+) -> bool:
+    """Start the stopped server as the primary again. Return False, and do nothing, if that would not be safe.
+
+    It is safe if the lease is fresh and the watchdog is active. While the cluster is `paused`, it is enough that no
+    other member is the leader. `before_start` records what the loop must know while the server starts."""
+    lease = state.lease
+    safe = state.may_start() if paused else lease.fresh and state.parts.watchdog.activate(lease.running_since)
+    if not safe:
+        return False
+    before_start()
+    if state.parts.server.start(Role.PRIMARY, timeout=timeout, task=task) is StartResult.UP:
+        report_promoted(state)
+    return True
+
+
+def report_aborted(state: LoopState, policy: Policy) -> None:
+    for hooks in state.parts.hooks:
+        with logged:
+            hooks.aborted(policy.name)
+
+
+def report_promoted(state: LoopState) -> None:
+    for hooks in state.parts.hooks:
+        with logged:
+            hooks.after_promote()
+
+
+def is_primary(state: LoopState) -> bool:
+    """Return True if the server runs as the primary, or did so before it stopped."""
+    return state.parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED)
+
+
 def held_by_pause(state: LoopState) -> bool:
-    """Whether the cluster was paused since this member began to hand over by itself: nobody would take the lock."""
+    """Return True if the cluster is paused and no switchover is requested, so no member would acquire the lock."""
     return state.dynamic(state.view).pause and candidates.requested(state.view) is None
-
-
-def _announce_stop(state: LoopState) -> bool:
-    """Publish in the member key that this leader is about to stop. False: the store refuses it, as with a full disk.
-    Then no member could take the lock either."""
-    state.remember(leaving=True)
-    try:
-        return state.touch() is not False
-    except Exception:
-        logger.exception("The stop could not be announced")  # a defect here must not keep this member leading
-        return True
-    finally:
-        state.remember(leaving=False)
-
-
-def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalTask) -> bool:
-    """Switchover: stop cleanly, release the lock, follow the new leader."""
-    parts = state.parts
-    if not _announce_stop(state):
-        logger.error(
-            "This member remains the leader: the store takes no writes, or too slowly for another member to take over"
-        )
-        return False
-    seen: list[ShutdownLsns] = []
-
-    def may_lose() -> bool:
-        """Not if the request has gone: in pause nobody takes over then."""
-        return procedure.may_lose and not held_by_pause(state)
-
-    def shut_down(lsns: ShutdownLsns) -> bool:
-        """Whether this member remains the leader."""
-        seen.append(lsns)
-        state.lease.stopped_cleanly(state.stopped_at(lsns))
-        if not held_by_pause(state):
-            hand_over(state, lsns)
-        return not (state.lease.handed_over or may_lose())
-
-    logger.info("Demoting self (graceful)")
-    state.lease.begin_hand_over()
-    state.forget_checkpoint()
-    state.remember(rewind=Rewind.CHECK, rewind_in_pause=True, handing_over=True)
-    full = state.last is not None and assessment.full(state.last.vitals)
-    stopped = parts.server.stop(
-        StopMode.FAST,
-        checkpoint=not full,  # without room it is a PANIC; the stop itself removes the reserve for its own checkpoint
-        timeout=sync.stop_timeout(state.last),
-        on_shutdown=shut_down,
-        on_safe=state.clients_gone,
-    )
-    if task.outrun:
-        return True
-    if not stopped:
-        logger.error("PostgreSQL could not be stopped, the leader key is kept")
-        return True
-    if seen and not (state.lease.handed_over or held_by_pause(state)):
-        hand_over(state, seen[0], exited=True)
-    if not (state.lease.handed_over or may_lose() or state.dynamic(state.view).standby_cluster is not None):
-        crashed = not seen and parts.server.clean_end() is None
-        if crashed and procedure.for_good:
-            return True
-        if not (crashed and _replaceable(state)):
-            return _keep_lead(state, task)
-    parts.server.set_role(Role.DEMOTED)
-    if not state.lease.released:
-        state.lease.release(state.stopped_at(seen[0]) if seen else None)
-    wait_for_leader(state)
-    return start_after_demotion(StartAfterDemotion(), state, task)
-
-
-def _replaceable(state: LoopState) -> bool:
-    """The server was killed on its way down, as after `primary_stop_timeout`: whether a synchronous standby, which has
-    every acknowledged commit, can lead. To start this one again would take as long as the recovery of a crash."""
-    obs = state.latest_observation()
-    if obs is None or obs.pause or not sync.covered(obs):
-        return False
-    answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
-    verdict = candidates.failover_possible(replace(obs, server=state.parts.server.live_status(), answers=answers))
-    return not isinstance(verdict, Decision) and verdict.ok
-
-
-def _keep_lead(state: LoopState, task: CriticalTask) -> bool:
-    """Cancel a planned switchover because no standby has received all WAL, and the rest would be lost, or because none
-    takes over in pause. The server starts as the primary again. If the lock was not renewed recently enough for that,
-    this member keeps it and starts read-only; the loop promotes it after the next renewal. In pause it would not, so
-    the server starts as the primary, as after a restart, unless another member leads."""
-    parts, request, paused = state.parts, candidates.requested(state.view), state.dynamic(state.view).pause
-    text = "no candidate has received the last commit"
-    if held_by_pause(state):
-        text = "the cluster was paused, and no other member takes over before the end of the pause"
-    logger.error(
-        "The switchover is cancelled: %s. This member remains the leader. "
-        "Run `patronictl explain` to see which standbys do not stream",
-        text,
-    )
-    state.note(done("cancelled the switchover", reasons=(Reason("position", text),)))
-    if request is not None:
-        parts.dcs.manual_failover(None, None, revision=request.revision)
-    primary = parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED)
-    fresh = state.may_start() if paused else state.lease.fresh
-    if primary and fresh and (paused or parts.watchdog.activate(state.lease.running_since)):
-        limit = state.dynamic(state.view).primary_start_timeout or None
-        state.remember(switchover_cancelled=True)  # from here on the loop undoes this start if the lock is lost
-        try:
-            parts.server.start(Role.PRIMARY, timeout=limit, task=task)
-        finally:
-            state.remember(switchover_cancelled=False)
-        return True
-    logger.warning(
-        "The lock was not renewed recently: PostgreSQL starts read-only and is promoted after the next renewal"
-    )
-    parts.server.set_role(Role.DEMOTED)
-    return start_after_demotion(StartAfterDemotion(), state, task)
-
-
-def demote_cluster(_: DemoteCluster, state: LoopState, task: CriticalTask) -> bool:
-    """The cluster became a standby cluster: stop its primary. The outside primary needs all WAL of this server, by
-    streaming or from the archive, before this server follows it."""
-    parts = state.parts
-    logger.info("Demoting self (demote-cluster)")
-    state.forget_checkpoint()
-    state.remember(rewind=Rewind.CHECK)
-    archiving = parts.server.archives_wal()
-
-    def shut_down(lsns: ShutdownLsns) -> None:
-        with state.lease.renewal() as since:
-            if since is not None and state.lease.left > 0:
-                parts.dcs.write_status(state.stopped_at(lsns))  # the standby leader compares the remote server with it
-        if not archiving:
-            hand_over(state, lsns)
-
-    stopped = parts.server.stop(StopMode.FAST, on_shutdown=shut_down, on_safe=state.clients_gone)
-    if task.outrun:
-        return True  # the shutdown hung, and the server was killed
-    if not stopped:
-        logger.error("PostgreSQL could not be stopped: the cluster has not become a standby cluster yet")
-        return True
-    if archiving:
-        parts.server.archive_shutdown_checkpoint()
-    else:
-        logger.info("Not archiving latest checkpoint WAL file. Archiving is not configured.")
-    parts.server.set_synchronous_standby_names(None)  # a standby cluster has no synchronous mode
-    parts.server.set_role(Role.DEMOTED)
-    if state.lease.handed_over:
-        wait_for_leader(state)
-    return follow_current_leader(state, task)

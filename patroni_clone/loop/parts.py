@@ -13,6 +13,7 @@ from ..domain.tags import Tags
 from ..domain.timing import Timing
 from ..domain.upgrade_port import NoUpgrades, Upgrader
 from ..rules.reporting.member_key import Identity
+from .hooks import Hooks
 from .known_peers import KnownPeers
 
 
@@ -51,3 +52,4 @@ class Parts(Struct, frozen=True):
     upgrader: Upgrader = NoUpgrades()
     fellows: KnownPeers | None = None
     verdict: KeptVerdict | None = None
+    hooks: tuple[Hooks, ...] = ()

@@ -43,8 +43,8 @@ from ..rules.steps import (
     StartStandby,
     UpgradeServer,
 )
+from .demotion import demote_cluster, graceful_demote
 from .following import follow_current_leader, forget_sync_names, leave_sync, remember_clean_stop, start_after_demotion
-from .handover import demote_cluster, graceful_demote
 from .log import logger
 from .standby_upgrade import follow_upgrade
 from .state import LoopState

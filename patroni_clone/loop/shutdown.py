@@ -16,7 +16,7 @@ from ..rules.replication import sync
 from ..rules.steps import Fence, GiveWay, GracefulDemote, Reason, ReleaseLock, WriteSync, done
 from .catchup import wait_for_catchup, wait_for_connection
 from .following import leave_sync
-from .handover import hand_over
+from .handover import release_after_catchup
 from .log import logged, logger
 from .long_action import LongAction
 from .state import LoopState
@@ -121,7 +121,12 @@ class Shutdown:
         def shut_down(lsns: ShutdownLsns) -> None:
             self._end = state.stopped_at(lsns)
             led = bool(state.lease.until)
-            if led and not hand_over(state, lsns) and not state.lease.handed_over and len(state.view.members) > 1:
+            if (
+                led
+                and not release_after_catchup(state, lsns)
+                and not state.lease.handed_over
+                and len(state.view.members) > 1
+            ):
                 text = "No other member has all WAL up to the shutdown checkpoint"
                 if state.last is not None and not (state.last.sync_active or state.last.quorum_active):
                     # a store that runs in the members may have ended with them: then nobody will answer

@@ -21,8 +21,9 @@ from ..rules.model import Answers, Rewind
 from ..rules.replication import sync
 from ..rules.steps import Decision, GiveWay, GracefulDemote, Reason, StartAfterDemotion, done
 from .catchup import wait_for_catchup, wait_for_remaining_wal
+from .demotion import graceful_demote
 from .following import remember_clean_stop, start_after_demotion, wait_for_leader
-from .handover import graceful_demote, held_by_pause
+from .handover import held_by_pause
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState

@@ -13,7 +13,7 @@ from patroni_clone import ha
 from patroni_clone.dcs import Dcs
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop import executor, handover, procedures
+from patroni_clone.loop import demotion, executor, handover, procedures
 from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.loop.state import LoopState
 from patroni_clone.rules import cycle, leading
@@ -120,7 +120,7 @@ def released_before_the_checkpoint_arrived(patch: Patch) -> None:
 @mutant()
 def released_before_the_stop(patch: Patch) -> None:
     """A switchover gives up the lock first and stops the server afterwards."""
-    original = handover.graceful_demote
+    original = demotion.graceful_demote
 
     def work(procedure: Any, state: LoopState, task: Any) -> bool:
         state.lease.release(None)

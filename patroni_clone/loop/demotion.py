@@ -1,0 +1,128 @@
+"""The long actions that demote a healthy primary: a switchover, and the conversion into a standby cluster."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ..domain.model import Role, ShutdownLsns, StopMode
+from ..domain.ports import CriticalTask
+from ..rules.failover import candidates
+from ..rules.model import Answers, Rewind
+from ..rules.replication import sync
+from ..rules.steps import Decision, DemoteCluster, GracefulDemote, Reason, StartAfterDemotion, done
+from . import handover
+from .following import follow_current_leader, start_after_demotion, wait_for_leader
+from .log import logger
+from .state import LoopState
+
+
+def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalTask) -> bool:
+    """Carry out a switchover: stop cleanly, release the lock, and follow the new leader."""
+    policy = replace(handover.SWITCHOVER, resume="if paused") if procedure.may_lose else handover.SWITCHOVER
+    switchover = handover.HandOver(state, policy)
+    if not switchover.prepare():
+        logger.error(
+            "This member remains the leader: the store takes no writes, or too slowly for another member to take over"
+        )
+        return False
+    logger.info("Demoting self (graceful)")
+    state.lease.begin_hand_over()
+    state.forget_checkpoint()
+    state.remember(rewind=Rewind.CHECK, rewind_in_pause=True, handing_over=True)
+    stopped = switchover.stop()
+    if task.outrun:
+        return True  # the shutdown hung, and the server was killed
+    if not stopped:
+        logger.error("PostgreSQL could not be stopped, the leader key is kept")
+        return True
+    switchover.release_after_exit()
+    if switchover.must_resume and state.dynamic(state.view).standby_cluster is None:
+        crashed = switchover.lsns is None and state.parts.server.clean_end() is None
+        if crashed and procedure.for_good:
+            return True
+        if not (crashed and _is_replaceable(state)):
+            return _cancel_switchover(state, task)
+    return switchover.follow(task)
+
+
+def _is_replaceable(state: LoopState) -> bool:
+    """Return True if a synchronous standby, which has every acknowledged commit, can be promoted.
+
+    This matters if the server was killed during its shutdown, as after `primary_stop_timeout`, because starting it
+    again would take as long as crash recovery."""
+    obs = state.latest_observation()
+    if obs is None or obs.pause or not sync.covered(obs):
+        return False
+    answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
+    verdict = candidates.failover_possible(replace(obs, server=state.parts.server.live_status(), answers=answers))
+    return not isinstance(verdict, Decision) and verdict.ok
+
+
+def _cancel_switchover(state: LoopState, task: CriticalTask) -> bool:
+    """Remain the primary, because no standby has all WAL, or because none would take over while paused.
+
+    If the lease is not fresh, this member keeps the lock and starts read-only, and the loop promotes it after the next
+    renewal. The loop would not do that while paused, so the server then starts as the primary, as after a restart,
+    unless another member is the leader."""
+    parts, request, paused = state.parts, candidates.requested(state.view), state.dynamic(state.view).pause
+    text = "no candidate has received the last commit"
+    if handover.held_by_pause(state):
+        text = "the cluster was paused, and no other member takes over before the end of the pause"
+    logger.error(
+        "The switchover is cancelled: %s. This member remains the leader. "
+        "Run `patronictl explain` to see which standbys do not stream",
+        text,
+    )
+    state.note(done("cancelled the switchover", reasons=(Reason("position", text),)))
+    if request is not None:
+        parts.dcs.manual_failover(None, None, revision=request.revision)
+    handover.report_aborted(state, handover.SWITCHOVER)
+    try:
+        if handover.is_primary(state) and handover.start_as_primary(
+            state,
+            task,
+            lambda: state.remember(switchover_cancelled=True),  # the loop undoes this start if the lock is lost
+            timeout=state.dynamic(state.view).primary_start_timeout or None,
+            paused=paused,
+        ):
+            return True
+    finally:
+        state.remember(switchover_cancelled=False)
+    logger.warning(
+        "The lock was not renewed recently: PostgreSQL starts read-only and is promoted after the next renewal"
+    )
+    parts.server.set_role(Role.DEMOTED)
+    return start_after_demotion(StartAfterDemotion(), state, task)
+
+
+def demote_cluster(_: DemoteCluster, state: LoopState, task: CriticalTask) -> bool:
+    """The cluster became a standby cluster: stop its primary. The outside primary needs all WAL of this server, by
+    streaming or from the archive, before this server follows it."""
+    parts = state.parts
+    logger.info("Demoting self (demote-cluster)")
+    state.forget_checkpoint()
+    state.remember(rewind=Rewind.CHECK)
+    archiving = parts.server.archives_wal()
+
+    def shut_down(lsns: ShutdownLsns) -> None:
+        with state.lease.renewal() as since:
+            if since is not None and state.lease.left > 0:
+                parts.dcs.write_status(state.stopped_at(lsns))  # the standby leader compares the remote server with it
+        if not archiving:
+            handover.release_after_catchup(state, lsns)
+
+    stopped = parts.server.stop(StopMode.FAST, on_shutdown=shut_down, on_safe=state.clients_gone)
+    if task.outrun:
+        return True  # the shutdown hung, and the server was killed
+    if not stopped:
+        logger.error("PostgreSQL could not be stopped: the cluster has not become a standby cluster yet")
+        return True
+    if archiving:
+        parts.server.archive_shutdown_checkpoint()
+    else:
+        logger.info("Not archiving latest checkpoint WAL file. Archiving is not configured.")
+    parts.server.set_synchronous_standby_names(None)  # a standby cluster has no synchronous mode
+    parts.server.set_role(Role.DEMOTED)
+    if state.lease.handed_over:
+        wait_for_leader(state)
+    return follow_current_leader(state, task)
