@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ..domain.model import Role, ShutdownLsns, StopMode
+from ..domain.model import Role
 from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
 from ..rules.model import Answers, Rewind
@@ -96,22 +96,17 @@ def _cancel_switchover(state: LoopState, task: CriticalTask) -> bool:
 
 
 def demote_cluster(_: DemoteCluster, state: LoopState, task: CriticalTask) -> bool:
-    """The cluster became a standby cluster: stop its primary. The outside primary needs all WAL of this server, by
-    streaming or from the archive, before this server follows it."""
+    """Stop the primary of a cluster that has become a standby cluster, and follow the remote server.
+
+    The remote primary needs all WAL of this server first, by streaming or from the archive. The end of the WAL is
+    published at once, because the standby leader compares the remote server with it."""
     parts = state.parts
     logger.info("Demoting self (demote-cluster)")
     state.forget_checkpoint()
     state.remember(rewind=Rewind.CHECK)
     archiving = parts.server.archives_wal()
-
-    def shut_down(lsns: ShutdownLsns) -> None:
-        with state.lease.renewal() as since:
-            if since is not None and state.lease.left > 0:
-                parts.dcs.write_status(state.stopped_at(lsns))  # the standby leader compares the remote server with it
-        if not archiving:
-            handover.release_after_catchup(state, lsns)
-
-    stopped = parts.server.stop(StopMode.FAST, on_shutdown=shut_down, on_safe=state.clients_gone)
+    policy = replace(handover.DEMOTE_CLUSTER, release="never") if archiving else handover.DEMOTE_CLUSTER
+    stopped = handover.HandOver(state, policy).stop()
     if task.outrun:
         return True  # the shutdown hung, and the server was killed
     if not stopped:

@@ -55,6 +55,7 @@ SWITCHOVER = Policy(
     release="unless paused",
     resume="always",
 )
+DEMOTE_CLUSTER = Policy(name="demote-cluster", publish_end="at once", release="always")
 # policies
 
 
