@@ -56,6 +56,7 @@ SWITCHOVER = Policy(
     resume="always",
 )
 DEMOTE_CLUSTER = Policy(name="demote-cluster", publish_end="at once", release="always")
+SHUTDOWN = Policy(name="shutdown", preparation="announce and wait", limit_stop=True, release="if held")
 # policies
 
 

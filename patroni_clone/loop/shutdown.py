@@ -14,15 +14,14 @@ from ..rules.health import assessment, step_down
 from ..rules.model import Answers, RunningAction
 from ..rules.replication import sync
 from ..rules.steps import Fence, GiveWay, GracefulDemote, Reason, ReleaseLock, WriteSync, done
-from .catchup import wait_for_catchup, wait_for_connection
+from .catchup import wait_for_catchup
 from .following import leave_sync
-from .handover import release_after_catchup
+from .handover import SHUTDOWN, HandOver
 from .log import logged, logger
 from .long_action import LongAction
 from .state import LoopState
 from .stepping_down import fence_beside
 
-_PREPARE_SECONDS = 5.0  # clients still write, and a service manager waits for the end of the daemon
 _ACTION_END_SECONDS = 15.0  # a cancelled long action has ended its child commands by then
 _LOOK_SECONDS = 0.5  # between two looks whether the lock has to be renewed
 _ASK_SECONDS = 5.0  # between two questions who could take over from a server that hangs
@@ -39,6 +38,7 @@ class Shutdown:
     ) -> None:
         """`silence` closes the REST API."""
         self._state, self._parts, self._action, self._touch, self._silence = state, state.parts, action, touch, silence
+        self._hand_over = HandOver(state, SHUTDOWN)
         self._end: Status | None = None
         self._reasons: tuple[Reason, ...] = ()
         self._killed = False  # the server, as its disk hangs
@@ -118,15 +118,8 @@ class Shutdown:
         finished = parts.runtime.alarm()
         reads = self._read_only_end()
 
-        def shut_down(lsns: ShutdownLsns) -> None:
-            self._end = state.stopped_at(lsns)
-            led = bool(state.lease.until)
-            if (
-                led
-                and not release_after_catchup(state, lsns)
-                and not state.lease.handed_over
-                and len(state.view.members) > 1
-            ):
+        def after_shutdown_checkpoint(lsns: ShutdownLsns) -> None:
+            if self._hand_over.awaited_standby and not state.lease.handed_over and len(state.view.members) > 1:
                 text = "No other member has all WAL up to the shutdown checkpoint"
                 if state.last is not None and not (state.last.sync_active or state.last.quorum_active):
                     # a store that runs in the members may have ended with them: then nobody will answer
@@ -140,9 +133,8 @@ class Shutdown:
         def work() -> None:
             try:
                 if state.lease.until:
-                    self._announce()
-                limit = sync.stop_timeout(state.last)
-                parts.server.stop(StopMode.FAST, timeout=limit, on_shutdown=shut_down, on_safe=state.clients_gone)
+                    self._hand_over.prepare()
+                self._hand_over.stop(after_shutdown_checkpoint)
             except Exception:
                 logger.exception("Stopping PostgreSQL failed")
             finished.set()
@@ -160,7 +152,7 @@ class Shutdown:
                 with logged:
                     self._look_at_disk()
                     self._release_after_checkpoint()
-        self._end = self._end or reads
+        self._end = self._end or self._hand_over.end or reads
 
     def _release_after_checkpoint(self) -> None:
         """Release the lock once a standby has confirmed the shutdown checkpoint, or `ttl` seconds after it.
@@ -176,7 +168,7 @@ class Shutdown:
         elif self._parts.runtime.monotonic() < until:
             return
         self._silence()
-        state.lease.release(self._end)
+        state.lease.release(self._end or self._hand_over.end)
 
     def _read_only_end(self) -> Status | None:
         """What the others have to wait for if this leader runs read-only, as on a full disk: its stop does not tell the
@@ -220,25 +212,6 @@ class Shutdown:
 
     def _fence(self, procedure: GiveWay) -> None:
         self._killed = fence_beside(procedure, self._state, self._action)
-
-    def _announce(self) -> None:
-        """While the server still takes writes, announce the stop, so that standbys prepare to take over, make a
-        checkpoint, so that the shutdown checkpoint is short, and let a standby connect: after a promotion that takes a
-        second, and without it nobody could lead. Wait some seconds only: the lock may be lost."""
-        until = self._parts.runtime.monotonic() + _PREPARE_SECONDS
-        try:
-            self._state.remember(leaving=True)
-            takes_writes = self._touch() is not False  # the store: else no other member could take the lock
-            if self._state.last is not None and assessment.full(self._state.last.vitals):
-                logger.info("Stopping without a checkpoint before: a disk has no room for it")
-                return
-            unfinished = self._parts.server.checkpoint(_PREPARE_SECONDS)
-            if unfinished is not None:
-                logger.info("Stopping without waiting for the checkpoint: %s", unfinished)
-            if takes_writes:
-                wait_for_connection(self._state, until - self._parts.runtime.monotonic())
-        except Exception:
-            logger.exception("Unexpected exception raised, please report it as a BUG")
 
     def _hold_lock(self) -> None:
         """Renew the lock when that is due. If it is lost, stop a primary that still has clients immediately."""
