@@ -57,6 +57,7 @@ SWITCHOVER = Policy(
 )
 DEMOTE_CLUSTER = Policy(name="demote-cluster", publish_end="at once", release="always")
 SHUTDOWN = Policy(name="shutdown", preparation="announce and wait", limit_stop=True, release="if held")
+UPGRADE = Policy(name="upgrade", checkpoint="always", limit_stop=True)
 # policies
 
 

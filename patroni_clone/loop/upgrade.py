@@ -23,10 +23,9 @@ from ..domain.upgrade_port import UpgradeError
 from ..domain.upgrading import DAEMON_RESTARTED, Examination, Upgrade, differences
 from ..rules.failover import candidates
 from ..rules.model import Rewind
-from ..rules.replication import sync
 from ..rules.steps import ComeAlong, FollowUpgrade, GoBack, StartAfterDemotion, UpgradeServer
 from ..rules.upgrade import RETRY_SECONDS, must_yield
-from . import catchup, following
+from . import catchup, following, handover
 from .log import DEFECT, logger
 from .state import LoopState
 
@@ -186,24 +185,17 @@ def _next(state: LoopState, key: Upgrade) -> Upgrade:
 def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
     """Stop the old server; where it stopped. A member that may take over has received everything up to there, within
     this time."""
-    seen: list[ShutdownLsns] = []
-    stopped = state.parts.server.stop(
-        StopMode.FAST,
-        checkpoint=True,
-        timeout=sync.stop_timeout(state.last),
-        on_shutdown=seen.append,
-        on_safe=state.clients_gone,
-    )
-    if not stopped or not seen:
+    hand_over = handover.HandOver(state, handover.UPGRADE)
+    if not hand_over.stop() or hand_over.lsns is None:
         raise UpgradeError("the server did not stop cleanly")
     still_wanted(task)
-    holders = catchup.wait_for_catchup(state, seen[0].checkpoint, seconds=seconds)
+    holders = catchup.wait_for_catchup(state, hand_over.lsns.checkpoint, seconds=seconds)
     obs = state.latest_observation()
     if not holders and obs is not None and candidates.candidates(obs):
         raise UpgradeError(f"no replica has received all WAL within {seconds} seconds")
     # pg_upgrade starts the old server once more: its data then end where no other member has been
-    state.lease.stopped_cleanly(state.stopped_at(seen[0], holders))
-    return seen[0]
+    state.lease.stopped_cleanly(state.stopped_at(hand_over.lsns, holders))
+    return hand_over.lsns
 
 
 def _clones(procedure: UpgradeServer, examined: Mapping[str, Examination]) -> bool:
@@ -273,11 +265,8 @@ def _open(state: LoopState, key: Upgrade) -> None:
             parts.dcs.begin_anew(key.new, key.mark)
         except DcsError as error:
             logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
-    if not state.lease.fresh or not parts.watchdog.activate(state.lease.running_since):
+    if not handover.start_as_primary(state, CriticalTask(state.may_start), lambda: state.remember(recovering=True)):
         parts.server.set_role(Role.DEMOTED)
-        return
-    state.remember(recovering=True)
-    parts.server.start(Role.PRIMARY, task=CriticalTask(state.may_start))
 
 
 def repeated(what: str, state: LoopState, work: Callable[[], None]) -> None:
@@ -304,14 +293,17 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
             parts.dcs.write_upgrade(replace(found, phase="given up", why=why))
     except DcsError as error:
         logger.warning("/upgrade still names a phase: %s", error)
+    handover.report_aborted(state, handover.UPGRADE)
     if parts.server.observe().postmaster_alive or task.outrun or state.ending:
         return  # outrun: the disk has hung, and this member has given way
     parts.server.begin_action()  # the cancelled commands are over
-    primary = parts.server.current()[1] is Role.PRIMARY
-    if primary and state.lease.fresh and parts.watchdog.activate(state.lease.running_since):
+
+    def before_start() -> None:
         state.remember(recovering=True)
         state.lease.stopped_cleanly(None)
-        parts.server.start(Role.PRIMARY, task=CriticalTask(lambda: state.may_start() and not task.outrun))
+
+    start = CriticalTask(lambda: state.may_start() and not task.outrun)
+    if parts.server.current()[1] is Role.PRIMARY and handover.start_as_primary(state, start, before_start):
         return
     # the lock is lost. pg_upgrade has written into the old data, so that they may have to be rewound
     parts.server.set_role(Role.DEMOTED)
