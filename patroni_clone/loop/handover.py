@@ -58,7 +58,7 @@ SWITCHOVER = Policy(
 DEMOTE_CLUSTER = Policy(name="demote-cluster", publish_end="at once", release="always")
 SHUTDOWN = Policy(name="shutdown", preparation="announce and wait", limit_stop=True, release="if held")
 UPGRADE = Policy(name="upgrade", checkpoint="always", limit_stop=True)
-# policies
+RESTART = Policy(name="restart", checkpoint="always")
 
 
 class HandOver:
@@ -125,7 +125,7 @@ class HandOver:
         As soon as the shutdown checkpoint is written, the lock is released if the policy allows it and a standby has
         caught up, and `then` is called. The postmaster may still be archiving at that time."""
         state, policy = self._state, self._policy
-        checkpoint = policy.checkpoint == "always" or (policy.checkpoint == "unless full" and not self._disk_full())
+        checkpoint = self._wants_checkpoint()
         timeout = sync.stop_timeout(state.last) if policy.limit_stop else None
 
         def on_shutdown(lsns: ShutdownLsns) -> bool:
@@ -140,6 +140,21 @@ class HandOver:
         if not stopped:
             report_aborted(state, policy)
         return stopped
+
+    def restart(self, timeout: float | None, task: CriticalTask) -> StartResult:
+        """Stop the server and start it in the same role, keeping the lock. `timeout` limits the start."""
+        primary = is_primary(self._state)
+        self._run_before_stop_hooks(self._wants_checkpoint(), None)
+        result = self._parts.server.restart(timeout=timeout, task=task)
+        if primary and result is StartResult.UP:
+            report_promoted(self._state)
+        elif primary:
+            report_aborted(self._state, self._policy)
+        return result
+
+    def _wants_checkpoint(self) -> bool:
+        wanted = self._policy.checkpoint
+        return wanted == "always" or (wanted == "unless full" and not self._disk_full())
 
     def _run_before_stop_hooks(self, checkpoint: bool, timeout: float | None) -> None:
         """Call the hooks after a checkpoint of their own, so that the checkpoint within the stop is short."""

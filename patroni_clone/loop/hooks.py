@@ -16,6 +16,7 @@ class Hooks(Struct, frozen=True, kw_only=True):
     before_stop: Callable[[str], object] = lambda name: None
     """Called on a primary after the checkpoint, if the policy has one, and directly before the stop."""
     aborted: Callable[[str], object] = lambda name: None
-    """Called when a hand-over has failed or is cancelled, possibly before `before_stop`. The server may be down."""
+    """Called when a hand-over has failed or is cancelled. The server may be down. This hook may be called without
+    `before_stop`, and more than once."""
     after_promote: Callable[[], object] = lambda: None
     """Called when a long action has promoted this member's server, or has started it as the primary."""

@@ -45,6 +45,7 @@ from ..rules.steps import (
 )
 from .demotion import demote_cluster, graceful_demote
 from .following import follow_current_leader, forget_sync_names, leave_sync, remember_clean_stop, start_after_demotion
+from .handover import RESTART, HandOver, report_promoted
 from .log import logger
 from .standby_upgrade import follow_upgrade
 from .state import LoopState
@@ -136,7 +137,8 @@ def _clear(state: LoopState, why: str, source: Upstream, *, reusable: bool = Tru
 
 
 def _start_primary(procedure: StartPrimary, state: LoopState, task: CriticalTask) -> bool:
-    state.parts.server.start(Role.PRIMARY, timeout=procedure.timeout, task=task)
+    if state.parts.server.start(Role.PRIMARY, timeout=procedure.timeout, task=task) is StartResult.UP:
+        report_promoted(state)
     return True
 
 
@@ -169,7 +171,7 @@ def _restarted(procedure: RestartServer, state: LoopState, task: CriticalTask) -
     if limit is None and obs is not None and obs.server.primary:
         limit = obs.dynamic.primary_start_timeout or None
     state.remember(recovering=True, start_timeout=procedure.timeout, failed_starts=0)
-    return state.parts.server.restart(timeout=limit, task=task)
+    return HandOver(state, RESTART).restart(limit, task)
 
 
 def _restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> bool:
@@ -237,6 +239,7 @@ def _promote(procedure: Promote, state: LoopState, task: CriticalTask) -> bool:
         promoted = False
     if promoted:
         state.remember(rewind=Rewind.INITIAL)
+        report_promoted(state)
     elif not task.cancelled:
         state.remember(pre_promote_failed=True)
     return True
