@@ -1,4 +1,4 @@
-"""Another major version on a cluster of three, while an application writes. `tests/measure_upgrade.py` has the rest."""
+"""Another major version on a cluster of three, while an application writes. `tools/measure_upgrade.py` has the rest."""
 
 from __future__ import annotations
 

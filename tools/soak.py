@@ -1,6 +1,6 @@
 """Lets clusters rest, and writes down once a minute what their daemons hold: memory, threads, open files.
 
-    scripts/soak [--minutes N]        or: python -m tests.soak [--minutes N]
+    scripts/soak [--minutes N]        or: python -m tools.soak [--minutes N]
 
 Two clusters with default timing: one of three members, and one of a leader and 29 made-up members that update their
 keys in each cycle, as replicas under load do. A daemon's guardian and its child that tests the disk are counted with

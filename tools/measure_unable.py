@@ -1,6 +1,6 @@
 """Breaks the leader of three real members in every way that leaves it alive, and tells what became of the writes.
 
-    python -m tests.measure_unable [--logs DIRECTORY] [--patroni PROGRAM] [CASE ...]
+    python -m tools.measure_unable [--logs DIRECTORY] [--patroni PROGRAM] [CASE ...]
 
 A writer remembers which rows were acknowledged. Disks that hang need access to /dev/fuse. See `CASES` for the names;
 `idle` tells what the probes cost at rest. With `--patroni` the members run that program, an installed Patroni.

@@ -1,4 +1,4 @@
-"""`python -m tests.fuzz`: the properties of the parsers, tried with new inputs for as long as wanted.
+"""`python -m tools.fuzz`: the properties of the parsers, tried with new inputs for as long as wanted.
 
 They are the tests in `tests/unit/test_properties_*.py`, which CI runs with few inputs. Every round has a seed of its
 own. A failure is shown with the smallest input that still fails, and with the command that repeats it.
@@ -18,7 +18,7 @@ from pathlib import Path
 
 from hypothesis import HealthCheck, Phase, seed, settings
 
-HERE = Path(__file__).parent / "unit"
+HERE = Path(__file__).parents[1] / "tests" / "unit"
 
 
 def properties(words: Sequence[str], examples: int) -> dict[str, Callable[[], None]]:
@@ -48,7 +48,7 @@ def tried(name: str, test: Callable[[], None], number: int, examples: int) -> bo
         seed(number)(test)()
     except Exception:
         print(
-            f"\nFAILED {name}; repeat it with:\n    python -m tests.fuzz --seed {number} --examples {examples} {name}"
+            f"\nFAILED {name}; repeat it with:\n    python -m tools.fuzz --seed {number} --examples {examples} {name}"
         )
         traceback.print_exc(file=sys.stdout)
         sys.stdout.flush()
@@ -57,7 +57,7 @@ def tried(name: str, test: Callable[[], None], number: int, examples: int) -> bo
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m tools.fuzz", description=__doc__.partition("\n")[0])
     parser.add_argument("names", nargs="*", metavar="NAME", help="part of a property's name (all properties if none)")
     parser.add_argument("--minutes", type=float, default=1, help="for how long (default 1)")
     parser.add_argument("--seed", type=int, help="try the inputs of this seed once")

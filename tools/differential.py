@@ -28,12 +28,12 @@ import psycopg2
 
 from patroni_clone.demo.members import current_leader
 from patroni_clone.demo.writer import Writer
-from tests.mixed_events import foreign_launcher, note
-from tests.random_events import MODES
 from tests.support.cluster import TTL
 from tests.support.networked import NetworkedCluster, networked_cluster
 from tests.support.postgres import SUPERUSER
-from tests.support.sequences import Player, draw
+from tools.mixed_events import foreign_launcher, note
+from tools.random_events import MODES
+from tools.sequences import Player, draw
 
 OURS, PATRONI = "patroni_clone", "Patroni"
 DEFAULT_MODES = ("async", "sync", "quorum")

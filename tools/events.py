@@ -1,4 +1,4 @@
-"""What operators, applications and machines do to a cluster, for `tests.random_events`.
+"""What operators, applications and machines do to a cluster, for `tools.random_events`.
 
 An event gets the trial and the member that was drawn for it. What must be undone, because no operator would leave it
 so, it gives to `Trial.afterwards`."""
@@ -21,12 +21,11 @@ from typing import TYPE_CHECKING, Any
 import psycopg2
 
 from patroni_clone.demo.members import LOCALHOST, Member
-
-from .etcd import etcdctl
-from .postgres import REPLICATION, SUPERUSER, bin_dir
+from tests.support.etcd import etcdctl
+from tests.support.postgres import REPLICATION, SUPERUSER, bin_dir
 
 if TYPE_CHECKING:
-    from tests.random_events import Trial
+    from tools.random_events import Trial
 
 Event = Callable[["Trial", Member], None]
 

@@ -1,4 +1,4 @@
-"""Seeded sequences of ordinary events, and their execution on a real cluster; see `tests.differential`.
+"""Seeded sequences of ordinary events, and their execution on a real cluster; see `tools.differential`.
 
 An event names its target by role, not by member name, because two clusters may choose different primaries.
 """
@@ -20,10 +20,9 @@ from dataclasses import dataclass
 import psutil
 
 from patroni_clone.demo.members import Member
-from tests.random_events import Trial
-
-from . import standstill
-from .networked import STORE, NetworkedCluster
+from tests.support import standstill
+from tests.support.networked import STORE, NetworkedCluster
+from tools.random_events import Trial
 
 PRIMARY, FIRST, SECOND, BOTH = "the primary", "standby 1", "standby 2", "both standbys"
 _TARGETS = (PRIMARY, PRIMARY, FIRST, SECOND, BOTH, BOTH)

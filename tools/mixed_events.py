@@ -1,4 +1,4 @@
-"""`python -m tests.mixed_events`: a cluster that moves from another program to this one and back, member by member.
+"""`python -m tools.mixed_events`: a cluster that moves from another program to this one and back, member by member.
 
 Some of the three members run the other program: Patroni itself, or the released version of this one. Before each round
 of events of `random_events` a member may change its program, as `systemctl restart` does after an upgrade. Commands of
@@ -25,11 +25,12 @@ from typing import Any
 import psycopg2
 
 from patroni_clone.demo.members import Member
-from tests.random_events import COSTLY, EVENTS, HARMLESS, HEALTHY_SECONDS, MODES, TIMING, Trial, newly_missing
-from tests.support import events, standstill
-from tests.support.events import Cost
+from tests.support import standstill
 from tests.support.networked import NetworkedCluster, networked_cluster
 from tests.support.primaries import one_primary
+from tools import events
+from tools.events import Cost
+from tools.random_events import COSTLY, EVENTS, HARMLESS, HEALTHY_SECONDS, MODES, TIMING, Trial, newly_missing
 
 OURS = "ours"
 SLOTS = {
@@ -309,7 +310,7 @@ def live(trial: MixedTrial, mode: str, seconds: float, planned: bool) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.mixed_events", description="Two programs in one cluster.")
+    parser = argparse.ArgumentParser(prog="python -m tools.mixed_events", description="Two programs in one cluster.")
     parser.add_argument("--other", choices=("patroni", "released"), default="patroni", help="default patroni")
     parser.add_argument("--minutes", type=float, default=30, metavar="N", help="how long (default 30)")
     parser.add_argument("--seed", type=int, default=0, metavar="S", help="of the events (default 0)")

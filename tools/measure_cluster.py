@@ -1,6 +1,6 @@
 """Measures what an outage costs on this machine, what an idle daemon costs, and how long the commands take.
 
-    scripts/bench [--rounds N]        or: python -m tests.measure_cluster [--rounds N] [--only NAME,...]
+    scripts/bench [--rounds N]        or: python -m tools.measure_cluster [--rounds N] [--only NAME,...]
 
 Three members on one etcd, default timers (ttl 30, loop_wait 10), except for the death of a node (ttl 20, loop_wait 5).
 A writer inserts a row every 5 ms; the write gap is the longest time between two rows that were acknowledged. Beside it
