@@ -1,9 +1,9 @@
-"""Run as a program: start another program detached in a session of its own, print its pid and end.
+"""A program that starts another program detached in a new session, prints its pid and exits.
 
-So the started program becomes a child of init and outlives the daemon, and it is not forked from a process with
-threads. Needs the standard library only: `python -I -S spawn.py PROGRAM [ARGUMENT ...]`.
+The started program thus becomes a child of init and outlives the daemon, and it is not forked from a process with
+threads. Only the standard library is needed: `python -I -S spawn.py PROGRAM [ARGUMENT ...]`.
 
-Its path never changes: a running daemon starts it by that path, also after its package was upgraded.
+This file must never move, because a running daemon starts it by its path even after the package has been upgraded.
 """
 
 import os
@@ -13,7 +13,7 @@ import sys
 def main() -> int:
     os.setsid()
     try:
-        # our standard output is the pipe to the asker: the server gets standard error in its place
+        # Standard output is the pipe to the daemon, so the server gets standard error in its place.
         pid = os.posix_spawnp(
             sys.argv[1], sys.argv[1:], os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, 2, 1)], setsigmask=()
         )

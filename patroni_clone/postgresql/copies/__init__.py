@@ -1,1 +1,1 @@
-"""New data directories and repaired ones: bootstrap, copies of another server, pg_rewind."""
+"""Creates and repairs data directories: bootstrap, cloning another server, and pg_rewind."""

@@ -1,7 +1,7 @@
-"""Whether a restored backup leads to where the leader is.
+"""Checks that a restored backup belongs to the primary's history.
 
-After a cluster was taken back to an earlier point, the newest backup may be of the time that does not count any more.
-PostgreSQL would never start with it beside the new leader, and each further copy would be the same.
+After a PITR, the newest backup may be from the abandoned part of the history. PostgreSQL could never follow the new
+primary from it, and every further restore would have the same result.
 """
 
 from __future__ import annotations
@@ -16,12 +16,14 @@ from ..server.settings import PgSettings
 from ..server.timelines import parse_history
 from .rewind import identify
 
-_SECONDS = 5.0  # one question
+_SECONDS = 5.0  # for one query
 
 
 def why_unusable(settings: PgSettings, conn: Mapping[str, Any]) -> str:
-    """Why the restored data cannot follow the leader; '' if they can, or if that is not known. `conn`: for replication
-    from it."""
+    """Return why the restored data cannot follow the source, or '' if they can or that is unknown.
+
+    `conn` describes a replication connection to the source.
+    """
     labels = read_control_data(settings).labels
     try:
         timeline = int(labels["Latest checkpoint's TimeLineID"])
@@ -29,8 +31,8 @@ def why_unusable(settings: PgSettings, conn: Mapping[str, Any]) -> str:
         now, history, _, end = identify(conn, with_history=True, limits=settings.limits)
     except (KeyError, ValueError, QueryError):
         return ""
-    if timeline >= now and _standby(conn):
-        return ""  # a standby leader tells how far it has replayed, perhaps hours ago by its own wish
+    if timeline >= now and _is_standby(conn):
+        return ""  # a standby leader reports its replay position, which may be delayed by hours
     ends = {line.timeline: line.lsn for line in parse_history(history, f"history of timeline {now}")} | {now: end}
     if timeline not in ends:
         return f"it is of timeline {timeline}, which the leader does not come from"
@@ -40,8 +42,8 @@ def why_unusable(settings: PgSettings, conn: Mapping[str, Any]) -> str:
     return ""
 
 
-def _standby(conn: Mapping[str, Any]) -> bool:
-    """Each transaction of a standby is read-only."""
+def _is_standby(conn: Mapping[str, Any]) -> bool:
+    """Return True if the server is a standby, judging by its transactions being read-only."""
     try:
         return bool(run_once(conn, "SHOW transaction_read_only", timeout=_SECONDS)[0][0] == "on")
     except QueryError:

@@ -1,4 +1,5 @@
-"""A new cluster: initdb or the user's own method, its first start, and the roles it needs."""
+"""Creates a new cluster: runs initdb or the user's method, starts the server for the first time, and creates the
+roles."""
 
 from __future__ import annotations
 
@@ -47,7 +48,7 @@ _ENDLESS = (
 
 
 class Bootstrapper:
-    """Runs once, for the member that won the race to initialize the cluster. No callback fires until it is done."""
+    """Runs once, on the member that won the race to initialize the cluster. No callback runs until it has finished."""
 
     def __init__(self, runtime: Runtime, configuration: Configuration, starter: Starter, follower: Follower) -> None:
         self.runtime = runtime
@@ -62,14 +63,14 @@ class Bootstrapper:
     def bootstrap(self, task: CriticalTask | None = None) -> bool:
         """See `Server.bootstrap`."""
         self.runtime.bootstrapping = True
-        rewind_marker.unmark(self.runtime.settings.data_dir)  # of an earlier data directory
+        rewind_marker.unmark(self.runtime.settings.data_dir)  # left over from an earlier data directory
         section = self.runtime.settings.bootstrap
         method = section.get(str(section.get("method") or "initdb"))
         self._custom = isinstance(method, Mapping) and bool(method.get("command"))
         try:
             if self._custom and method:
                 return self._custom_method(method) and self._start(method, task)
-            return self._initdb() and self._start_while_written(task)
+            return self._initdb() and self._start_while_flushing(task)
         except (ConfigError, OSError, ValueError) as error:
             logger.error("The new cluster could not be configured: %s", error)
             return False
@@ -84,7 +85,7 @@ class Bootstrapper:
             runtime.set_state(PgState.INITDB_FAILED)
             return False
         if '"' in (settings.superuser.username or ""):
-            # initdb would not quote it, and its error would quote the statement with the password
+            # initdb would not quote the name, and its error message would show the statement with the password.
             runtime.set_state(PgState.INITDB_FAILED)
             raise ValueError('postgresql.authentication.superuser.username: initdb cannot create a role with a " in it')
         if settings.superuser.username:
@@ -125,7 +126,7 @@ class Bootstrapper:
         files = self.configuration.files
         files.restore_backups()
         files.append_hba(self._hba_lines())
-        files.save_backups()  # pg_hba.conf as it was, which the trusting one replaces for a while
+        files.save_backups()  # saves pg_hba.conf before the trusting one temporarily replaces it
         remove_trigger_file(settings)
         return True
 
@@ -135,9 +136,12 @@ class Bootstrapper:
 
     # -- the first start
 
-    def _start_while_written(self, task: CriticalTask | None) -> bool:
-        """Start the server while the files of initdb are flushed to disk. If the power fails before the cluster has its
-        roles, the bootstrap begins again in any case (see `unfinished`). Raises OSError."""
+    def _start_while_flushing(self, task: CriticalTask | None) -> bool:
+        """Start the server while initdb's files are being flushed to disk. Raises OSError.
+
+        That is safe because, after a power failure before the roles exist, the bootstrap starts over anyway; see
+        `directory.unfinished`.
+        """
         with making_durable(self.runtime.settings.data_dir):
             return self._start({}, task)
 
@@ -194,7 +198,10 @@ class Bootstrapper:
         return True
 
     def _application_roles(self) -> list[str]:
-        """Patroni 4 ignores `bootstrap.users`. So nothing in it may cost the cluster, or the daemon its own logins."""
+        """Return the statements for `bootstrap.users`.
+
+        Patroni 4 ignores that section, so nothing in it may fail the bootstrap or change the daemon's own logins.
+        """
         settings, users = self.runtime.settings, self.runtime.settings.bootstrap.get("users")
         own = {login.username for login in (settings.superuser, settings.replication, settings.rewind)}
         wanted, left_out = roles.usable_users(users if isinstance(users, Mapping) else {}, own)
@@ -227,7 +234,7 @@ class Bootstrapper:
         return done.ok
 
     def _finish_custom(self) -> bool:
-        """From the settings that a restore needs to those of every day."""
+        """Replace the temporary settings of a restore with the normal ones."""
         configuration, settings = self.configuration, self.runtime.settings
         configuration.trusting = configuration.keep_recovery = False
         configuration.hot_standby = True
@@ -249,7 +256,8 @@ class Bootstrapper:
         return self.follower.restart(Role.PRIMARY, None, None, None, None) is StartResult.UP
 
     def _stale(self) -> set[str]:
-        """Command-line parameters that differ from the wanted ones. An unreadable value counts as different."""
+        """Return the command-line parameters that differ from the wanted ones. An unreadable value counts as
+        different."""
         try:
             rows = self.runtime.heartbeat.query("SHOW hot_standby", timeout=self.runtime.query_seconds)
         except QueryError as error:
@@ -263,7 +271,7 @@ _SESSION_KEYS = frozenset(("options", "connect_timeout", "fallback_application_n
 
 @contextmanager
 def _password_file(password: str | None) -> Iterator[list[str]]:
-    """The argument for initdb that hands it the password by a file only we can read."""
+    """Yield the initdb argument that passes the password in a file that only this OS user can read."""
     if not password:
         yield []
         return

@@ -1,9 +1,9 @@
-"""Whether a former primary has written its last WAL as the cluster's leader, or as a server of its own.
+"""Determines whether a former primary wrote its last WAL as the cluster's primary or as an independent server.
 
-Somebody may have started a copy of the cluster by itself: to look at a table, as a test, or because the image of a
-machine starts PostgreSQL. It goes on with the timeline of its original, so neither the numbers nor the history of
-timelines show that. pg_rewind sees nothing to do there, or begins at the wrong checkpoint and leaves changed pages in
-place. The bytes of the WAL show it: where both servers have the same number of bytes, they must be the same.
+A copy of the cluster may have been started on its own: to look at a table, as a test, or because a machine image starts
+PostgreSQL. It continues the original's timeline, so neither timeline numbers nor histories reveal that. pg_rewind then
+finds nothing to do, or starts at the wrong checkpoint and leaves changed pages in place. Only the WAL itself reveals
+it: at positions that both servers have, the bytes must be equal.
 """
 
 from __future__ import annotations
@@ -23,15 +23,18 @@ from ..server.settings import APPLICATION, PgSettings
 
 logger = logging.getLogger(__name__)
 
-_BYTES = 256  # they hold the last record, with its checksum or its time
+_BYTES = 256  # enough for the last record's checksum or timestamp
 _SECONDS = 5.0
 
 
 def same_wal(
     settings: PgSettings, conn: Mapping[str, Any], local: LocalPosition, remote: RemotePosition
 ) -> bool | None:
-    """Whether the WAL of this stopped former primary is that of the leader, up to its end or to where the leader has
-    left its timeline. None: that cannot be told. `conn`: for SQL on the leader."""
+    """Return True if this stopped former primary has the same WAL as the source, or None if that cannot be determined.
+
+    The comparison ends at the end of the local WAL, or where the source left the local timeline. `conn` is for SQL on
+    the source.
+    """
     left = {line.timeline: line.lsn for line in remote.history}
     end = local.checkpoint_end or local.lsn
     if local.timeline != remote.timeline:
@@ -57,8 +60,10 @@ def same_wal(
 
 
 def _segment(lsn: int, timeline: int, history: Sequence[HistoryLine], size: int) -> str:
-    """Where a server on this timeline has the WAL of a position: a timeline begins with a copy of the segment in which
-    the one before has ended."""
+    """Return the segment in which a server on this timeline has the WAL at `lsn`.
+
+    Each timeline begins with a copy of the segment in which the previous one ended.
+    """
     for line in sorted(history, key=lambda line: line.lsn, reverse=True):
         if line.lsn // size <= lsn // size:
             break

@@ -1,8 +1,7 @@
-"""WAL segments that pg_rewind needs, and the member has removed.
+"""Fetches WAL segments that pg_rewind needs and the member has already removed.
 
-pg_rewind reads the member's own WAL back to the last checkpoint that both servers have. From version 13 it can ask the
-archive by itself; for older ones, with two archives, and without one, the segments are fetched here
-after each failed run.
+pg_rewind reads the member's own WAL back to the last common checkpoint. From PostgreSQL 13 it can use the archive
+itself. For older versions, with two archives, and without any, this module fetches the segments after each failed run.
 """
 
 from __future__ import annotations
@@ -32,18 +31,18 @@ logger = logging.getLogger(__name__)
 _MISSING_SEGMENT = re.compile(r'could not (?:open file "[^"]*/pg_(?:wal|xlog)/|restore file ")([0-9A-F]{24})"')
 _SEGMENT = re.compile(r"[0-9A-F]{24}")
 _ENDLESS = 1 << 64
-_PIECE = 4 << 20  # bytes of a segment that the leader hands out at once
+_PIECE = 4 << 20  # bytes read from the source per query
 _PIECE_SECONDS = 60.0
 
 
 def missing_segment(output: str) -> str:
-    """The segment that pg_rewind says it lacks; ''."""
+    """Return the segment that pg_rewind reports as missing, or ''."""
     found = _MISSING_SEGMENT.search(output)
     return found[1] if found else ""
 
 
 class MissingWal:
-    """Where the member at `settings.data_dir` gets them from."""
+    """Fetches segments for the member at `settings.data_dir`."""
 
     def __init__(self, settings: PgSettings, commands: Commands) -> None:
         self._settings, self._commands = settings, commands
@@ -87,7 +86,8 @@ class MissingWal:
         return True
 
     def options(self) -> list[str]:
-        """How pg_rewind fetches missing segments by itself: not before 13, and from 15 with any configuration file."""
+        """Return the options that let pg_rewind fetch segments itself. They exist from 13, or from 15 with a separate
+        config_dir."""
         version = parse_version(run_tool([self._settings.program("pg_rewind"), "--version"]).stdout)
         apart = os.path.realpath(self._settings.config_dir) != os.path.realpath(self._settings.data_dir)
         if version < 130000 or (apart and version < 150000):
@@ -96,7 +96,7 @@ class MissingWal:
         return ["--restore-target-wal", *config_file]
 
     def from_archive(self, segment: str, restore_command: str) -> bool:
-        """Bring a segment back from the archive into the WAL directory."""
+        """Restore a segment from the archive into the WAL directory."""
         done = run_command(restore_command, self._settings.data_dir, segment, self._commands)
         if not done.ok:
             text = f"restore_command could not fetch WAL segment {segment}: code {done.code}"
@@ -104,8 +104,11 @@ class MissingWal:
         return done.ok
 
     def from_leader(self, segment: str, leader: str, conn: Mapping[str, Any], theirs: Sequence[HistoryLine]) -> bool:
-        """Bring a segment back from the leader. A former primary removes WAL with the checkpoint of its stop, also from
-        before the timelines parted. Only there the leader's is the same."""
+        """Fetch a segment from the source, if it precedes the divergence point. Only there is the source's WAL the
+        same.
+
+        A former primary's shutdown checkpoint may remove even WAL from before that point.
+        """
         control = read_control_data(self._settings)
         size = parse_int(control.labels.get("Bytes per WAL segment", "")) or 0
         last, timeline = parse_int(control.labels.get("Latest checkpoint's TimeLineID", "")) or 0, int(segment[:8], 16)
@@ -130,8 +133,10 @@ class MissingWal:
 
 
 def shared(mine: Sequence[HistoryLine], last: int, theirs: Sequence[HistoryLine]) -> dict[int, int]:
-    """Up to where two servers have the same WAL, by timeline. `last`: my present timeline, which follows `mine`. Equal
-    numbers alone prove nothing."""
+    """Return, for each timeline, the LSN up to which two servers have the same WAL.
+
+    `last` is the local server's current timeline, which follows `mine`. Equal timeline numbers alone prove nothing.
+    """
     ends: dict[int, int] = {}
     for line, other in zip([*mine, HistoryLine(last, _ENDLESS)], theirs, strict=False):
         if line.timeline != other.timeline:

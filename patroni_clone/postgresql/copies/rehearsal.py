@@ -1,4 +1,4 @@
-"""What a rehearsal of pg_rewind does not show before it fetches the data: rights to read them, and room for them."""
+"""Checks what a dry run of pg_rewind does not show: the privilege to read the data, and the disk space for them."""
 
 from __future__ import annotations
 
@@ -16,22 +16,24 @@ _MAY_READ = f"SELECT pg_catalog.has_function_privilege('{_BLOCKS}', 'EXECUTE')"
 
 
 def planned(line: str) -> bool:
-    """Whether pg_rewind says with this line what it is going to copy: it has read the WAL and both lists of files."""
+    """Return True for the line in which pg_rewind reports what it will copy, after reading the WAL and both file
+    lists."""
     return _PLAN.search(line) is not None
 
 
 def missing_privilege(session: Connection, user: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
-    """Why the leader would not hand out blocks; '' if it would. The plan itself needs the other rights."""
+    """Return why the source would refuse to read blocks, or ''. The dry run itself tests the other privileges."""
     if session.query(_MAY_READ, timeout=limits.source_query)[0][0]:
         return ""
     return f"user {user} may not read blocks on the leader. Run there: GRANT EXECUTE ON function {_BLOCKS} TO {user}"
 
 
 def missing_space(data_dir: str, said: str, taken: int = 0) -> str:
-    """Why the data cannot fit; '' if they may. `said`: the output of the rehearsal. `taken`: bytes that something else
-    is going to fill before.
+    """Return why the data cannot fit on the disk, or '' if they may.
 
-    pg_rewind overwrites most files in place, so only the growth of the whole is certainly needed."""
+    `said` is the output of the dry run, and `taken` the number of bytes that will be used for something else first.
+    pg_rewind overwrites most files in place, so only the overall growth is certain to be needed.
+    """
     plan = _PLAN.search(said)
     free = max(0, shutil.disk_usage(data_dir).free - taken)
     if not plan or free >= int(plan[1]) * _MB:
@@ -46,7 +48,7 @@ def missing_space(data_dir: str, said: str, taken: int = 0) -> str:
 
 
 def _size(data_dir: str) -> int | None:
-    """Bytes of all files; None if some lie on another file system."""
+    """Return the total size of all files, or None if some are on another file system."""
     total, device = 0, os.stat(data_dir).st_dev
     for directory, _, files in os.walk(data_dir, followlinks=True):
         if os.stat(directory).st_dev != device:

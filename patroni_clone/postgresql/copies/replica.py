@@ -1,4 +1,4 @@
-"""Creating the data directory as a copy of another server."""
+"""Creates the data directory of a standby, with pg_basebackup or the user's replica creation methods."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ logger = logging.getLogger(__name__)
 
 BASEBACKUP = "basebackup"
 DEBIANS_COPY = "/usr/share/patroni/pg_clonecluster_patroni"
-"""A wrapper of pg_basebackup that is in Debian's package of Patroni, and in each configuration made with it."""
+"""A wrapper for pg_basebackup in Debian's Patroni package. Every configuration generated with that package uses it."""
 _TRIES = 2  # later cycles deal with a longer outage of the source
-_CLOCK_SECONDS = 0.05  # by which the time stamp of a file may lie before its making
+_CLOCK_SECONDS = 0.05  # a file's timestamp may be this much earlier than its creation
 _REFUSED = (
     *("pgdata", "format", "wal-method", "xlog-method", "gzip", "version", "dbname", "host", "port", "username"),
     "password",
@@ -49,16 +49,16 @@ _LEFTOVER = re.compile(r'directory "([^"]+)" exists but is not empty')
 
 
 class ReplicaBuilder:
-    """Makes a replica by the configured methods. Its commands end early when `commands` is cancelled."""
+    """Creates a standby with the configured methods. Cancelling `commands` stops the running method."""
 
     def __init__(
         self, settings: PgSettings, commands: Commands, publish: Callable[[Progress | None], None] = lambda _: None
     ) -> None:
-        """`publish` receives the progress of the copy."""
+        """`publish` receives the progress of the clone."""
         self._settings = settings
         self._commands = commands
         self._publish = publish
-        self._began: tuple[float, float] | None = None  # the first try, by the wall clock and the monotonic one
+        self._began: tuple[float, float] | None = None  # wall-clock and monotonic time of the first attempt
         self._refused = False
         self.relocated: list[str] = []
         """Messages about WAL and tablespaces that the new data directory has elsewhere than the previous one."""
@@ -70,20 +70,20 @@ class ReplicaBuilder:
         )
 
     def create(self, source: Upstream | None, *, basebackup_only: bool = False) -> bool:
-        """Try the methods in their order until one succeeds; none leaves anything behind when it fails.
+        """Try the methods in order until one succeeds. A failed method is logged and its files are removed.
 
-        Without `source` only those that need no leader. Why one failed is logged. A database cluster that is there, or
-        that appears meanwhile, is never replaced: who wants that removes it first.
+        Without `source`, only methods that need no leader are tried. A database cluster that exists, or appears in the
+        meantime, is never replaced; the caller must remove it first.
         """
         data_dir = self._settings.data_dir
         if reuse.is_marked(data_dir):
             self._began = time.time(), time.monotonic()
-            reuse.mark(data_dir)  # from now on its pg_control counts as made by this copy
+            reuse.mark(data_dir)  # its pg_control now counts as created by this clone
         for method in self._methods(source, basebackup_only):
             reused = os.path.exists(os.path.join(data_dir, "PG_VERSION"))
             if self._commands.cancelled or self._refused:
                 return False
-            done = self._basebackup(source) if method == BASEBACKUP else self._custom(method, source)
+            done = self._basebackup(source) if method == BASEBACKUP else self._run_custom_method(method, source)
             if done and not major_version(self._settings.data_dir):
                 logger.error(
                     "%s ended without an error, but there is no database cluster in %s (no readable PG_VERSION)",
@@ -91,11 +91,11 @@ class ReplicaBuilder:
                 )
             elif done and method != BASEBACKUP and (old := self._other_version(source)):
                 logger.error("%s has restored data of PostgreSQL %s, from before an upgrade: removed", method, old)
-                if not self._cleared():
+                if not self._clear():
                     return False
-            elif done and method != BASEBACKUP and (why := self._astray(source)):
+            elif done and method != BASEBACKUP and (why := self._backup_problem(source)):
                 logger.error("The backup that %s has restored is of no use here: %s. Make a new one", method, why)
-                if not self._cleared():
+                if not self._clear():
                     return False
             elif done:
                 self.relocated = links.restore(data_dir, reused=reused)
@@ -117,13 +117,13 @@ class ReplicaBuilder:
             methods = source.create_replica_methods
         if basebackup_only:
             methods = (BASEBACKUP,)
-        methods = tuple(BASEBACKUP if self._gone(method) else method for method in methods)
+        methods = tuple(BASEBACKUP if self._is_uninstalled(method) else method for method in methods)
         if source is not None:
             return methods
         return tuple(m for m in methods if m != BASEBACKUP and self._settings.method(m).get("no_leader"))
 
-    def _gone(self, method: str) -> bool:
-        """Whether it needs a program that went away with Debian's package of Patroni."""
+    def _is_uninstalled(self, method: str) -> bool:
+        """Return True if the method needs a program that was removed together with Debian's Patroni package."""
         gone = self._settings.method(method).get("command") == DEBIANS_COPY and not os.path.exists(DEBIANS_COPY)
         if gone:
             logger.info("%s is not installed: pg_basebackup takes its place", DEBIANS_COPY)
@@ -141,7 +141,7 @@ class ReplicaBuilder:
             )
             return False
         arguments = self._basebackup_options()
-        if reuse.is_marked(self._settings.data_dir) and not self._cleared():
+        if reuse.is_marked(self._settings.data_dir) and not self._clear():
             return False
         arguments += previous_locations(self._settings, source, arguments)
         conn = source_conn(source, self._settings.replication, dbname=self._settings.database)
@@ -152,16 +152,16 @@ class ReplicaBuilder:
         if syncing:
             argv.append("--no-sync")  # see make_durable
         if modern:
-            argv.append("--no-clean")  # it would also empty a directory for WAL that has been mounted meanwhile
+            argv.append("--no-clean")  # it would also empty a WAL directory that was mounted in the meantime
         spaces = TablespaceCopies(self._settings, source, arguments)
         for attempt in range(_TRIES):
             if attempt and not self._commands.pause(self._settings.limits.basebackup_retry):
                 break
-            if not self._discarded(spaces) or not spaces.prepare():
+            if not self._discard_attempt(spaces) or not spaces.prepare():
                 self._give_up(spaces)
                 return False
             done = self._run_inside(argv, conn, f"pg_basebackup from {source.name}")
-            on_disk = not (done.ok and syncing) or self._written(source)
+            on_disk = not (done.ok and syncing) or self._flush(source)
             if done.ok and on_disk and not self._commands.cancelled:
                 spaces.done()
                 return True
@@ -171,8 +171,8 @@ class ReplicaBuilder:
                 spaces.disown(full[1])
             if "No space left on device" in done.stderr:
                 spaces.make_room()
-            logger.error("%s", self._explained(source, done))
-        self._discarded(spaces)
+            logger.error("%s", self._explain_failure(source, done))
+        self._discard_attempt(spaces)
         self._give_up(spaces)
         return False
 
@@ -182,12 +182,12 @@ class ReplicaBuilder:
         else:
             spaces.abandon()
 
-    def _discarded(self, spaces: TablespaceCopies) -> bool:
-        if not self._foreign():
+    def _discard_attempt(self, spaces: TablespaceCopies) -> bool:
+        if not self._is_foreign():
             spaces.spare()
-        return self._cleared()
+        return self._clear()
 
-    def _written(self, source: Upstream) -> bool:
+    def _flush(self, source: Upstream) -> bool:
         try:
             make_durable(self._settings.data_dir, lambda: self._commands.cancelled)
         except OSError as error:
@@ -196,8 +196,11 @@ class ReplicaBuilder:
         return True
 
     def _run_inside(self, argv: list[str], conn: Mapping[str, Any], what: str) -> Completed:
-        """Run a program in the data directory. By its path it would come into a volume that is mounted meanwhile, and
-        would replace the data there, which may have commits that nobody else has."""
+        """Run a program with the data directory as its working directory.
+
+        Given the path instead, it would write into a volume that is mounted there in the meantime, and replace data
+        that may contain the only copy of some commits.
+        """
         path = self._settings.data_dir
         made = not os.path.isdir(path)
         try:
@@ -209,10 +212,10 @@ class ReplicaBuilder:
             done = self._run(argv, conn, what, c_locale=True, cwd=path)
             if not os.path.isdir(path) or not os.path.samestat(os.fstat(place), os.stat(path)):
                 empty_directory(f"/proc/self/fd/{place}")
-                self._began = None  # no file in the new directory is from this copy, however recent it is
+                self._began = None  # no file in the new directory is from this clone, however recent it is
                 return Completed(None, "", f"{path} has become another directory: was its volume mounted late?")
             if done.ok and made:
-                os.chmod(path, os.stat(os.path.join(path, "base")).st_mode & 0o777)  # the leader's
+                os.chmod(path, os.stat(os.path.join(path, "base")).st_mode & 0o777)  # the source's mode
             return done
         except OSError as error:
             return Completed(None, "", f"the copy in {path} cannot be used: {error}")
@@ -235,20 +238,23 @@ class ReplicaBuilder:
         return self._version("pg_basebackup") >= 150000 and argument.startswith("--compress=server")
 
     def _other_version(self, source: Upstream | None) -> str:
-        """The major version of the data, if it is not that of the programs. If the leader has it, the programs here are
-        the wrong ones, and the data are good: ''."""
+        """Return the major version of the restored data if it differs from that of the programs, or else ''.
+
+        If the source has the version of the data, the result is '' too, because then the local programs are wrong, not
+        the data.
+        """
         data, programs = major_version(self._settings.data_dir), self._version("postgres")
         same = not programs or _major(programs) == data
         return "" if same or _major(self._version_of(source)) == data else format_major(data)
 
-    def _astray(self, source: Upstream | None) -> str:
+    def _backup_problem(self, source: Upstream | None) -> str:
         if source is None or not source.conn_kwargs.get("host"):
             return ""
         conn = source_conn(source, self._settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT)
         return backup_history.why_unusable(self._settings, conn)
 
     def _version_of(self, source: Upstream | None) -> int:
-        """0 when it does not answer."""
+        """Return the source's version, or 0 if it does not answer."""
         if source is None or not source.conn_kwargs.get("host"):
             return 0
         conn = source_conn(source, self._settings.replication, replication="1", connect_timeout=CONNECT_TIMEOUT)
@@ -261,8 +267,8 @@ class ReplicaBuilder:
     def _version(self, program: str) -> int:
         return parse_version(run_tool([self._settings.program(program), "--version"]).stdout)
 
-    def _explained(self, source: Upstream, done: Completed) -> str:
-        """Why pg_basebackup failed, in the server's words, and what to do about it."""
+    def _explain_failure(self, source: Upstream, done: Completed) -> str:
+        """Return why pg_basebackup failed, with the server's message and a remedy."""
         user = self._settings.replication.username or "the operating system's account"
         text = (
             f"pg_basebackup from {source.name} with the replication credentials (user {user}) failed with code "
@@ -291,9 +297,9 @@ class ReplicaBuilder:
             text += ". Raise max_wal_senders or max_replication_slots in the dynamic configuration"
         return text
 
-    # -- methods of the user
+    # -- custom methods
 
-    def _custom(self, method: str, source: Upstream | None) -> bool:
+    def _run_custom_method(self, method: str, source: Upstream | None) -> bool:
         section = self._settings.method(method)
         keep_data = bool(section.get("keep_data"))
         conn: dict[str, Any] = {}
@@ -304,7 +310,7 @@ class ReplicaBuilder:
         except ValueError as error:
             logger.error("The command of create_replica_methods %s cannot be split into words: %s", method, error)
             return False
-        if not keep_data and not self._cleared():
+        if not keep_data and not self._clear():
             return False
         argv += self._method_arguments(section, public_conninfo(conn))
         found_files = os.path.exists(os.path.join(self._settings.data_dir, "PG_VERSION"))
@@ -315,12 +321,12 @@ class ReplicaBuilder:
                 text += " (it has keep_data, so the previous files were in the data directory)"
             logger.error("%s: %s", text, done.tail(), extra={"remark": text})
             if not keep_data:
-                self._cleared()
-            elif not self._foreign():
+                self._clear()
+            elif not self._is_foreign():
                 reuse.mark(self._settings.data_dir)
         return done.ok
 
-    # -- the data directory before and after a try
+    # -- the data directory before and after an attempt
 
     def _run(
         self,
@@ -340,8 +346,9 @@ class ReplicaBuilder:
             done = self._commands.run(argv, env=env, c_locale=c_locale, listener=reader.line, script=script, cwd=cwd)
         return replace(done, stderr=without_counts(done.stderr))
 
-    def _cleared(self) -> bool:
-        """Empty the data directory. False (logged) if it holds a database cluster that no try has made."""
+    def _clear(self) -> bool:
+        """Empty the data directory. Return False, and log why, if it holds a database cluster that no attempt has
+        created."""
         if os.path.islink(self._settings.data_dir) and not os.path.exists(self._settings.data_dir):
             self._refused = True
             logger.error(
@@ -349,7 +356,7 @@ class ReplicaBuilder:
                 *(self._settings.data_dir, os.path.realpath(self._settings.data_dir)),
             )
             return False
-        if self._foreign():
+        if self._is_foreign():
             self._refused = True
             logger.error(
                 "%s is not replaced: it holds a database cluster that this copy did not create (was its volume mounted "
@@ -369,12 +376,12 @@ class ReplicaBuilder:
         return remove_data_directory(self._settings.data_dir)
 
     def _foreign_below(self) -> str:
-        """A database cluster in a subdirectory that no copy has made, not even that of an earlier daemon; or ''."""
-        found = [place for place in unfinished.clusters_below(self._settings.data_dir) if self._foreign(place)]
+        """Return a database cluster in a subdirectory that no clone, even an earlier daemon's, has created, or ''."""
+        found = [place for place in unfinished.clusters_below(self._settings.data_dir) if self._is_foreign(place)]
         return next((place for place in found if self._began or not unfinished.copied_along(place)), "")
 
-    def _foreign(self, place: str = "") -> bool:
-        """Whether the data directory, or this other place, holds a database cluster that no try has made."""
+    def _is_foreign(self, place: str = "") -> bool:
+        """Return True if the data directory, or `place`, holds a database cluster that no attempt has created."""
         try:
             control = os.stat(os.path.join(place or self._settings.data_dir, "global", "pg_control"))
         except (FileNotFoundError, NotADirectoryError):
@@ -383,16 +390,17 @@ class ReplicaBuilder:
             return True  # unknown counts as foreign
         if self._began is None:
             return True
-        # the wall clock may be corrected meanwhile: a file of this copy has a time soon after the beginning, by the old
-        # clock, or shortly before now, by the new one
+        # The wall clock may have been stepped. A file of this clone is then dated either soon after the start, by the
+        # old clock, or shortly before now, by the new one.
         wall, monotonic = self._began
         elapsed, now = time.monotonic() - monotonic + _CLOCK_SECONDS, time.time()
         made = control.st_ctime
         return not (wall - _CLOCK_SECONDS <= made <= wall + elapsed or now - elapsed <= made <= now + _CLOCK_SECONDS)
 
     def left_something(self) -> bool:
-        """Whether a failed copy has left files (`keep_data`), which the next try goes on with: no server's data."""
-        return inspect(self._settings.data_dir)[0] is DataDir.PRESENT and not self._foreign()
+        """Return True if a failed method with `keep_data` has left files for the next attempt. They are not usable
+        data."""
+        return inspect(self._settings.data_dir)[0] is DataDir.PRESENT and not self._is_foreign()
 
     def _method_arguments(self, section: Mapping[str, Any], connstring: str) -> list[str]:
         given = {str(key): value for key, value in section.items() if key not in ("command", "no_params")}
@@ -411,7 +419,7 @@ def _kerberos(settings: PgSettings) -> dict[str, str]:
 
 
 def remove_trigger_file(settings: PgSettings) -> None:
-    """A trigger file that came along with a copy would promote the new server at once."""
+    """Remove a trigger file that came with the backup, because it would promote the new server immediately."""
     configured = (settings.recovery_conf.get(name) for name in ("promote_trigger_file", "trigger_file"))
     name = next((str(value) for value in configured if value), "promote")
     with contextlib.suppress(FileNotFoundError):

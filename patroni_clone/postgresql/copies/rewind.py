@@ -1,20 +1,20 @@
-"""Divergence of a member from its leader, and its repair by pg_rewind.
+"""Detects that a member has diverged from the primary, and repairs it with pg_rewind.
 
-A promotion ends the old timeline at a switch point. A member with WAL beyond that point on the old timeline has
-diverged: it holds records that the new leader never had. PostgreSQL cannot stream to it before those are undone.
+A promotion ends the old timeline at a switch point. A member that has WAL past that point on the old timeline has
+diverged: it has records that the new primary never had. It cannot stream until those are undone.
 
-1. `local_position` and `remote_position` collect the facts. `rules.startup.divergence` compares them and decides.
-2. `rewind` first archives the WAL files that still wait for that, because pg_rewind removes them.
-3. The leader must have completed its first checkpoint as primary. Until then its pg_control names the old timeline, and
-   pg_rewind would find nothing to do. The same holds for this server, see `_behind_its_timeline`.
-4. A rehearsal (`--dry-run`) meets most problems while the data directory is still whole. It ends when pg_rewind knows
-   what it would copy, since it would then fetch all of that. `rehearsal` checks what only the copy would show.
-5. The marker `<data_dir>.rewinding` is written, then pg_rewind copies. No server starts beside the marker: after an
-   interruption the files are a mix of two histories. The marker names the target history, since only a rewind to the
-   same history can complete the copy.
+1. `local_position` and `remote_position` collect the facts, and `rules.startup.divergence` decides.
+2. `rewind` first archives the remaining WAL files, because pg_rewind removes them.
+3. The source must have completed its first checkpoint as a primary. Until then its pg_control shows the old timeline,
+   and pg_rewind would find nothing to do. The same applies to this server; see `_behind_its_timeline`.
+4. A dry run finds most problems while the data directory is still intact. It is stopped once pg_rewind knows what it
+   would copy, because it would then fetch all of that. `rehearsal` checks what only the real run would show.
+5. The marker `<data_dir>.rewinding` is written, and pg_rewind copies. No server starts while the marker exists, because
+   after an interruption the files are a mix of two histories. The marker names the target history, because only a
+   rewind to that same history can complete the work.
 6. The marker is removed when everything is on disk.
 
-pg_rewind compares the numbers of timelines only. If it finds nothing to do, `_same_timeline` compares the histories.
+pg_rewind compares only timeline numbers. If it finds nothing to do, `_same_timeline` compares the histories.
 """
 
 from __future__ import annotations
@@ -61,19 +61,19 @@ from .missing_wal import MissingWal, missing_segment
 
 logger = logging.getLogger(__name__)
 
-_CHECKPOINT_SECONDS = 300.0  # the default of checkpoint_timeout: a leader under load writes that long
-_SIZE_SECONDS = 60.0  # the leader looks at every file of every database
+_CHECKPOINT_SECONDS = 300.0  # the default checkpoint_timeout; a busy primary may write that long
+_SIZE_SECONDS = 60.0  # the source examines every file of every database
 _SIZE = "SELECT sum(pg_catalog.pg_database_size(oid))::bigint FROM pg_catalog.pg_database"
-_CHECKSUMS_ON = 1  # other numbers: they are being turned on or off (19 and later)
+_CHECKSUMS_ON = 1  # other values mean that checksums are being enabled or disabled (19 and later)
 _TRIES = 2
-_SEGMENT_ROUNDS = 200  # pg_rewind names one missing segment a run: 3 GB of WAL
+_SEGMENT_ROUNDS = 200  # pg_rewind reports one missing segment per run; this allows 3 GB of WAL
 _REFUSED = (
     *("target-pgdata", "source-pgdata", "source-server", "write-recovery-conf", "dry-run", "restore-target-wal"),
     *("config-file", "no-ensure-shutdown", "version", "help"),
 )
 _END_OF_WAL = re.compile(r"error in WAL record at (\S+): invalid record length at ([0-9A-Fa-f]+/[0-9A-Fa-f]+): ")
 _LAST_RECORD = re.compile(r"error in WAL record at ([0-9A-Fa-f]+/[0-9A-Fa-f]+): ")
-_HEADER_BYTES = 24  # of a record; they have its checksum
+_HEADER_BYTES = 24  # the size of a record header, which contains the checksum
 _CRASHED = ("in production", "shutting down", "in crash recovery")
 _SAME_TIMELINE = "on the same timeline"
 _NOT_CONNECTED = re.compile(r"^pg_rewind: (?:error|fatal): (?:connection to server at|could not connect to) ", re.M)
@@ -83,7 +83,7 @@ _RECORD = re.compile(r"^rmgr: .*\blsn: (\S+), prev ")
 
 
 def checkpoint_end(settings: PgSettings, timeline: int, checkpoint: int) -> int:
-    """The first byte behind a checkpoint record if that is the last one of the local WAL; 0 if not, or unknown."""
+    """Return the end of a checkpoint record if it is the last record of the local WAL. Otherwise return 0."""
     program = "pg_xlogdump" if 0 < major_version(settings.data_dir) < 100000 else "pg_waldump"
     argv = [settings.program(program), "-t", str(timeline), "-s", format_lsn(checkpoint), "-n", "2"]
     done = run_tool(argv, data_dir=settings.data_dir)
@@ -96,7 +96,7 @@ def checkpoint_end(settings: PgSettings, timeline: int, checkpoint: int) -> int:
 
 
 def last_record(settings: PgSettings, timeline: int, checkpoint: int) -> int:
-    """The last record of a crashed server's WAL, by reading all from a checkpoint on; 0 if that is not there."""
+    """Return the LSN of a crashed server's last record, reading from a checkpoint on, or 0 if that WAL is missing."""
     program = "pg_xlogdump" if 0 < major_version(settings.data_dir) < 100000 else "pg_waldump"
     argv = [settings.program(program), "--stats", "-t", str(timeline), "-s", format_lsn(checkpoint)]
     found = _LAST_RECORD.search(run_tool(argv, data_dir=settings.data_dir).stderr)
@@ -113,20 +113,20 @@ class Rewinder:
         publish: Callable[[Progress | None], None] = lambda _: None,
         complaints: set[str] | None = None,
     ) -> None:
-        """`publish` receives the progress of a rewind. `complaints`: warnings that were logged already."""
+        """`publish` receives the progress of a rewind. `complaints` has the warnings that were already logged."""
         self._settings = settings
         self._commands = commands
         self._publish = publish
         self._complaints = set() if complaints is None else complaints
-        self._theirs: tuple[HistoryLine, ...] = ()  # the history of the leader
+        self._source_history: tuple[HistoryLine, ...] = ()  # the source's timeline history
 
     # -- facts
 
     def support(self, control: ControlData) -> RewindSupport:
-        """Whether pg_rewind can work on this data directory, given its pg_control."""
+        """Return whether pg_rewind can work on this data directory, given its pg_control."""
         if not self._settings.use_pg_rewind:
             return RewindSupport(False, "postgresql.use_pg_rewind is off")
-        fault = _fault(self._settings.program("pg_rewind"))
+        fault = _program_problem(self._settings.program("pg_rewind"))
         if fault:
             return fault
         if not control.labels:
@@ -141,8 +141,10 @@ class Rewinder:
     def local_position(
         self, snapshot: ServerSnapshot, control: ControlData, replication_kwargs: Mapping[str, Any]
     ) -> LocalPosition | None:
-        """Where the local WAL ends. `replication_kwargs`: a replication connection to this server, used while it runs;
-        else pg_control decides. None while it cannot be told."""
+        """Return where the local WAL ends, or None if that cannot be determined yet.
+
+        A running server is queried through `replication_kwargs`. For a stopped one, pg_control decides.
+        """
         if marked(self._settings.data_dir):
             return LocalPosition(0, 0, damaged=True)
         if snapshot.running and snapshot.in_recovery:
@@ -156,8 +158,11 @@ class Rewinder:
         return self._stopped_position(control)
 
     def _replayed_timeline(self, control: ControlData, replication_kwargs: Mapping[str, Any]) -> int:
-        """Of the running standby; when it refuses the replication login, what pg_control and the segments in pg_wal
-        agree on: it has replayed at least the one and at most the other. 0 while it cannot be told."""
+        """Return the timeline that the running standby has replayed, or 0 if that cannot be determined yet.
+
+        If it refuses the replication login, pg_control gives a lower bound and the segments in pg_wal an upper one.
+        They count only if they agree.
+        """
         try:
             timeline = identify(replication_kwargs, limits=self._settings.limits)[0]
             self._complaints.clear()
@@ -192,7 +197,8 @@ class Rewinder:
         except (KeyError, ValueError):
             return None
         if control.state in _CRASHED:
-            # to read some GB takes too long; a server of its own has also made that checkpoint
+            # If reading gigabytes of WAL times out, the checkpoint will do: a server that ran on its own has written
+            # that, too.
             last = last_record(self._settings, timeline, checkpoint) or checkpoint
             end = last + _HEADER_BYTES
             return LocalPosition(timeline, last, True, end, self._history(timeline), crashed=True)
@@ -231,7 +237,7 @@ class Rewinder:
         return lineage.same_wal(self._settings, self._sql_conn(source), local, remote)
 
     def size_of(self, source: Upstream) -> int:
-        """Bytes of its databases; 0 when it cannot be asked."""
+        """Return the total size of the source's databases in bytes, or 0 if it cannot be queried."""
         try:
             with _session(self._sql_conn(source)) as session:
                 return int(session.query(_SIZE, timeout=_SIZE_SECONDS)[0][0])
@@ -240,7 +246,8 @@ class Rewinder:
             return 0
 
     def _login(self) -> Credentials:
-        """For SQL on the leader. Before 11 the rewind role cannot have the rights it needs."""
+        """Return the login for SQL on the source. Before PostgreSQL 11, the rewind role cannot be given the
+        privileges."""
         if 0 < major_version(self._settings.data_dir) < 110000:
             return self._settings.superuser if self._settings.use_pg_rewind else self._settings.replication
         return self._settings.rewind
@@ -262,7 +269,7 @@ class Rewinder:
     def rewind(self, source: Upstream) -> RewindResult:
         """Make the stopped server's data usable for a standby of `source`. Failures are logged.
 
-        While files are being copied the data directory is marked, see `rewinding`.
+        The data directory is marked while files are being copied; see `directory.rewind_marker`.
         """
         if problem := missing_external_dirs(self._settings.data_dir):
             logger.error("No rewind yet: %s", problem)
@@ -275,14 +282,14 @@ class Rewinder:
             return RewindResult.RETRY
         data_dir = self._settings.data_dir
         if marked(data_dir) and marked_source(data_dir) != _origin(remote):
-            # a rewind to another history neither finds nor replaces the copied files
+            # A rewind to another history would neither find nor replace the files that were already copied.
             logger.error(
                 "A pg_rewind of %s has been interrupted, and %s is not on the timeline that it was being rewound to "
                 "(see %s). This member must be reinitialized",
                 *(data_dir, source.name, mark_path(data_dir)),
             )
             return RewindResult.FAILED
-        self._theirs = remote.history
+        self._source_history = remote.history
         for _ in range(_TRIES):
             result = self._copy(source, _origin(remote))
             if result is not None:
@@ -290,25 +297,25 @@ class Rewinder:
         return RewindResult.FAILED
 
     def _copy(self, source: Upstream, origin: str) -> RewindResult | None:
-        """A rehearsal, which changes nothing, then the copy under the mark. None: see `_failed`."""
+        """Do a dry run, then the real run with the marker set. None means to try again; see `_handle_failure`."""
         data_dir = self._settings.data_dir
         repeated = marked(data_dir)
         control = read_control_data(self._settings)
         state = control.state
         if repeated and state not in _CLEAN:
-            return self._done_already() if _complete(data_dir, control, origin) else self._not_repeatable()
+            return self._finish_interrupted() if _was_completed(data_dir, control, origin) else self._not_repeatable()
         if not state:
             return RewindResult.RETRY
-        allowed = self._may_read(source)
+        allowed = self._check_privilege(source)
         if allowed is not RewindResult.OK:
             return allowed
         behind = not repeated and self._behind_its_timeline(control)
         if behind and not crash_recovery(self._settings, self._commands):
             return RewindResult.RETRY
-        if state in _CLEAN:  # of others pg_rewind begins with a recovery
+        if state in _CLEAN:  # in other states, pg_rewind begins with a crash recovery
             done = self._run(source, "--dry-run")
             if not done.ok:
-                return self._failed(source, done)
+                return self._handle_failure(source, done)
             if _SAME_TIMELINE in done.stdout + done.stderr:
                 return self._same_timeline(source, repeated)
             full = rehearsal.missing_space(data_dir, done.stderr, unarchived_bytes(self._settings))
@@ -332,26 +339,29 @@ class Rewinder:
         if not done.ok:
             if not repeated and _NOT_CONNECTED.search(done.stderr):  # it connects before it changes anything
                 unmark(data_dir)
-            return self._failed(source, done)
+            return self._handle_failure(source, done)
         if _SAME_TIMELINE in done.stdout + done.stderr:
             if not repeated:
                 unmark(data_dir)
             return self._same_timeline(source, repeated)
         logger.info("pg_rewind from %s has succeeded", source.name)
-        return self._finished()
+        return self._finish()
 
     def _behind_its_timeline(self, control: ControlData) -> bool:
-        """Whether the last checkpoint is on an older timeline than the data: this server was promoted, lost its role
-        before the first checkpoint as primary, and ran as a standby since. Before 16 pg_rewind looks at the checkpoint
-        alone: it would leave the changes of the newer timeline in place. A recovery adds a checkpoint there."""
+        """Return True if the last checkpoint is on an older timeline than the data.
+
+        That happens if this server was promoted, was demoted before its first checkpoint, and has run as a standby
+        since. Before PostgreSQL 16, pg_rewind considers only the checkpoint, and would leave the newer timeline's
+        changes in place. A crash recovery adds a checkpoint on that timeline.
+        """
         if control.state != "shut down in recovery" or major_version(self._settings.data_dir) >= 160000:
             return False
         names = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
         checkpoint, newest = (parse_int(control.labels.get(name, "0")) or 0 for name in names)
         return checkpoint < newest
 
-    def _may_read(self, source: Upstream) -> RewindResult:
-        """Whether the leader would hand out blocks. A refusal is logged."""
+    def _check_privilege(self, source: Upstream) -> RewindResult:
+        """Check that the source allows the rewind role to read blocks. A refusal is logged."""
         try:
             with _session(self._sql_conn(source)) as session:
                 refused = rehearsal.missing_privilege(session, self._login().username or "", self._settings.limits)
@@ -362,9 +372,11 @@ class Rewinder:
             logger.error("No rewind: %s", refused)
         return RewindResult.FAILED if refused else RewindResult.OK
 
-    def _failed(self, source: Upstream, done: Completed) -> RewindResult | None:
-        """What a failure of pg_rewind means. None if the leader is there: a connection may have been broken, or the
-        program killed, so only a second failure condemns the data."""
+    def _handle_failure(self, source: Upstream, done: Completed) -> RewindResult | None:
+        """Log and classify a failure of pg_rewind. Return None, to try again, if the source is healthy.
+
+        A connection may have broken or the program may have been killed, so only a second failure counts as final.
+        """
         logger.error(
             "pg_rewind from %s (user %s) failed with code %s; stdout: %s; stderr: %s",
             *(source.name, self._login().username, done.code, done.stdout.strip(), done.stderr.strip()),
@@ -382,19 +394,19 @@ class Rewinder:
             healthy = False
         return None if healthy else RewindResult.RETRY
 
-    def _done_already(self) -> RewindResult:
-        """A former daemon ended between pg_rewind's last write and the removal of the mark."""
+    def _finish_interrupted(self) -> RewindResult:
+        """Finish a rewind whose daemon exited between pg_rewind's last write and the removal of the marker."""
         try:
             make_durable(self._settings.data_dir)
         except OSError as error:
             logger.error("What pg_rewind has copied cannot be written to disk: %s", error)
             return RewindResult.RETRY
         logger.info("The interrupted pg_rewind had copied everything")
-        return self._finished()
+        return self._finish()
 
-    def _finished(self) -> RewindResult:
-        """All files are the leader's; what they say about the leader itself does not hold here."""
-        self._forget_slots()
+    def _finish(self) -> RewindResult:
+        """Reset the copied state that applies only to the source, and remove the marker."""
+        self._remove_copied_slots()
         mark_copied_wal_archived(self._settings)
         unmark(self._settings.data_dir)
         return RewindResult.OK
@@ -408,7 +420,7 @@ class Rewinder:
         return RewindResult.FAILED
 
     def _same_timeline(self, source: Upstream, repeated: bool) -> RewindResult:
-        """pg_rewind saw nothing to do, but it compares only the numbers of the timelines."""
+        """Compare the histories after pg_rewind, which compares only timeline numbers, has found nothing to do."""
         if repeated:
             return self._not_repeatable()
         remote = self.remote_position(source)
@@ -425,13 +437,14 @@ class Rewinder:
         return RewindResult.FAILED
 
     def _source_ready(self, source: Upstream) -> bool:
-        """Whether the leader's pg_control shows its present timeline; before that pg_rewind would copy the old one."""
+        """Return True if the source's pg_control shows its current timeline. Until then pg_rewind would use the old
+        one."""
         if source.checkpoint_after_promote is False:
             logger.info("Waiting for checkpoint on %s before rewind", source.name)
             return False
         try:
             with _session(self._sql_conn(source)) as session:
-                return self._checkpointed(session, source)
+                return self._ensure_checkpoint(session, source)
         except QueryError as error:
             logger.warning(
                 "No rewind yet: %s could not be asked with the rewind credentials (user %s): %s",
@@ -439,7 +452,7 @@ class Rewinder:
             )
             return False
 
-    def _checkpointed(self, session: Connection, source: Upstream) -> bool:
+    def _ensure_checkpoint(self, session: Connection, source: Upstream) -> bool:
         if session.query("SELECT pg_catalog.pg_is_in_recovery()", timeout=self._settings.limits.source_query)[0][0]:
             logger.info("No rewind yet: %s is still in recovery", source.name)
             return False
@@ -464,7 +477,7 @@ class Rewinder:
         conn = self._sql_conn(source)
         wal = MissingWal(self._settings, self._commands)
         archives = wal.restore_commands()
-        # pg_rewind knows only the command in the server's files, and those of a primary have none
+        # pg_rewind uses only the restore_command in the server's files, and a primary's files have none.
         options = wal.options() if len(archives) == 1 and wal.restore_command() else []
         arguments, problems = user_options(self._settings.rewind_options, _REFUSED, "pg_rewind")
         for problem in problems:
@@ -489,7 +502,7 @@ class Rewinder:
                 if done.ok or not segment or segment in fetched:
                     break
                 archived = not options and wal.fetch(segment, archives)
-                if not archived and not wal.from_leader(segment, source.name, conn, self._theirs):
+                if not archived and not wal.from_leader(segment, source.name, conn, self._source_history):
                     break
                 fetched.add(segment)
         if done.ok and syncing:
@@ -500,13 +513,15 @@ class Rewinder:
         return replace(done, stderr=without_counts(done.stderr))
 
     def _session_options(self) -> str:
-        """For pg_rewind's sessions on the source. Compiling its query for the list of files takes the source half a
-        second of processor time, and the query itself 20 ms."""
+        """Return the options for pg_rewind's sessions on the source.
+
+        JIT compilation of the file list query takes half a second of CPU time, and the query itself only 20 ms.
+        """
         jit = " -c jit=off" if major_version(self._settings.data_dir) >= 110000 else ""
         return f"-c statement_timeout=0{jit}"
 
-    def _forget_slots(self) -> None:
-        """Before 11 pg_rewind copies the leader's slots, which are of no use here."""
+    def _remove_copied_slots(self) -> None:
+        """Remove the source's replication slots, which pg_rewind copies before PostgreSQL 11."""
         if 0 < major_version(self._settings.data_dir) < 110000:
             directory = os.path.join(self._settings.data_dir, "pg_replslot")
             for name in os.listdir(directory):
@@ -516,9 +531,12 @@ class Rewinder:
 _usable: set[str] = set()
 
 
-def _fault(program: str) -> RewindSupport | None:
-    """Why the program cannot be used; None if it can. Only a success is remembered: a failure on a busy machine (no
-    memory, a timeout) may be temporary, and a member that cannot be rewound is copied again or stays behind."""
+def _program_problem(program: str) -> RewindSupport | None:
+    """Return why the program cannot be used, or None if it can.
+
+    Only a success is cached. A failure on a busy machine may be temporary, and a member that cannot be rewound is
+    reinitialized or stays diverged.
+    """
     if program in _usable:
         return None
     done = run_tool([program, "--help"])
@@ -530,9 +548,11 @@ def _fault(program: str) -> RewindSupport | None:
     return RewindSupport(False, f"pg_rewind does not run: {done.tail() or f'exit code {done.code}'}", known)
 
 
-def _complete(data_dir: str, control: ControlData, origin: str) -> bool:
-    """Whether an interrupted pg_rewind to this history had done all its work. After the last file it writes its
-    backup_label, and then pg_control, as that of a copy of the source."""
+def _was_completed(data_dir: str, control: ControlData, origin: str) -> bool:
+    """Return True if an interrupted pg_rewind to this history had done all its work.
+
+    After the last file, pg_rewind writes its backup_label and then a pg_control like that of a base backup.
+    """
     try:
         with open(os.path.join(data_dir, "backup_label"), encoding="utf-8", errors="replace") as label:
             by_rewind = "BACKUP METHOD: pg_rewind" in label.read(4096)
@@ -543,16 +563,16 @@ def _complete(data_dir: str, control: ControlData, origin: str) -> bool:
 
 
 def _origin(remote: RemotePosition) -> str:
-    """Names the history that a server is being rewound to."""
+    """Return the string that identifies the target history in the marker."""
     before = [f"{line.timeline}:{format_lsn(line.lsn)}" for line in remote.history]
     return f"timeline {remote.timeline} after {' '.join(before) or 'none'}\n"
 
 
-# -- asking servers
+# -- querying servers
 
 
 def _session(conn: Mapping[str, Any]) -> contextlib.closing[Connection]:
-    """A connection for some statements."""
+    """Return a connection that is closed at the end of a `with` block."""
     return contextlib.closing(Connection(lambda: conn, APPLICATION))
 
 
@@ -572,8 +592,10 @@ def _address(source: Upstream, login: Credentials) -> dict[str, Any]:
 def identify(
     conn: Mapping[str, Any], *, with_history: bool = False, limits: TimeLimits = DEFAULT_LIMITS
 ) -> tuple[int, str, str, int]:
-    """Timeline, (if asked for) its history, system identifier and the end of the WAL, over the replication protocol.
-    Raises QueryError."""
+    """Return a server's timeline, history (if requested), system identifier and WAL position. Raises QueryError.
+
+    `conn` must describe a replication connection.
+    """
     with _session(conn) as session:
         row = session.query("IDENTIFY_SYSTEM", timeout=limits.source_query)[0]
         timeline, identifier, position = int(row[1]), str(row[0]), parse_lsn(str(row[2]))

@@ -1,4 +1,4 @@
-"""Where pg_basebackup puts the tablespaces and the WAL of a copy: see `filled_places` for what it leaves there."""
+"""Determines where pg_basebackup puts tablespaces and WAL. `directory.external_dirs` cleans up after a failure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _LOCATIONS = (
 
 
 def _mapping(arguments: Iterable[str]) -> dict[str, str]:
-    """Old place -> new place, as pg_basebackup reads it: a `=` in a name has a backslash before it."""
+    """Return the tablespace mappings, from old to new directory. As in pg_basebackup, a backslash escapes `=`."""
     found = {}
     for argument in arguments:
         option, _, value = argument.partition("=")
@@ -69,28 +69,35 @@ def _locations(settings: PgSettings, source: Upstream) -> list[tuple[str, int]]:
 
 
 class TablespaceCopies:
-    """The directories that a copy fills. `prepare` comes before each try; `abandon` after the last failed one, `settle`
-    if other data have appeared, or `done` after a complete copy. Errors are logged."""
+    """The external directories that a base backup fills. Errors are logged.
+
+    Call `prepare` before each attempt. At the end, call `done` after a success, `settle` if other data have appeared in
+    the data directory, and otherwise `abandon`.
+    """
 
     def __init__(self, settings: PgSettings, source: Upstream, arguments: Sequence[str]) -> None:
         self._settings = settings
         self._source = source
         self._mapping = _mapping(arguments)
         self._programs = [os.path.basename(settings.program(name)) for name in ("postgres", "pg_basebackup")]
-        self._filled = ExternalDirs(settings.data_dir, self._programs)
-        self._told = False
+        self._external = ExternalDirs(settings.data_dir, self._programs)
+        self._all_known = False
         waldir = next((a.partition("=")[2] for a in reversed(arguments) if a.startswith("--waldir=")), "")
-        self._waldir = os.path.normpath(waldir) if os.path.isabs(waldir) else ""  # pg_basebackup refuses another one
+        # pg_basebackup refuses a relative path.
+        self._waldir = os.path.normpath(waldir) if os.path.isabs(waldir) else ""
 
     def spare(self) -> None:
-        """A half copy is about to be removed, with all that it links to: it lets go of what it has not filled."""
-        self._filled.spare(complete=self._told)
+        """Before an incomplete backup is removed with all its link targets, unlink the directories that it has not
+        filled."""
+        self._external.spare(complete=self._all_known)
 
     def prepare(self) -> bool:
-        """Remove leftovers of an earlier try, and note which directories the next one will fill. False: the directory
-        for WAL has other data, and they could not be moved away."""
+        """Remove the leftovers of an earlier attempt, and record which directories the next one will fill.
+
+        Return False if the WAL directory contains other data that could not be moved away.
+        """
         try:
-            self._filled.empty()
+            self._external.empty()
             full = bool(self._waldir) and os.path.isdir(self._waldir) and bool(os.listdir(self._waldir))
             if full and (user := user_of(self._waldir, self._programs)):
                 text = "The server in %s has its WAL in %s: give this member another waldir in postgresql.basebackup"
@@ -98,13 +105,13 @@ class TablespaceCopies:
                 return False
             if self._waldir and not vacate(self._waldir):
                 return False
-            self._filled.begin(self._places())
+            self._external.begin(self._directories())
         except OSError as error:
             logger.warning("The tablespaces of an earlier copy could not be emptied: %s", error)
         return True
 
     def make_room(self) -> None:
-        """A copy has filled the disk: remove the WAL of a killed one that was put aside."""
+        """After the disk has filled up, remove the WAL of a killed base backup that was renamed earlier."""
         if self._waldir:
             try:
                 remove_renamed(f"{os.path.realpath(self._waldir)}{ASIDE}")
@@ -112,45 +119,45 @@ class TablespaceCopies:
                 logger.warning("The WAL of an earlier copy could not be removed: %s", error)
 
     def abandon(self) -> None:
-        """Other servers may use the directories from now on."""
+        """Empty the directories and release them for use by other servers."""
         try:
-            self._filled.empty()
-            self._filled.end()
+            self._external.empty()
+            self._external.end()
         except OSError as error:
             logger.warning("The tablespaces of the copy could not be emptied: %s", error)
 
     def settle(self) -> None:
-        """Other data have appeared in the data directory."""
+        """Release the directories after other data have appeared in the data directory."""
         try:
-            self._filled.settle()
+            self._external.settle()
         except OSError as error:
             logger.warning("What the copy has left in tablespaces could not be removed: %s", error)
 
     def done(self) -> None:
-        """The directories belong to a complete copy from now on."""
+        """Record that the directories now belong to a complete backup."""
         try:
-            self._filled.end()
+            self._external.end()
         except OSError as error:
             logger.warning("The note about the tablespaces of the copy could not be removed: %s", error)
 
     def disown(self, path: str) -> None:
-        """pg_basebackup has found the directory full: another one has filled it meanwhile."""
+        """Release a directory that pg_basebackup has found non-empty, because another program has filled it."""
         try:
-            self._filled.drop(path)
+            self._external.drop(path)
         except OSError as error:
             logger.warning("The note about the tablespaces of the copy could not be corrected: %s", error)
 
-    def _places(self) -> list[str]:
-        """Where pg_basebackup will put the tablespaces of the source, and its WAL."""
-        return [*self._of_tablespaces(), *([self._waldir] if self._waldir else ())]
+    def _directories(self) -> list[str]:
+        """Return the directories in which pg_basebackup will put the source's tablespaces and WAL."""
+        return [*self._tablespace_directories(), *([self._waldir] if self._waldir else ())]
 
-    def _of_tablespaces(self) -> list[str]:
+    def _tablespace_directories(self) -> list[str]:
         if not self._source.conn_kwargs.get("host"):
             return sorted(self._mapping.values())
-        self._told = False
+        self._all_known = False
         try:
             places = [location for location, _ in _locations(self._settings, self._source)]
-            self._told = True
+            self._all_known = True
         except QueryError as error:
             logger.debug("%s did not report its tablespaces: %s", self._source.name, error)
             return sorted(self._mapping.values())

@@ -1,4 +1,4 @@
-"""The user's callback scripts: started without ever blocking the loop, the newest event wins."""
+"""Runs the user's callback scripts without blocking the loop. A newer event supersedes an older one."""
 
 from __future__ import annotations
 
@@ -24,30 +24,30 @@ _TERM_SECONDS = 5.0  # for an on_reload script to clean up before it is killed
 
 
 class CallbackRunner:
-    """Runs one program at a time on a thread of its own; a new one ends the running one and replaces a waiting one."""
+    """Runs one program at a time in a separate thread. A new one kills the running one and replaces a waiting one."""
 
     def __init__(self, name: str, *, gently: bool, remarks: Remarks | None = None) -> None:
-        """`gently`: the running program gets TERM and some seconds before it is killed."""
+        """With `gently`, the running program receives SIGTERM and has a few seconds before it is killed."""
         self._gently = gently
         self._name = name
         self._remarks = remarks or Remarks()
         self._changed = threading.Condition()
         self._next: list[str] | None = None
         self._child: subprocess.Popen[bytes] | None = None
-        self._busy = False  # a program is being started, or runs
+        self._busy = False  # a program is starting or running
         self._thread: Thread | None = None
 
     def run(self, argv: list[str]) -> None:
         with self._changed:
             self._next = argv
             if self._child:
-                self._end(self._child)
+                self._terminate(self._child)
             if self._thread is None:
-                self._begin_thread(argv)
+                self._start_thread(argv)
             self._changed.notify_all()
 
-    def _begin_thread(self, argv: list[str]) -> None:
-        """What has happened to the server has happened, whether a script can be told of it or not."""
+    def _start_thread(self, argv: list[str]) -> None:
+        """Start the thread. A failure is only logged, because it must not fail the action that caused the event."""
         try:
             self._thread = start_thread(self._name, self._work)
         except RuntimeError as error:
@@ -55,11 +55,11 @@ class CallbackRunner:
             logger.error("Callback %s cannot be run: %s", shlex.join(argv), error)
 
     def finish(self, seconds: float) -> bool:
-        """Wait for the end of what runs."""
+        """Wait until no program is running or waiting. Return False after `seconds`."""
         with self._changed:
             return self._changed.wait_for(lambda: self._next is None and not self._busy, seconds)
 
-    def _end(self, child: subprocess.Popen[bytes]) -> None:
+    def _terminate(self, child: subprocess.Popen[bytes]) -> None:
         try:
             process = psutil.Process(child.pid)
             if self._gently:
@@ -68,7 +68,7 @@ class CallbackRunner:
             else:
                 self._kill(process)
         except psutil.Error:
-            return  # it has just ended by itself
+            return  # it has just exited by itself
 
     def _kill_later(self, process: psutil.Process) -> None:
         time.sleep(_TERM_SECONDS)
@@ -85,12 +85,12 @@ class CallbackRunner:
                 while self._next is None:
                     self._changed.wait()
                 argv, self._next, self._busy = self._next, None, True
-            child = self._start(argv)  # nobody else waits for that: the script may lie on a disk that hangs
+            child = self._start(argv)  # outside the lock, because the script's disk may hang
             with self._changed:
                 self._child = child
                 if child and self._next is not None:
-                    self._end(child)
-            code = child.wait() if child else 0  # one that cannot be killed, like a child of sudo, is waited for
+                    self._terminate(child)
+            code = child.wait() if child else 0  # this also waits for an unkillable one, such as a child of sudo
             with self._changed:
                 if self._next is None:
                     failure = f"ended with exit code {code}" if code else "" if child else "could not be run"
@@ -112,17 +112,17 @@ class CallbackRunner:
 
 
 class Callbacks:
-    """Fires the configured scripts: `<command> <action> <role> <scope>`."""
+    """Runs the configured scripts as `<command> <action> <role> <scope>`."""
 
     def __init__(self, configured: Callable[[], Mapping[str, str]], scope: str, remarks: Remarks | None = None) -> None:
         self._configured = configured
         self._scope = scope
-        self._lane = CallbackRunner("callbacks", gently=False, remarks=remarks)
-        self._reload_lane = CallbackRunner("callback-on-reload", gently=True, remarks=remarks)
+        self._runner = CallbackRunner("callbacks", gently=False, remarks=remarks)
+        self._reload_runner = CallbackRunner("callback-on-reload", gently=True, remarks=remarks)
         self.fired = False
 
     def fire(self, action: Action, role: Role) -> None:
-        """Sets `fired`, even if no script is configured for the event."""
+        """Run the script for an event. Any event but on_reload sets `fired`, even if it has no script."""
         if action != "on_reload":
             self.fired = True
         command = self._configured().get(action)
@@ -134,10 +134,13 @@ class Callbacks:
         except ValueError as error:
             logger.error("postgresql.callbacks.%s is not a valid shell command (%s): %s", action, error, command)
             return
-        (self._reload_lane if action == "on_reload" else self._lane).run(argv)
+        (self._reload_runner if action == "on_reload" else self._runner).run(argv)
 
     def finish(self, seconds: float) -> None:
-        """The daemon ends: wait for the script that is told of its server's stop. In a container it would end with the
-        daemon, and keep a virtual address; elsewhere it would run beside those of the next daemon."""
-        if not self._lane.finish(seconds):
+        """Before the daemon exits, wait for the script that reports the server's stop.
+
+        In a container the script would otherwise die with the daemon, and fail to release a virtual IP address.
+        Elsewhere it would run concurrently with the next daemon's scripts.
+        """
+        if not self._runner.finish(seconds):
             logger.warning("A callback still runs after %g seconds. The daemon ends without waiting for it", seconds)

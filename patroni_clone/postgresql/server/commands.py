@@ -1,4 +1,4 @@
-"""Child programs of a long action: run, captured, and ended together with their descendants on request."""
+"""Runs the child programs of a long action, captures their output, and terminates them on request."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from msgspec import Struct
 
 logger = logging.getLogger(__name__)
 
-TERM_SECONDS = 10.0  # pg_basebackup removes a half-made copy after SIGTERM
-_LISTEN_SECONDS = 0.5  # delay of the displayed progress
-_ENOUGH_SECONDS = 0.1  # until a program that has said enough is ended
-_COLLECT_SECONDS = 1.0  # a killed program mostly ends at once
+TERM_SECONDS = 10.0  # pg_basebackup removes an incomplete backup after SIGTERM
+_LISTEN_SECONDS = 0.5  # the maximum delay of the displayed progress
+_ENOUGH_SECONDS = 0.1  # the maximum delay before a program is terminated because of `enough`
+_COLLECT_SECONDS = 1.0  # a killed program usually exits immediately
 _SECRET_PREFIXES = ("PATRONI_", "KUBERNETES_")
 _MISLEADING = ("PGHOSTADDR", "PGSERVICE", "PGSERVICEFILE", "PGOPTIONS", "PGTARGETSESSIONATTRS")
 SCRIPTS: dict[str, str] = {}
-"""Variables that the daemon was started with and does not use itself, as they would lead its own connections elsewhere:
-users' scripts and the server's commands see them. Without secrets."""
+"""Variables that the daemon has removed from its own environment, because they would redirect its connections. The
+user's scripts and the server's commands still receive them. They contain no secrets."""
 
 
 class Completed(Struct, frozen=True):
-    """How a program ended: exit code (negative: the signal; None: it could not be run or was cancelled)."""
+    """The result of a program. `code` is negative for a signal, and None if it did not run or was cancelled."""
 
     code: int | None
     stdout: str = ""
@@ -39,7 +39,7 @@ class Completed(Struct, frozen=True):
         return self.code == 0
 
     def tail(self, lines: int = 5) -> str:
-        """The last lines it said, for a log message."""
+        """Return the last lines of the output, for a log message."""
         said = [line for line in (self.stderr or self.stdout).strip().splitlines() if line.strip()]
         return " | ".join(said[-lines:])
 
@@ -47,10 +47,10 @@ class Completed(Struct, frozen=True):
 def child_environment(
     extra: Mapping[str, str] | None = None, *, c_locale: bool = False, for_server: bool = False, script: bool = False
 ) -> dict[str, str]:
-    """Our environment for a child program.
+    """Return the daemon's environment, adjusted for a child program.
 
-    `for_server`: without the secrets it may hold, which users of the server could read. `script`: the program is the
-    user's, and sees `SCRIPTS`, too.
+    `for_server` removes possible secrets, because database users could read them. `script` marks a program of the user,
+    which also receives `SCRIPTS`.
     """
     env = {key: value for key, value in os.environ.items() if key != "NOTIFY_SOCKET"}
     if for_server:
@@ -59,9 +59,9 @@ def child_environment(
             env["MALLOC_ARENA_MAX"] = env.pop("PG_MALLOC_ARENA_MAX")
     if script:
         env.update(SCRIPTS)
-    if for_server:  # its walreceiver connects by libpq, too
+    if for_server:  # its walreceiver uses libpq, too
         env.update({name: value for name, value in SCRIPTS.items() if name not in _MISLEADING})
-        # a promotion waits for the walreceiver, and that for the name servers, which may be lost with the leader
+        # A promotion waits for the walreceiver, which may wait for name servers that failed together with the primary.
         env.setdefault("RES_OPTIONS", "timeout:1 attempts:2")
     if c_locale:
         env.update(LANG="C", LC_ALL="C")
@@ -70,7 +70,7 @@ def child_environment(
 
 
 def missing_program(program: str, *, script: bool = False) -> str:
-    """The sentence for a program that is not there. `script`: it is the user's, not one of PostgreSQL."""
+    """Return the error message for a missing program. `script` marks a program of the user, not of PostgreSQL."""
     where = "the search path PATH" if os.sep not in program else os.path.dirname(program)
     remedy = (
         "Correct the command in the configuration, or make the file executable"
@@ -81,9 +81,9 @@ def missing_program(program: str, *, script: bool = False) -> str:
 
 
 def user_options(options: Any, refused: Iterable[str], tool: str) -> tuple[list[str], list[str]]:
-    """Command line arguments from an option list or mapping of the configuration, and a sentence for each one refused.
+    """Convert configured options to command-line arguments. Also return a message for each refused option.
 
-    A list holds strings (`--x`) and one-pair mappings (`--k=v`); of a mapping, empty values are skipped.
+    A list contains strings (`--x`) and mappings with one pair (`--k=v`). In a mapping, empty values are skipped.
     """
     forbidden = frozenset(refused)
     arguments: list[str] = []
@@ -117,8 +117,10 @@ def user_options(options: Any, refused: Iterable[str], tool: str) -> tuple[list[
 
 
 def kill_tree(process: psutil.Process) -> list[psutil.Process]:
-    """SIGKILL a process and all its descendants, and return them. The process is stopped first, so that it cannot
-    create new ones. Does not wait for their end."""
+    """Send SIGKILL to a process and all its descendants, and return the descendants without waiting for them.
+
+    The process is suspended first, so that it cannot start new children.
+    """
     try:
         process.suspend()
         family = process.children(recursive=True)
@@ -129,7 +131,7 @@ def kill_tree(process: psutil.Process) -> list[psutil.Process]:
 
 
 def kill_all(processes: Iterable[psutil.Process]) -> None:
-    """SIGKILL each one that is still there."""
+    """Send SIGKILL to each process that still exists."""
     for process in processes:
         try:
             process.kill()
@@ -142,8 +144,11 @@ def kill_all(processes: Iterable[psutil.Process]) -> None:
 def run_short(
     argv: Sequence[str], env: Mapping[str, str], timeout: float, *, inherit: bool = False
 ) -> subprocess.CompletedProcess[str]:
-    """`subprocess.run` with the output captured. It returns in time even if the program waits for a disk that hangs,
-    and so survives SIGKILL. `inherit`: the program has our standard input and standard error."""
+    """Like `subprocess.run` with captured output, but return in time even if a hanging disk makes the program survive
+    SIGKILL.
+
+    With `inherit`, the program uses the daemon's standard input and standard error.
+    """
     child = subprocess.Popen(
         argv,
         env=dict(env),
@@ -160,13 +165,13 @@ def run_short(
         for pipe in filter(None, (child.stdout, child.stderr)):
             pipe.close()
         with contextlib.suppress(subprocess.TimeoutExpired):
-            child.wait(_COLLECT_SECONDS)  # else the next start of a program collects it
+            child.wait(_COLLECT_SECONDS)  # otherwise the next Popen reaps it
         raise
     return subprocess.CompletedProcess(argv, child.returncode, out, err or "")
 
 
-def _memory() -> IO[bytes]:
-    """A file that needs no disk: a promotion or a rewind must not fail because /tmp is full."""
+def _memory_file() -> IO[bytes]:
+    """Return an in-memory file, because a promotion or a rewind must not fail when /tmp is full."""
     return os.fdopen(os.memfd_create("output"), "w+b")
 
 
@@ -175,7 +180,7 @@ def _content(stream: IO[bytes]) -> str:
     return stream.read().decode(errors="replace")
 
 
-class _Listening:
+class _OutputReader:
     """Reads the lines that a running program writes to a file."""
 
     def __init__(
@@ -185,10 +190,11 @@ class _Listening:
         self._offset, self._rest = 0, b""
         self._enough = False
         self.satisfied = False
-        """The program still ran when it had said enough."""
+        """True if the program was still running when `enough` accepted a line."""
 
     def until_end(self, child: subprocess.Popen[bytes], timeout: float | None) -> None:
-        """Returns when the program has ended or has said enough. Raises TimeoutExpired like `Popen.wait`."""
+        """Return when the program has exited or `enough` has accepted a line. Raises TimeoutExpired like
+        `Popen.wait`."""
         end = None if timeout is None else time.monotonic() + timeout
         often = _ENOUGH_SECONDS if self._is_enough else _LISTEN_SECONDS
         while True:
@@ -215,9 +221,9 @@ class _Listening:
 
 
 class Commands:
-    """Runs the child programs of one long action after the other; `cancel` ends the present one.
+    """Runs the child programs of a long action, one at a time.
 
-    Thread-safe: one thread runs, any other may cancel. After `cancel` nothing more is run until `reset`.
+    One thread calls `run`, and any other may call `cancel`. After `cancel`, nothing is run until `reset`.
     """
 
     def __init__(self) -> None:
@@ -235,7 +241,7 @@ class Commands:
             self._cancel.clear()
 
     def pause(self, seconds: float) -> bool:
-        """Wait between two tries; false, at once, when the action is cancelled."""
+        """Wait between two attempts. Return False immediately if the action is cancelled."""
         return not self._cancel.wait(seconds)
 
     def run(
@@ -251,17 +257,18 @@ class Commands:
         script: bool = False,
         enough: Callable[[str], bool] | None = None,
     ) -> Completed:
-        """Run a program to its end and return its output.
+        """Run a program until it exits, and return its output. If it cannot be run, the code is None and stderr says
+        why.
 
-        `env` is added to our environment; `cwd` is the directory to run in, if not ours. Without `timeout` (seconds)
-        only `cancel` bounds it. `script`: the program is the user's, see `child_environment`. `listener`
-        is given the lines of standard error, at most half a second late. `enough`: tells of such a line whether the
-        program has done its work with it; it is then ended, and counts as successful. A program that cannot be run
-        gives code None and the reason as stderr.
+        * `env` is added to the daemon's environment, and `cwd` replaces its working directory.
+        * Without `timeout` (seconds), only `cancel` limits the run time.
+        * `script` marks a program of the user; see `child_environment`.
+        * `listener` receives each line of standard error within half a second.
+        * `enough` receives these lines, too. Once it returns True, the program is terminated and counts as successful.
         """
         program = argv if isinstance(argv, str) else argv[0]
-        # files, not pipes: a background process that a script leaves would keep pipes open
-        with _memory() as out, _memory() as err:
+        # The output goes to files, because a background process that a script leaves behind would keep pipes open.
+        with _memory_file() as out, _memory_file() as err:
             with self._lock:
                 if self._cancel.is_set():
                     return Completed(None, "", f"{program} was not run: the action has been cancelled")
@@ -280,25 +287,25 @@ class Commands:
                     return Completed(None, "", missing_program(program, script=script))
                 except (OSError, ValueError) as error:
                     return Completed(None, "", f"{program} cannot be run: {error}")
-            heard = _Listening(err, listener or (lambda _: None), enough) if listener or enough else None
+            heard = _OutputReader(err, listener or (lambda _: None), enough) if listener or enough else None
             problem = self._await(child, timeout, heard)
             said = _content(err)
             if problem:
                 return Completed(None, _content(out), f"{said}\n{program} {problem}")
             return Completed(0 if heard and heard.satisfied else child.returncode, _content(out), said)
 
-    def _await(self, child: subprocess.Popen[bytes], timeout: float | None, listening: _Listening | None) -> str:
-        """Why it did not come to its own end; '' if it did."""
+    def _await(self, child: subprocess.Popen[bytes], timeout: float | None, listening: _OutputReader | None) -> str:
+        """Wait for the child. Return why it was terminated, or '' if it exited by itself."""
         try:
             if listening:
                 listening.until_end(child, timeout)
                 if child.returncode is None:
-                    self._end(child)
+                    self._terminate(child)
                     child.wait()
             else:
                 child.wait(timeout)
         except subprocess.TimeoutExpired:
-            self._end(child)
+            self._terminate(child)
             child.wait()
             return f"took longer than {timeout:g} seconds and was ended"
         finally:
@@ -307,15 +314,16 @@ class Commands:
         return "was cancelled" if self._cancel.is_set() else ""
 
     def cancel(self) -> None:
-        """End the running program (TERM, up to 10 s, then KILL with all descendants) and refuse further ones."""
+        """Refuse further programs, and stop the running one: SIGTERM, then SIGKILL with all descendants after 10
+        seconds."""
         with self._lock:
             self._cancel.set()
             child = self._child
         if child:
-            self._end(child)
+            self._terminate(child)
 
     @staticmethod
-    def _end(child: subprocess.Popen[bytes]) -> None:
+    def _terminate(child: subprocess.Popen[bytes]) -> None:
         try:
             process = psutil.Process(child.pid)
             family = process.children(recursive=True)

@@ -1,6 +1,6 @@
-"""Connections to the server on which nothing can block longer than its deadline.
+"""Database connections on which no operation blocks beyond its deadline.
 
-libpq is used asynchronously and waited for with poll(), so that a frozen server or a dead network costs a known time.
+libpq runs asynchronously and is awaited with poll(), so a frozen server or a dead network costs a bounded time.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ...domain.timing import Deadline, milliseconds
 from ...system.addresses import Names, UnknownAddress
 from .settings import PLAIN, UNTRACKED
 
-# For roles without superuser. The search path hides functions that others have planted in schema public.
+# For roles that are not superusers. The search path hides functions that other users have created in schema public.
 LONG_ROLE_OPTIONS = f"-c statement_timeout=0 -c search_path=pg_catalog {PLAIN}"
 LONG_SESSION_OPTIONS = f"{LONG_ROLE_OPTIONS} {UNTRACKED}"
 
@@ -34,25 +34,25 @@ _SINCE = {
 }
 
 
-def _moment(text: str | bytes | None, cursor: Any) -> Any:
-    """A timestamp with time zone. PostgreSQL takes each number for a zone, Python none of a day or more: those stay
-    texts."""
+def _parse_timestamp(text: str | bytes | None, cursor: Any) -> Any:
+    """Parse a timestamptz. It stays a string if its offset is a day or more, which PostgreSQL allows but Python does
+    not."""
     try:
         return extensions.PYDATETIMETZ(text, cursor)
     except ValueError:
         return text
 
 
-_MOMENT = extensions.new_type((1184,), "moment", _moment)
+_TIMESTAMP = extensions.new_type((1184,), "moment", _parse_timestamp)
 
 
 def known_keywords(major: int, conn: Mapping[str, Any]) -> dict[str, Any]:
-    """The keywords that a server of this version (its libpq) knows."""
+    """Return the connection parameters that libpq of this version knows."""
     return {key: value for key, value in conn.items() if major >= _SINCE.get(key, 0)}
 
 
 class QueryError(Exception):
-    """The server refused a statement. `sqlstate` as in the manual's appendix A, '' when there was none."""
+    """The server refused a statement. `sqlstate` is the error code, or '' if there was none."""
 
     def __init__(self, message: str, sqlstate: str = "") -> None:
         super().__init__(message)
@@ -60,21 +60,22 @@ class QueryError(Exception):
 
 
 class Unreachable(QueryError):
-    """There was no connection, or it broke, or no answer came in time."""
+    """The connection could not be opened, broke, or gave no answer in time."""
 
 
-def _sentence(error: psycopg2.Error) -> str:
-    """Without statement and context, which may hold secrets."""
+def _error_message(error: psycopg2.Error) -> str:
+    """Return the error message without statement and context, which may contain secrets."""
     return " ".join((error.diag.message_primary or str(error)).split())
 
 
-_USELESS = ("08", "57P", "26", "0A")  # SQLSTATEs after which a session is replaced, also if it has lost its statements
+# After these SQLSTATEs the session is replaced. They include the loss of its prepared statements.
+_FATAL_STATES = ("08", "57P", "26", "0A")
 
 
 class Connection:
-    """One lasting session, opened when needed, for any thread (one at a time).
+    """One persistent session that is opened on demand. Any thread may use it, one at a time.
 
-    `conn_kwargs` is asked for the libpq parameters at every connect, so that changed credentials take effect.
+    `conn_kwargs` is called for each new connection, so that changed credentials take effect.
     """
 
     def __init__(self, conn_kwargs: Callable[[], Mapping[str, Any]], application_name: str) -> None:
@@ -83,7 +84,7 @@ class Connection:
         self._lock = threading.Lock()
         self._session: Any = None
         self._timed_out = False
-        self._prepared: dict[str, str] = {}  # statements that the session has planned already, and their names
+        self._prepared: dict[str, str] = {}  # the session's prepared statements, and their names
 
     def query(
         self,
@@ -94,11 +95,11 @@ class Connection:
         often: bool = False,
         connect: bool = True,
     ) -> list[tuple[Any, ...]]:
-        """The rows of a statement (autocommit), within `timeout` seconds (None: no limit) including connecting.
+        """Run a statement in autocommit mode, and return its rows. Raises Unreachable or QueryError.
 
-        Without `parameters` a `%` has no meaning. `often`: a statement without parameters that is asked again and
-        again, so the server plans it once for the whole session. `connect`: open a session if there is none. Raises
-        Unreachable or QueryError.
+        `timeout` includes connecting; None means no limit. Without `parameters`, a `%` has no special meaning. `often`
+        prepares a frequent statement without parameters once per session. With `connect=False`, no new session is
+        opened.
         """
         deadline = None if timeout is None else Deadline(timeout)
         if not self._lock.acquire(timeout=-1 if timeout is None else timeout):
@@ -108,15 +109,15 @@ class Connection:
                 raise Unreachable("there is no session")
             self._connect(deadline)
             if often:
-                sql = self._plan(sql, deadline)
+                sql = self._prepare(sql, deadline)
             return self._run(sql, parameters, deadline)
         except psycopg2.Error as error:
             state = error.pgcode or ""
-            if not state or state.startswith(_USELESS) or self._session is None or self._session.closed:
+            if not state or state.startswith(_FATAL_STATES) or self._session is None or self._session.closed:
                 self._drop()
-                raise Unreachable(_sentence(error), state) from None
-            raise QueryError(_sentence(error), state) from None
-        except UnicodeError as error:  # a database of encoding SQL_ASCII takes any bytes
+                raise Unreachable(_error_message(error), state) from None
+            raise QueryError(_error_message(error), state) from None
+        except UnicodeError as error:  # a database with encoding SQL_ASCII accepts any bytes
             raise QueryError(f"the answer is no text in UTF-8: {error}") from None
         except Unreachable:
             self._drop(timed_out=True)
@@ -130,15 +131,15 @@ class Connection:
         kwargs = {"fallback_application_name": self._application_name, **self._conn_kwargs()}
         kwargs |= {"application_name": self._application_name, "client_encoding": "UTF8"}
         if deadline is not None:
-            kwargs.update(_addressed(kwargs, deadline))
+            kwargs.update(_resolve_hosts(kwargs, deadline))
         self._prepared = {}
-        known = known_keywords(extensions.libpq_version(), kwargs)  # the wheels of psycopg2 carry a libpq of their own
+        known = known_keywords(extensions.libpq_version(), kwargs)  # psycopg2's wheels bundle their own libpq
         self._session = psycopg2.connect(**known, async_=True)
-        extensions.register_type(_MOMENT, self._session)
+        extensions.register_type(_TIMESTAMP, self._session)
         _await(self._session, deadline)
 
-    def _plan(self, sql: str, deadline: Deadline | None) -> str:
-        """What to execute in place of the statement."""
+    def _prepare(self, sql: str, deadline: Deadline | None) -> str:
+        """Prepare the statement if necessary, and return the EXECUTE command for it."""
         name = self._prepared.get(sql)
         if name is None:
             name = f"often_{len(self._prepared)}"
@@ -154,19 +155,19 @@ class Connection:
 
     @property
     def server_version(self) -> int:
-        """Of the open session; 0 when there is none."""
+        """The server version of the open session, or 0 if there is none."""
         session = self._session
         return 0 if session is None or session.closed else int(session.server_version)
 
     @property
     def backend_pid(self) -> int:
-        """The server's process of the open session; 0 when there is none."""
+        """The backend's pid for the open session, or 0 if there is none."""
         session = self._session
         return 0 if session is None or session.closed else int(session.get_backend_pid())
 
     @property
     def descriptor(self) -> int | None:
-        """The socket of the session, also while it is being opened; None when there is none."""
+        """The socket of the session, even while it is connecting, or None if there is none."""
         session = self._session
         try:
             return None if session is None or session.closed else int(session.fileno())
@@ -174,8 +175,8 @@ class Connection:
             return None
 
     def is_lost(self) -> bool:
-        """Return True if the session has been closed, except after a timeout: a slow server still runs. Never
-        blocks."""
+        """Return True if the session is closed, without blocking. A timeout does not count, because a slow server still
+        runs."""
         descriptor = self.descriptor
         if descriptor is None:
             return not self._timed_out
@@ -184,7 +185,7 @@ class Connection:
         return bool(poller.poll(0))
 
     def close(self) -> None:
-        """Forget the session; the next query opens a new one. Waits for a running query."""
+        """Close the session after any running query. The next query opens a new one."""
         with self._lock:
             self._drop()
 
@@ -196,8 +197,8 @@ class Connection:
                 session.close()
 
 
-def _addressed(kwargs: Mapping[str, Any], deadline: Deadline) -> dict[str, str]:
-    """The addresses of the host names: libpq itself would wait for the resolver as long as that likes. Raises
+def _resolve_hosts(kwargs: Mapping[str, Any], deadline: Deadline) -> dict[str, str]:
+    """Resolve the host names within the deadline, because libpq would wait for DNS without a timeout. Raises
     Unreachable."""
     hosts, ports = str(kwargs.get("host") or "").split(","), str(kwargs.get("port") or "").split(",")
     if kwargs.get("hostaddr") or any(not host or host.startswith(("/", "@")) for host in hosts):
@@ -227,7 +228,7 @@ def _await(session: Any, deadline: Deadline | None) -> None:
 def run_once(
     conn_kwargs: Mapping[str, Any], sql: str, parameters: Sequence[Any] | None = None, *, timeout: float | None
 ) -> list[tuple[Any, ...]]:
-    """The rows of a statement by a connection of its own. Raises Unreachable or QueryError."""
+    """Run a statement on a new connection, and return its rows. Raises Unreachable or QueryError."""
     connection = Connection(lambda: conn_kwargs, "Patroni")
     try:
         return connection.query(sql, parameters, timeout=timeout)

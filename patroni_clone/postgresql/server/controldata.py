@@ -1,4 +1,4 @@
-"""Facts from the data directory of a stopped server: PG_VERSION, pg_control, the last WAL records."""
+"""Reads facts from the data directory without a running server: PG_VERSION, pg_control and the last WAL records."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from .settings import PgSettings
 logger = logging.getLogger(__name__)
 
 _TOOL_SECONDS = 10.0  # these programs take milliseconds; a hung disk must not hold the loop for longer
-# head of ControlFileData (src/include/catalog/pg_control.h), the same in all versions: system identifier,
-# pg_control_version, catalog_version_no, state
+# The start of ControlFileData (src/include/catalog/pg_control.h) is the same in all versions: system identifier,
+# pg_control_version, catalog_version_no, state.
 _HEAD = struct.Struct("=QIIi")
 _STATES = (
     "starting up",
@@ -40,14 +40,14 @@ _WAL_RECORD = re.compile(r"^rmgr: (\S+) .*lsn: (\S+), prev (\S+), desc: (.*)$")
 
 
 class ControlHead(Struct, frozen=True):
-    """System identifier and cluster state (texts as pg_controldata prints them); empty when there is no pg_control."""
+    """The system identifier and cluster state as pg_controldata prints them. Both are empty without a pg_control."""
 
     system_identifier: str = ""
     state: str = ""
 
 
 def read_head(data_dir: str, name: str = "pg_control") -> ControlHead:
-    """The head of pg_control, read directly: cheap enough for every few milliseconds. `name`: where it has another."""
+    """Read the start of pg_control directly, which is cheap enough to poll. `name` selects a renamed file."""
     try:
         with open(os.path.join(data_dir, "global", name), "rb") as stream:
             content = stream.read(_SMALLEST_FILE)
@@ -62,7 +62,7 @@ def read_head(data_dir: str, name: str = "pg_control") -> ControlHead:
 
 
 def major_version(data_dir: str) -> int:
-    """Of the data directory as a number: 15 -> 150000, 9.6 -> 90600; 0 when it cannot be read."""
+    """Return the data directory's version, such as 150000 for 15 and 90600 for 9.6, or 0 if it cannot be read."""
     try:
         with open(os.path.join(data_dir, "PG_VERSION"), encoding="ascii") as stream:
             parts = [int(part) for part in stream.read().strip().split(".")]
@@ -74,7 +74,7 @@ def major_version(data_dir: str) -> int:
 
 
 def parse_version(text: str) -> int:
-    """`postgres (PostgreSQL) 15.6 (Debian ...)` as 150006; suffixes like `18beta1` are tolerated; 0 if unreadable."""
+    """Convert `postgres (PostgreSQL) 15.6 (Debian ...)` to 150006, or to 0 if it is invalid. `18beta1` is accepted."""
     words = text.split()
     match = re.match(r"(\d{1,9})(?:\.(\d{1,9}))?(?:\.(\d{1,9}))?", words[2]) if len(words) > 2 else None
     if not match:
@@ -88,9 +88,9 @@ def wal_dir(data_dir: str, major: int) -> str:
 
 
 def inspect(data_dir: str) -> tuple[DataDir, str]:
-    """Whether the directory holds a database cluster. If it cannot be read: the reason."""
+    """Return whether the directory is empty, has content or is unreadable, and in the last case the error."""
     try:
-        # first, as listing the directory may take minutes while the storage is overloaded
+        # Try this first, because listing the directory may take minutes on overloaded storage.
         os.stat(os.path.join(data_dir, "global", "pg_control"))
         return DataDir.PRESENT, ""
     except FileNotFoundError:
@@ -109,21 +109,21 @@ def inspect(data_dir: str) -> tuple[DataDir, str]:
 
 
 def recovery_marker(data_dir: str) -> bool:
-    """Whether the data directory asks the server to start as a standby (or in recovery)."""
+    """Return True if a file in the data directory makes the server start in recovery."""
     major = major_version(data_dir)
     names = ("recovery.conf",) if 0 < major < 120000 else ("standby.signal", "recovery.signal")
     return any(os.path.exists(os.path.join(data_dir, name)) for name in names)
 
 
 def role_of(data_dir: str) -> Role:
-    """Role of a stopped server by its data directory alone."""
+    """Return the role of a stopped server, judging by its data directory alone."""
     if not read_head(data_dir).system_identifier:
         return Role.UNINITIALIZED
     return Role.REPLICA if recovery_marker(data_dir) else Role.PRIMARY
 
 
 def run_tool(argv: list[str], *, data_dir: str | None = None, timeout: float = _TOOL_SECONDS) -> Completed:
-    """A short program that prints something (C locale, bounded); never raises for its failure."""
+    """Run a short program in the C locale with a timeout, and return its output. A failure raises no exception."""
     env = child_environment({"PGDATA": data_dir} if data_dir else None, c_locale=True)
     try:
         done = run_short(argv, env, timeout)
@@ -135,7 +135,8 @@ def run_tool(argv: list[str], *, data_dir: str | None = None, timeout: float = _
 
 
 def read_control_data(settings: PgSettings) -> ControlData:
-    """What pg_controldata prints; empty when there is no data directory or it cannot be read (then one log line)."""
+    """Run pg_controldata. The result is empty if there is no data directory, or if it is unreadable, which is
+    logged."""
     if not major_version(settings.data_dir):
         return ControlData()
     done = run_tool([settings.program("pg_controldata"), settings.data_dir])
@@ -146,7 +147,7 @@ def read_control_data(settings: PgSettings) -> ControlData:
 
 
 def parse_control_data(text: str) -> ControlData:
-    """What pg_controldata prints: `label: value` lines. Older versions put `Current` before some labels."""
+    """Parse the `label: value` lines of pg_controldata. Older versions put `Current` before some labels."""
     labels = {}
     for line in text.split("\n"):
         label, colon, value = line.partition(":")
@@ -163,8 +164,10 @@ class WalRecord(Struct, frozen=True):
 
 
 def _record_head(settings: PgSettings, control: ControlData, timeline: int, lsn: int) -> WalRecord | None:
-    """The record at a position of the local WAL, read directly as writers wait for the answer; described only if it is
-    one of `_XLOG_RECORDS`. None if it has to be dumped."""
+    """Read a record's header directly from the local WAL. Return None if pg_waldump is needed.
+
+    This avoids starting a program during a switchover. Only the types in `_XLOG_RECORDS` get a description.
+    """
     major = major_version(settings.data_dir)
     size = parse_int(control.labels.get("Bytes per WAL segment", "")) or 0
     page = parse_int(control.labels.get("WAL block size", "")) or 0
@@ -181,7 +184,7 @@ def _record_head(settings: PgSettings, control: ControlData, timeline: int, lsn:
 
 
 def record_in_page(content: bytes, lsn: int, size: int) -> WalRecord | None:
-    """The head of the record at `lsn` in its page of `size` bytes; None if the page is another one or incomplete."""
+    """Return the header of the record at `lsn` in a page of `size` bytes, or None for a wrong or incomplete page."""
     try:
         (address,) = struct.unpack_from("=Q", content, 8)
         _, _, prev, info, manager = _RECORD.unpack_from(content, lsn % size)
@@ -193,7 +196,7 @@ def record_in_page(content: bytes, lsn: int, size: int) -> WalRecord | None:
 
 
 def wal_record(settings: PgSettings, control: ControlData, timeline: int, lsn: int) -> WalRecord | None:
-    """The record at a position of the local WAL; None if it cannot be dumped."""
+    """Return the record at a position of the local WAL, or None if it cannot be read."""
     record = _record_head(settings, control, timeline, lsn)
     if record is not None:
         return record
@@ -209,7 +212,7 @@ def wal_record(settings: PgSettings, control: ControlData, timeline: int, lsn: i
 
 
 def shutdown_lsns(settings: PgSettings, control: ControlData) -> ShutdownLsns | None:
-    """Positions of a cleanly stopped primary; None for any other state of the cluster."""
+    """Return the final WAL positions of a cleanly stopped primary, or None in any other cluster state."""
     if control.state != "shut down":
         return None
     try:

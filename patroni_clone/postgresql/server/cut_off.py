@@ -1,13 +1,13 @@
-"""A record that a crash has cut off where the timeline ended, and that reaches into a later WAL segment.
+"""Repairs a standby whose timeline ends in an incomplete record that would continue in a later WAL segment.
 
-A primary that ends in the middle of a large record, as on a full WAL disk, leaves such a beginning. The next leader
-goes on from where the record begins. A standby that has the beginning asks that leader for the missing rest, in a
-segment that the leader has not reached. The leader refuses it ("requested starting point ... is ahead of the WAL flush
-position of this server") until it writes there. Then the rest does not fit, and the standby ends with a PANIC.
+A primary that crashes in the middle of a large record, for example on a full WAL disk, leaves only its beginning. The
+next primary continues from where that record starts. A standby that has the beginning requests the rest, from a segment
+that the new primary has not reached yet. The primary refuses ("requested starting point ... is ahead of the WAL flush
+position of this server") until it writes there. What it then sends does not match, and the standby PANICs.
 
-The leader went on in a copy of the segment, with only the records before. With the same copy a standby finds the end of
-its WAL where the leader went on, and asks for what follows. Nothing is removed: no file of the old timeline changes,
-and the copy has each record that the new timeline has taken over.
+The new primary continued in a copy of the segment that contains only the earlier records. Given the same copy, the
+standby finds the end of its WAL where the primary continued, and requests what follows. Nothing is removed: no file of
+the old timeline changes, and the copy has every record that the new timeline inherited.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from .timelines import local_history
 _SEGMENT = re.compile("[0-9A-F]{24}")
 _HISTORY = re.compile(r"([0-9A-F]{8})\.history")
 _PIECE = 1 << 20
-_ROOM = 2  # segments that must be free for the copy
+_FREE_SEGMENTS = 2  # segments that must be free for the copy
 
 
 class CutOff(Struct, frozen=True):
-    """Where the record begins (bytes), in a segment of the timeline that has ended. `copy` is the name of the first
-    segment of the next one."""
+    """The incomplete record starts at `lsn`, in `segment` of the ended timeline. `copy` names the next timeline's first
+    segment."""
 
     wal_dir: str
     lsn: int
@@ -41,16 +41,18 @@ class CutOff(Struct, frozen=True):
 
     @property
     def curable(self) -> bool:
-        """Whether there is room for the copy."""
+        """True if there is enough disk space for the copy."""
         try:
-            return shutil.disk_usage(self.wal_dir).free >= _ROOM * self.size
+            return shutil.disk_usage(self.wal_dir).free >= _FREE_SEGMENTS * self.size
         except OSError:
             return False
 
 
 def find(wal_dir: str, replayed: int, received: int) -> CutOff | None:
-    """Of a standby that gets nothing, has replayed up to `replayed`, and claims to have received more. None: it is not
-    cut off like that, or has the copy already."""
+    """Examine a standby that is not streaming, has replayed up to `replayed`, and reports a later `received` LSN.
+
+    Return None if it has no such incomplete record, or already has the copy.
+    """
     try:
         names = os.listdir(wal_dir)
         segments = [name for name in names if _SEGMENT.fullmatch(name)]
@@ -73,9 +75,9 @@ def find(wal_dir: str, replayed: int, received: int) -> CutOff | None:
 
 
 def repair(found: CutOff) -> None:
-    """Make the copy, unless there is one by now. Raises OSError."""
+    """Create the copy of the segment, unless it exists by now. Raises OSError."""
     source = os.path.join(found.wal_dir, found.segment)
-    descriptor, temporary = tempfile.mkstemp(prefix="xlogtemp.", dir=found.wal_dir)  # the server removes what is left
+    descriptor, temporary = tempfile.mkstemp(prefix="xlogtemp.", dir=found.wal_dir)  # the server removes leftovers
     try:
         with os.fdopen(descriptor, "wb") as copy, open(source, "rb") as stream:
             left = found.lsn % found.size
@@ -98,6 +100,6 @@ def repair(found: CutOff) -> None:
 
 
 def segment_name(timeline: int, lsn: int, size: int) -> str:
-    """File of the WAL at a position."""
+    """Return the name of the WAL segment that contains a position."""
     number, per_file = lsn // size, 0x100000000 // size
     return f"{timeline:08X}{number // per_file:08X}{number % per_file:08X}"

@@ -1,4 +1,4 @@
-"""A new data directory, safe on disk."""
+"""Flushes a new data directory to disk."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _THREADS = 8
 def make_durable(directory: str, cancelled: Callable[[], bool] = lambda: False) -> None:
     """Flush a data directory to disk, with its linked WAL directory and tablespaces. Raises OSError.
 
-    PostgreSQL's programs flush one file after the other, and for each the file system writes its journal. For files
-    that are flushed at the same time it writes the journal once, so a new cluster takes a tenth of the time.
-    `cancelled` is checked before each file; the remaining files are then not flushed.
+    PostgreSQL's programs flush one file after another, and the file system commits its journal for each. Files that are
+    flushed concurrently share a commit, so a new cluster takes a tenth of the time. `cancelled` is checked before each
+    file; once it returns True, the remaining files are not flushed.
     """
-    paths, lock, errors = _everything(directory), threading.Lock(), list[Exception]()
+    paths, lock, errors = _all_paths(directory), threading.Lock(), list[Exception]()
 
     def work() -> None:
         try:
@@ -33,7 +33,7 @@ def make_durable(directory: str, cancelled: Callable[[], bool] = lambda: False) 
                 if path is None:
                     return
                 _sync(path)
-        except Exception as error:  # nothing may be left out in silence
+        except Exception as error:  # no file may be skipped silently
             errors.append(error)
 
     threads = [start_thread(f"sync-{number}", work) for number in range(_THREADS)]
@@ -67,29 +67,32 @@ def _sync(path: str) -> None:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
-        return  # a server that starts meanwhile removes files of its own
+        return  # a server that is starting removes some of its files
     try:
         os.fsync(descriptor)
     except OSError as error:
         if error.errno not in (errno.EBADF, errno.EINVAL) or not stat.S_ISDIR(os.fstat(descriptor).st_mode):
-            raise  # some file systems know no sync of a directory, and PostgreSQL does without it there
+            raise  # some file systems cannot sync a directory, and PostgreSQL accepts that, too
     finally:
         os.close(descriptor)
 
 
-def _everything(directory: str) -> Iterator[str]:
-    for place, _, names in os.walk(directory, onerror=_failed, followlinks=True):
+def _all_paths(directory: str) -> Iterator[str]:
+    for place, _, names in os.walk(directory, onerror=_raise, followlinks=True):
         yield place
         yield from (os.path.join(place, name) for name in names)
 
 
-def _failed(error: OSError) -> NoReturn:
+def _raise(error: OSError) -> NoReturn:
     raise error
 
 
 def flush_disks(places: Iterable[str]) -> None:
-    """Flush the whole file systems of these directories. After thousands of new files that takes a moment, while one
-    file after the other takes a minute; `make_durable` then finds little to do. Raises OSError."""
+    """Flush the entire file systems of these directories. Raises OSError.
+
+    After thousands of new files this takes a moment, whereas flushing them one by one takes a minute. `make_durable`
+    then has little left to do.
+    """
     syncfs = getattr(ctypes.CDLL(None, use_errno=True), "syncfs", None)
     for place in {os.stat(place).st_dev: place for place in places}.values():
         descriptor = os.open(place, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -1,4 +1,4 @@
-"""The version of the installed programs. After an update of the packages the server runs the former one until its
+"""The version of the installed programs. After a package update, it differs from the server's until the next
 restart."""
 
 from __future__ import annotations
@@ -19,56 +19,60 @@ logger = logging.getLogger(__name__)
 SELDOM_SECONDS = 60.0
 """The maximum age of the version that the loop sees, because each check needs a new thread."""
 PATIENCE_SECONDS = 0.5
-"""How long a client waits for a new answer: other members ask for the same document before an election."""
+"""How long a REST client waits for a fresh result. It is short, because members request the same status before an
+election."""
 
 
 class InstalledVersion:
-    """The answer of `postgres --version`, asked again when the file has changed.
+    """The result of `postgres --version`, which is run again when the file has changed.
 
-    A thread of its own looks at the file: its disk may hang, and neither the loop nor the REST API may wait for that.
+    A separate thread checks the file, because its disk may hang, and neither the loop nor the REST API may wait for it.
     """
 
     def __init__(self, program: Callable[[], str], limits: TimeLimits = DEFAULT_LIMITS) -> None:
-        """`program`: the path of `postgres`, or its name if PATH is to be searched."""
+        """`program` returns the path of `postgres`, or its bare name if PATH is to be searched."""
         self._program = program
         self._limits = limits
         self._lock = threading.Lock()
-        self._looked = threading.Event()
-        self._looked.set()
+        self._checked = threading.Event()
+        self._checked.set()
         self._began = float("-inf")
-        self._asked = ""
+        self._checked_program = ""
         self._file: tuple[object, ...] = ()
         self._version = 0
 
     def recent(self) -> int:
-        """As last seen, at once; like `server_version_num`, 0 if not known."""
-        self._look(SELDOM_SECONDS)
+        """Return the last known version without waiting, in the format of `server_version_num`, or 0 if it is
+        unknown."""
+        self._refresh(SELDOM_SECONDS)
         return self._version
 
     def now(self) -> int:
-        """The same, after a new look if that is quick."""
-        self._look(self._limits.installed_version_age)
-        self._looked.wait(max(0.0, self._began + PATIENCE_SECONDS - time.monotonic()))
+        """Like `recent`, but first wait briefly for a new check."""
+        self._refresh(self._limits.installed_version_age)
+        self._checked.wait(max(0.0, self._began + PATIENCE_SECONDS - time.monotonic()))
         return self._version
 
-    def _look(self, seconds: float) -> None:
-        """Have a thread look unless one does, or did within `seconds`. What another program has answered does not
-        count: the server may have got another major version."""
+    def _refresh(self, seconds: float) -> None:
+        """Start a check, unless one is running or has begun within `seconds`.
+
+        If the program's path has changed, the previous result is discarded, because the major version may have changed.
+        """
         program = self._program()
         with self._lock:
-            if program != self._asked:
-                self._asked, self._version, self._began = program, 0, float("-inf")
-            if not self._looked.is_set() or time.monotonic() - self._began < seconds:
+            if program != self._checked_program:
+                self._checked_program, self._version, self._began = program, 0, float("-inf")
+            if not self._checked.is_set() or time.monotonic() - self._began < seconds:
                 return
-            self._looked.clear()
+            self._checked.clear()
             self._began = time.monotonic()
         try:
-            start_thread("installed version", self._ask, program)
-        except RuntimeError as error:  # no more threads
+            start_thread("installed version", self._check, program)
+        except RuntimeError as error:  # no thread is available
             logger.debug("The installed version is not looked at: %s", error)
-            self._looked.set()
+            self._checked.set()
 
-    def _ask(self, program: str) -> None:
+    def _check(self, program: str) -> None:
         try:
             path = program if os.sep in program else shutil.which(program) or program
             found = os.stat(path)
@@ -76,10 +80,10 @@ class InstalledVersion:
             if file != self._file or not self._version:
                 answer = run_tool([path, "--version"])
                 with self._lock:
-                    if program == self._asked:
+                    if program == self._checked_program:
                         self._version = parse_version(answer.stdout) if answer.ok else 0
                         self._file = file
         except OSError:
-            self._version = 0  # the packages are just being replaced, or they are gone
+            self._version = 0  # the packages are being replaced or have been removed
         finally:
-            self._looked.set()
+            self._checked.set()

@@ -1,7 +1,8 @@
-"""Programs that go on changing a data directory after the daemon that started them was killed.
+"""Stops programs that keep changing a data directory after the daemon that started them was killed.
 
-pg_basebackup, pg_rewind and the like carry a badge in their environment, which their own children inherit: who started
-them, and what they work on. The next daemon ends those whose daemon is gone before it touches the data directory.
+pg_basebackup, pg_rewind and similar programs get a marker in their environment, which their children inherit. It names
+the daemon and the data directory. Before the next daemon touches that directory, it stops the marked programs whose
+daemon no longer exists.
 """
 
 from __future__ import annotations
@@ -19,19 +20,19 @@ from .time_limits import DEFAULT_LIMITS, TimeLimits
 logger = logging.getLogger(__name__)
 
 VARIABLE = "PATRONI_WORKS_ON"
-_KILL_SECONDS = 5.0  # a killed process ends at once, unless it waits for a disk
+_KILL_SECONDS = 5.0  # a killed process exits immediately, unless it waits for a disk
 
 
 class Worker(Struct, frozen=True):
-    """A program with a badge. `daemon` identifies who started it: pid and start time (in ticks)."""
+    """A marked program. `daemon` has the pid and start time (in ticks) of the daemon that started it."""
 
     pid: int
     daemon: tuple[int, int]
     name: str
 
 
-def _started(pid: int) -> int:
-    """Start time of a process in ticks since boot, which never changes; 0 if it has ended (or is a zombie)."""
+def _start_ticks(pid: int) -> int:
+    """Return a process's start time in ticks since boot, or 0 if it has exited or is a zombie."""
     try:
         with open(f"/proc/{pid}/stat", encoding="ascii", errors="replace") as stream:
             fields = stream.read().rpartition(")")[2].split()
@@ -41,14 +42,15 @@ def _started(pid: int) -> int:
 
 
 def marker_environment(data_dir: str) -> dict[str, str]:
-    """Environment for a program that is to change this data directory."""
-    return {VARIABLE: f"{os.getpid()} {_started(os.getpid())} {os.path.realpath(data_dir)}"}
+    """Return the environment variables for a program that will change this data directory."""
+    return {VARIABLE: f"{os.getpid()} {_start_ticks(os.getpid())} {os.path.realpath(data_dir)}"}
 
 
 def _worker(pid: int, data_dir: str) -> Worker | None:
     try:
         with open(f"/proc/{pid}/environ", "rb") as stream:
-            # searched as a whole: a server's processes put their titles there, and thousands of zeros behind
+            # Search the whole buffer, because server processes overwrite it with their title and thousands of zero
+            # bytes.
             _, found, rest = (b"\0" + stream.read()).partition(f"\0{VARIABLE}=".encode())
         if not found:
             return None
@@ -57,12 +59,14 @@ def _worker(pid: int, data_dir: str) -> Worker | None:
             name = stream.read().strip()
         return Worker(pid, (int(owner), int(since)), name) if place == data_dir else None
     except (OSError, ValueError):
-        return None  # it has ended, or belongs to another account
+        return None  # it has exited, or belongs to another OS user
 
 
 def workers(data_dir: str) -> list[Worker]:
-    """Programs that work on the data directory, no matter who started them. A server that the user's script has started
-    does not count: the daemon adopts it."""
+    """Return the marked programs that work on the data directory, whichever daemon started them.
+
+    A server that the user's script has started is not included, because the daemon adopts it.
+    """
     place = os.path.realpath(data_dir)
     pid_file = read_pid_file(data_dir)
     server = pid_file.pid if pid_file else 0
@@ -79,10 +83,10 @@ def _parent(pid: int) -> int:
 
 
 def stop_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
-    """End what earlier daemons have left at work; why the data directory still is not ours alone, '' when it is."""
+    """Stop the programs that earlier daemons have left. Return why the data directory is still in use, or ''."""
     found = workers(data_dir)
-    mine = (os.getpid(), _started(os.getpid()))
-    foreign = next((w for w in found if w.daemon != mine and _started(w.daemon[0]) == w.daemon[1]), None)
+    mine = (os.getpid(), _start_ticks(os.getpid()))
+    foreign = next((w for w in found if w.daemon != mine and _start_ticks(w.daemon[0]) == w.daemon[1]), None)
     if foreign:
         return (
             f"{foreign.name} (pid {foreign.pid}) of another daemon (pid {foreign.daemon[0]}) is working on {data_dir}: "
@@ -97,17 +101,17 @@ def stop_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
             *(orphan.name, orphan.pid, data_dir, orphan.daemon[0]),
         )
     for number, seconds in ((signal.SIGTERM, limits.orphan_exit), (signal.SIGKILL, _KILL_SECONDS)):
-        for held in [_held(orphan, data_dir) for orphan in orphans]:
+        for held in [_open_process(orphan, data_dir) for orphan in orphans]:
             if held:
                 with contextlib.suppress(ProcessLookupError, PermissionError):
                     held.signal(number)
-        orphans = [o for o in orphans if (held := _held(o, data_dir)) and not held.wait(seconds)]
+        orphans = [o for o in orphans if (held := _open_process(o, data_dir)) and not held.wait(seconds)]
     orphans = [w for w in workers(data_dir) if w.daemon != mine]
     return "".join(f"{w.name} (pid {w.pid}), left by an earlier daemon, cannot be ended; " for w in orphans[:3])
 
 
-def _held(worker: Worker, data_dir: str) -> Postmaster | None:
-    """The process by its pidfd, proven to be that one still."""
+def _open_process(worker: Worker, data_dir: str) -> Postmaster | None:
+    """Open the process by its pidfd. Return None if its pid no longer belongs to this worker."""
     try:
         held = Postmaster(worker.pid)
     except (ProcessLookupError, OSError):

@@ -1,7 +1,7 @@
-"""Modes of the files that are written, and writing them so that a full disk never leaves half a file.
+"""Chooses the modes of files, and writes them so that a full disk never leaves a partial file.
 
-Inside the data directory PostgreSQL's own rule holds: readable by the group if the directory is. Elsewhere the umask
-the daemon was started with decides.
+Inside the data directory PostgreSQL's rule applies: the group may read a file if it may read the directory. Elsewhere
+the daemon's umask at startup decides.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from ...system.files import replacing
 
 logger = logging.getLogger(__name__)
 
-_GROUP_SINCE = 110000  # the group may have read access
+_GROUP_SINCE = 110000  # the first version that allows read access for the group
 
 
 def _startup_umask() -> int:
-    """The umask of the process, without changing it even for a moment (other threads may be creating files)."""
+    """Return the umask, if possible without changing it temporarily, because other threads may be creating files."""
     try:
         with open("/proc/self/status", encoding="ascii", errors="replace") as stream:
             for line in stream:
@@ -37,7 +37,7 @@ _UMASK = _startup_umask()
 
 
 def group_readable(data_dir: str) -> bool:
-    """Whether the data directory was made with group access (initdb --allow-group-access)."""
+    """Return True if the data directory allows group access (initdb --allow-group-access)."""
     wanted = stat.S_IRGRP | stat.S_IXGRP
     try:
         return os.stat(data_dir).st_mode & wanted == wanted
@@ -46,27 +46,29 @@ def group_readable(data_dir: str) -> bool:
 
 
 def inside(path: str, directory: str) -> bool:
-    """Whether a path lies in a directory, symbolic links resolved."""
+    """Return True if a path is located in a directory, after resolving symbolic links."""
     outer = os.path.realpath(directory)
     return os.path.commonpath((outer, os.path.realpath(path))) == outer
 
 
 def file_mode(path: str, data_dir: str) -> int:
-    """The mode a file at `path` ought to have."""
+    """Return the mode that a file at `path` should have."""
     if inside(path, data_dir):
         return 0o640 if group_readable(data_dir) else 0o600
     return 0o666 & ~_UMASK
 
 
 def directory_mode(data_dir: str) -> int:
-    """The mode of directories inside the data directory."""
+    """Return the mode for directories inside the data directory."""
     return 0o750 if group_readable(data_dir) else 0o700
 
 
 def fix_directory_mode(data_dir: str, major: int) -> None:
-    """Remove permissions of the data directory with which PostgreSQL refuses to start, as `chmod -R 755` or Kubernetes'
-    `fsGroup` leave them. Its group keeps read access if it can read the files, too: backup programs may rely on that.
-    Errors are logged."""
+    """Remove permissions of the data directory with which PostgreSQL refuses to start. Errors are logged.
+
+    `chmod -R 755` and Kubernetes' `fsGroup` leave such permissions. The group keeps read access if it can also read the
+    files, because backup tools may rely on that.
+    """
     try:
         mode = stat.S_IMODE(os.stat(data_dir).st_mode)
         if not mode & (0o027 if major >= _GROUP_SINCE else 0o077):
@@ -81,7 +83,7 @@ def fix_directory_mode(data_dir: str, major: int) -> None:
 
 
 def fix_key_mode(path: str, data_dir: str) -> None:
-    """The same for the private key of the server's certificate, if it lies in the data directory. Errors are logged."""
+    """Likewise restrict the server's private TLS key, if it is located in the data directory. Errors are logged."""
     try:
         found = os.stat(path)
         if found.st_uid != os.geteuid() or not found.st_mode & 0o077 or not inside(path, data_dir):
@@ -97,7 +99,7 @@ def fix_key_mode(path: str, data_dir: str) -> None:
 
 
 def _write_in_place(path: str, content: bytes, mode: int) -> None:
-    """For a directory in which no file can be made: what can be checked is checked before the old text goes."""
+    """Overwrite a file where no new one can be created. The space is allocated before the old content is touched."""
     descriptor = os.open(path, os.O_WRONLY)
     with os.fdopen(descriptor, "wb", buffering=0) as stream:
         size = os.fstat(descriptor).st_size
@@ -117,9 +119,9 @@ def _write_in_place(path: str, content: bytes, mode: int) -> None:
 
 
 def write_atomically(path: str, content: str | bytes, *, mode: int) -> None:
-    """Replace a file as a whole: a temporary file beside it, synced, renamed over it; a link's target is replaced.
+    """Replace a file, or the target of a link, durably through a temporary file. Raises OSError.
 
-    Whatever goes wrong, the old file stays. Raises OSError.
+    After an error the old content remains. If the directory is not writable, an existing file is overwritten in place.
     """
     data = content.encode() if isinstance(content, str) else content
     target = os.path.realpath(path)
@@ -135,8 +137,10 @@ def write_atomically(path: str, content: str | bytes, *, mode: int) -> None:
 
 
 def write_even_if_full(path: str, content: str | bytes, *, mode: int) -> None:
-    """Like `write_atomically`, for a file without which no server starts. If there is no room for another one, the old
-    one is overwritten within the blocks that it has. Raises OSError; the old text stays then."""
+    """Like `write_atomically`, for a file that the server needs in order to start. Raises OSError.
+
+    If the disk has no space for a temporary file, the old file is overwritten within its existing blocks.
+    """
     data = content.encode() if isinstance(content, str) else content
     try:
         write_atomically(path, data, mode=mode)

@@ -1,4 +1,4 @@
-"""The postmaster process: found by its pid file, started detached, watched by its pidfd."""
+"""Finds the postmaster by its pid file, starts it detached from the daemon, and watches it through a pidfd."""
 
 from __future__ import annotations
 
@@ -25,16 +25,18 @@ from .processes import harmless
 
 logger = logging.getLogger(__name__)
 
-_SPAWN_SECONDS = 10.0  # the helper takes 30 ms; more means a machine without memory or a hung disk
+_SPAWN_SECONDS = 10.0  # the helper takes 30 ms, unless memory is short or a disk hangs
 _START_TIME_TOLERANCE = 3.0  # seconds between the start of the process and the time that it writes into its pid file
 _KILL_SECONDS = 10.0
-_BACKEND_SECONDS = 5.0  # a killed process ends at once, unless it waits for a disk
+_BACKEND_SECONDS = 5.0  # a killed process exits immediately, unless it waits for a disk
 _BACKEND = re.compile(r"postgres: (?!(.*: )?logger( process)?\s*$)")
-"""Title of a child of the postmaster, but for the logging collector: that ends last, to write down what others said."""
+"""Matches the title of a postmaster's child, except for the logging collector, which exits last to save the others'
+messages."""
 
 
 class PidFile(Struct, frozen=True):
-    """`postmaster.pid`. `pid` is negative for a single-user server; `status` is '' before PostgreSQL 10."""
+    """The content of `postmaster.pid`. `pid` is negative in single-user mode, and `status` is '' before PostgreSQL
+    10."""
 
     pid: int
     data_dir: str = ""
@@ -46,7 +48,7 @@ class PidFile(Struct, frozen=True):
 
 
 def read_pid_file(data_dir: str) -> PidFile | None:
-    """None when there is none, or when not even the pid can be read."""
+    """Return the content of the pid file, or None if it does not exist or has no valid pid."""
     try:
         with open(os.path.join(data_dir, "postmaster.pid"), encoding="utf-8", errors="replace") as stream:
             lines = stream.read().split("\n")
@@ -60,8 +62,11 @@ def read_pid_file(data_dir: str) -> PidFile | None:
 
 
 def remove_unusable_pid_file(data_dir: str) -> None:
-    """PostgreSQL does not start beside a pid file without a pid, as a power cut leaves it. No server runs here. A
-    file that cannot be read stays: a server that runs after all would end without it. Raises OSError."""
+    """Remove a pid file without a pid, which a power failure can leave and which prevents a start. Raises OSError.
+
+    The caller has found no running server. An unreadable file stays, because a server that is running after all would
+    shut down without it.
+    """
     path = os.path.join(data_dir, "postmaster.pid")
     with contextlib.suppress(FileNotFoundError):
         with open(path, "rb") as stream:
@@ -72,13 +77,13 @@ def remove_unusable_pid_file(data_dir: str) -> None:
 
 
 class Postmaster:
-    """A process, held by its pidfd, so that a reused pid is never mistaken for it.
+    """A process that is identified by its pidfd, so that a reused pid is never mistaken for it.
 
-    Where the system has no pidfds (Linux before 5.3) its start time identifies it, and its end is polled for.
+    Without pidfds (Linux before 5.3), its start time identifies it, and its exit is detected by polling.
     """
 
     def __init__(self, pid: int, *, single_user: bool = False) -> None:
-        """Raises ProcessLookupError when there is no such process."""
+        """Raises ProcessLookupError if the process does not exist."""
         self.pid = pid
         self.single_user = single_user
         self.fd: int | None = None
@@ -99,26 +104,26 @@ class Postmaster:
 
     @property
     def alive(self) -> bool:
-        """A zombie does not count."""
+        """True if the process is running and is not a zombie."""
         return not self.wait(0)
 
-    def _ended(self) -> bool:
+    def _has_exited(self) -> bool:
         try:
             return not self._process.is_running() or self._process.status() == psutil.STATUS_ZOMBIE
         except psutil.NoSuchProcess:
             return True
 
     def wait(self, timeout: float | None) -> bool:
-        """Whether it has ended, after waiting at most `timeout` seconds (None: indefinitely)."""
+        """Wait at most `timeout` seconds (None means indefinitely), and return True if the process has exited."""
         if self.fd is None:
-            return wait_until(self._ended, timeout, 0.05)
+            return wait_until(self._has_exited, timeout, 0.05)
         poller = select.poll()
         poller.register(self.fd, select.POLLIN)
         return bool(poller.poll(milliseconds(timeout) if timeout else timeout))
 
     @property
     def held(self) -> bool:
-        """Whether its pidfd can be used for signals. Else the guardian, which relies on that, could not kill it."""
+        """True if signals can be sent through the pidfd. Otherwise the guardian could not kill the process."""
         if self.fd is None:
             return False
         try:
@@ -130,24 +135,26 @@ class Postmaster:
         return True
 
     def signal(self, number: signal.Signals) -> None:
-        """Raises ProcessLookupError, PermissionError."""
+        """Send a signal. Raises ProcessLookupError or PermissionError."""
         if self.fd is not None:
             signal.pidfd_send_signal(self.fd, number)
-        elif self._ended():
+        elif self._has_exited():
             raise ProcessLookupError(self.pid)
         else:
             os.kill(self.pid, number)
 
     def children(self) -> list[psutil.Process]:
-        """Its direct children; empty when they cannot be listed."""
+        """Return the direct children, or none if they cannot be listed."""
         try:
             return self._process.children()
         except psutil.Error:
             return []
 
     def kill(self) -> bool:
-        """Kill it and all its descendants. True if they have ended, or can do nothing any more before they end: that
-        may take as long as their disk hangs."""
+        """Kill the process and all its descendants. Return True if none of them can run any more code.
+
+        They may continue to exist for as long as their disk hangs.
+        """
         family = [self._process]
         with contextlib.suppress(psutil.Error):
             family += kill_tree(self._process)
@@ -155,8 +162,10 @@ class Postmaster:
 
 
 def await_ends(processes: Iterable[psutil.Process], seconds: float) -> None:
-    """Return when all have ended, or after `seconds`. `psutil.wait_procs` would also wait until their parent has
-    collected them. For orphans, process 1 of some containers takes seconds to do that."""
+    """Wait at most `seconds` for all processes to exit.
+
+    `psutil.wait_procs` would also wait until they are reaped, which process 1 of some containers takes seconds to do.
+    """
     until = time.monotonic() + seconds
     for process in processes:
         with contextlib.suppress(ProcessLookupError):
@@ -164,7 +173,7 @@ def await_ends(processes: Iterable[psutil.Process], seconds: float) -> None:
 
 
 def _is_ours(pid_file: PidFile, data_dir: str, postgres_name: str) -> bool:
-    """Whether the process named by the pid file is the postmaster of this data directory, not a later namesake."""
+    """Return True if the pid file names this data directory's postmaster, and not a process that has reused its pid."""
     pid = abs(pid_file.pid)
     process = psutil.Process(pid)
     if pid in (os.getpid(), os.getppid()) or process.ppid() == os.getpid():
@@ -176,14 +185,14 @@ def _is_ours(pid_file: PidFile, data_dir: str, postgres_name: str) -> bool:
     if os.path.basename(process.exe()) not in (postgres_name, "postmaster"):
         return False
     try:
-        return process.cwd() == os.path.realpath(data_dir)  # not resolved: it may lie on a file system that hangs
+        return process.cwd() == os.path.realpath(data_dir)  # cwd is not resolved, because its disk may hang
     except (psutil.AccessDenied, OSError):
         logger.warning("The working directory of process %d cannot be read; taking it for the postmaster", pid)
         return True
 
 
 def find(data_dir: str, postgres_name: str) -> Postmaster | None:
-    """The running server of a data directory. `postgres_name`: file name of the server program."""
+    """Return the running postmaster of a data directory, or None. `postgres_name` is the server program's file name."""
     pid_file = read_pid_file(data_dir)
     if pid_file is None or not pid_file.pid:
         return None
@@ -197,24 +206,26 @@ def find(data_dir: str, postgres_name: str) -> Postmaster | None:
 
 
 def foreign_pid(data_dir: str) -> int | None:
-    """A live process that the pid file names; ask only after `find` found that it is not the postmaster."""
+    """Return the pid from the pid file if that process exists. Call this only after `find` has returned None."""
     pid_file = read_pid_file(data_dir)
     return abs(pid_file.pid) if pid_file and pid_file.pid and psutil.pid_exists(abs(pid_file.pid)) else None
 
 
 def kill_backends(data_dir: str) -> None:
-    """Kill the remaining processes of a server whose postmaster has ended."""
+    """Kill the remaining processes of a server whose postmaster has exited."""
     kill_backends_in(os.path.realpath(data_dir))
 
 
 def kill_backends_in(place: str) -> None:
-    """The same by the name that the kernel gives to the data directory, so that nobody looks there. A busy session
-    notices the end of the postmaster only when it waits. Until then it commits, even if another member leads, and keeps
-    the next server from starting."""
+    """Like `kill_backends`, given the resolved path, so that the data directory is not accessed.
+
+    A busy backend notices the postmaster's exit only when it next waits. Until then it commits, even if another member
+    has been promoted, and it prevents the next start.
+    """
 
     def in_data_dir(pid: int | str) -> bool:
         try:
-            # only the link's text: a look at its target would wait for a foreign file system that hangs
+            # Read only the link, because accessing its target could block on an unrelated file system that hangs.
             return os.readlink(f"/proc/{pid}/cwd") == place
         except OSError:
             return False
@@ -232,10 +243,10 @@ def kill_backends_in(place: str) -> None:
 
 
 def spawn(argv: Sequence[str], env: Mapping[str, str]) -> int:
-    """Start a server detached, with our standard streams, and give its pid. Raises OSError with a sentence."""
+    """Start a detached server with the daemon's standard streams, and return its pid. Raises OSError."""
     helper = [sys.executable, "-I", "-S", str(_spawn_program.__file__), *argv]
     try:
-        done = run_short(helper, env, _SPAWN_SECONDS, inherit=True)  # as the server does
+        done = run_short(helper, env, _SPAWN_SECONDS, inherit=True)  # the server inherits the streams
     except subprocess.SubprocessError as error:
         raise OSError(f"{argv[0]} cannot be started: {error}") from None
     answer = done.stdout.strip()
@@ -247,20 +258,20 @@ def spawn(argv: Sequence[str], env: Mapping[str, str]) -> int:
 
 
 class ExitWatcher:
-    """One thread that calls back within milliseconds when the watched postmaster ends."""
+    """A thread that calls `on_exit` within milliseconds after the watched postmaster exits."""
 
     def __init__(self, on_exit: Callable[[], None]) -> None:
         self._on_exit = on_exit
         self._lock = threading.Lock()
         self._watched: Postmaster | None = None
-        self._held: Postmaster | None = None  # the one that the thread waits for
-        self._missed = False  # one has ended before the thread came to wait for it
+        self._held: Postmaster | None = None  # the postmaster that the thread is waiting for
+        self._missed = False  # a postmaster exited before the thread began to wait for it
         self._closed = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         start_thread("postmaster-watch", self._run)
 
     def watch(self, postmaster: Postmaster | None) -> None:
-        """Watch this postmaster from now on (None: none)."""
+        """Watch this postmaster from now on, or none."""
         with self._lock:
             before = self._watched
             if before is postmaster or self._closed:
@@ -270,7 +281,7 @@ class ExitWatcher:
         os.write(self._wake_write, b"x")
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the thread."""
         if not self._closed:
             self._closed = True
             os.write(self._wake_write, b"x")
@@ -301,11 +312,11 @@ class ExitWatcher:
                 self._held = None
                 if self._watched is watched:
                     self._watched = None
-            self._on_exit()  # also if another thread noticed it first and has ended the watch
+            self._on_exit()  # even if another thread noticed the exit first and ended the watch
 
 
 def wait_until(condition: Callable[[], bool], timeout: float | None, interval: float = 0.01) -> bool:
-    """Poll a condition. Whether it became true within `timeout` seconds (None: no limit)."""
+    """Poll a condition, and return True if it holds within `timeout` seconds (None means no limit)."""
     end = None if timeout is None else time.monotonic() + timeout
     while not condition():
         if end is not None and time.monotonic() >= end:

@@ -1,7 +1,7 @@
-"""The processes of a server, told apart and signalled without a look at any disk: all is read from /proc.
+"""Identifies and signals a server's processes using only /proc, without accessing any disk.
 
-A server is found by its working directory. The kernel knows that as a text, so nothing here waits for the data
-directory, which may lie on a file system that hangs.
+A server is found by its working directory. The kernel keeps that as a string, so nothing here waits for the data
+directory, whose file system may hang.
 """
 
 from __future__ import annotations
@@ -21,13 +21,16 @@ _SIGKILL = 1 << (signal.SIGKILL - 1)
 _PENDING = re.compile(r"^(?:SigPnd|ShdPnd):\s*([0-9a-f]+)$", re.MULTILINE)
 _NUMBERS = re.compile(r"^NSpid:\s*\d+\s+\d", re.MULTILINE)
 _STATE = re.compile(r"^State:\s*(\S)", re.MULTILINE)
-_STILL_SECONDS = 1.0  # a stopped process stands still at its next return from the kernel
+_STILL_SECONDS = 1.0  # SIGSTOP takes effect when the process next returns from the kernel
 _ROUNDS = 20
 
 
 class Process(Struct, frozen=True):
-    """`state`: the letter of /proc/PID/stat. `started` in ticks since the machine's start tells it from a later process
-    of the same number. `collected` grows with each child whose end it has noticed: their minor page faults."""
+    """Fields of /proc/PID/stat.
+
+    `started` is in ticks since boot, and distinguishes the process from a later one with the same pid. `collected`
+    counts the minor page faults of reaped children, so it grows whenever the process reaps one.
+    """
 
     pid: int
     parent: int
@@ -37,7 +40,7 @@ class Process(Struct, frozen=True):
 
 
 def read(pid: int) -> Process | None:
-    """None when it has ended."""
+    """Return the state of a process, or None if it has exited."""
     try:
         descriptor = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -50,7 +53,7 @@ def read(pid: int) -> Process | None:
 
 
 def title(pid: int) -> str:
-    """The command line as it is displayed; '' of a zombie."""
+    """Return the process title, which is '' for a zombie."""
     try:
         with open(f"/proc/{pid}/cmdline", "rb") as stream:
             return stream.read(1024).partition(b"\0")[0].decode(errors="replace")
@@ -59,7 +62,7 @@ def title(pid: int) -> str:
 
 
 def home(pid: int) -> str:
-    """The working directory as the kernel calls it; '' if it cannot be read."""
+    """Return the working directory as the kernel reports it, or '' if it cannot be read."""
     try:
         return os.readlink(f"/proc/{pid}/cwd")
     except OSError:
@@ -72,12 +75,12 @@ def children(parent: int) -> list[Process]:
 
 
 def checkpointer(postmaster: int) -> int | None:
-    """Its process id. It lives exactly as long as the server runs without a crash."""
+    """Return the checkpointer's pid. That process lives exactly as long as the server runs without a crash."""
     return next((child.pid for child in children(postmaster) if _CHECKPOINTER.match(title(child.pid))), None)
 
 
 def send(process: Process, number: signal.Signals) -> bool:
-    """A signal to this very process. False: it has ended, or it may not be signalled."""
+    """Signal the process, unless its pid has been reused. Return False if it has exited or may not be signalled."""
     now = read(process.pid)
     if now is None or now.started != process.started:
         return False
@@ -89,9 +92,11 @@ def send(process: Process, number: signal.Signals) -> bool:
 
 
 def freeze(postmaster: int, spared: Collection[int]) -> Mapping[int, Process] | None:
-    """SIGSTOP to the postmaster and its children, but not to those `spared`, nor to walsenders, which acknowledge
-    nothing to clients. None: one does not stand still; then all go on. The postmaster is first: it starts no others
-    then."""
+    """Suspend the postmaster and its children with SIGSTOP, and return them.
+
+    The postmaster goes first, so that it starts no new children. Exempt are those in `spared`, and walsenders, which
+    acknowledge no commit to a client. If a process does not stop, all are resumed and the result is None.
+    """
     first = read(postmaster)
     if first is None or not send(first, signal.SIGSTOP):
         return None
@@ -103,7 +108,7 @@ def freeze(postmaster: int, spared: Collection[int]) -> Mapping[int, Process] | 
             break
         stopped |= {process.pid: process for process in new if send(process, signal.SIGSTOP)}
     until = time.monotonic() + _STILL_SECONDS
-    while not all(map(_still, stopped.values())):
+    while not all(map(_is_stopped, stopped.values())):
         if time.monotonic() >= until:
             thaw(stopped)
             return None
@@ -111,8 +116,8 @@ def freeze(postmaster: int, spared: Collection[int]) -> Mapping[int, Process] | 
     return stopped
 
 
-def _still(process: Process) -> bool:
-    """In state D it waits for a disk, and stops before its program goes on."""
+def _is_stopped(process: Process) -> bool:
+    """Return True if the process cannot run. In state D it waits for a disk, and stops before it runs any more code."""
     now = read(process.pid)
     return now is None or now.state in "TtDZX"
 
@@ -123,8 +128,10 @@ def thaw(stopped: Mapping[int, Process]) -> None:
 
 
 def family(place: str, programs: Collection[str]) -> list[int]:
-    """All processes of the server in this working directory, also those that have outlived their postmaster. None of a
-    container, whose directory may be called the same."""
+    """Return all server processes with this working directory, including those that have outlived their postmaster.
+
+    Processes in containers are left out, because a different directory may have the same name there.
+    """
     found = []
     for name in filter(str.isdigit, os.listdir("/proc")):
         pid = int(name)
@@ -143,8 +150,8 @@ def _status(pid: int) -> str:
 
 
 def harmless(pid: int) -> bool:
-    """Whether a killed process can do nothing any more: it is gone, a zombie, or in state D with SIGKILL pending. Then
-    it ends without another step of its program when its disk answers."""
+    """Return True if a killed process can run no more code: it is gone, a zombie, or in state D with SIGKILL
+    pending."""
     try:
         text = _status(pid)
     except (FileNotFoundError, ProcessLookupError):

@@ -1,4 +1,4 @@
-"""Progress of pg_basebackup and pg_rewind, read from their output."""
+"""Reads the progress of pg_basebackup and pg_rewind from their output."""
 
 from __future__ import annotations
 
@@ -70,5 +70,5 @@ class ProgressReader:
 
 
 def without_counts(text: str) -> str:
-    """A tool's output without its progress lines, for a message."""
+    """Return a tool's output without its progress lines, for use in a message."""
     return "\n".join(line for line in text.splitlines() if not _COUNT.match(line))

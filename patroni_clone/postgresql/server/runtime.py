@@ -1,4 +1,5 @@
-"""What all parts of the facade share: the settings in force, state and role, the postmaster, the sessions."""
+"""The state that all parts of the facade share: the current settings, state and role, the postmaster and the
+sessions."""
 
 from __future__ import annotations
 
@@ -24,18 +25,19 @@ _CRASHES = 100  # more than any sensible limit
 
 
 class Positions(Struct, frozen=True):
-    """What a primary has said of its WAL in the last monitoring statement that it has answered, in bytes."""
+    """The WAL positions that a primary reported in its last answer to the monitoring statement."""
 
     inserted: int = 0
     flushed: int = 0
     senders: tuple[int, ...] = ()
-    """Processes that stream it to standbys."""
+    """The pids of the walsenders that stream to standbys."""
     answered: bool = True
-    """False: it has not answered the newest statement."""
+    """False if the server has not answered the most recent statement."""
 
 
 class Runtime:
-    """Thread-safe. `on_change` is called, without any lock held, after a change of state or role."""
+    """The shared state of one server. Thread-safe. `on_change` is called, with no lock held, when state or role
+    changes."""
 
     def __init__(self, settings: PgSettings, on_exit: Callable[[], None], on_change: Callable[[], None]) -> None:
         self.settings = settings
@@ -50,25 +52,25 @@ class Runtime:
         self._place = os.path.realpath(settings.data_dir)
         self._known_major = 0
         self._major_of: Postmaster | None = None
-        self._known_port: tuple[int, int] = (0, 0)  # of which postmaster
+        self._known_port: tuple[int, int] = (0, 0)  # pid of the postmaster, and its port
         self._abandoned: Postmaster | None = None
         self.positions: Positions | None = None
-        """None: it is no primary, or does not run."""
+        """None if the server is not a running primary."""
         self.crashes: deque[float] = deque(maxlen=_CRASHES)
-        """Unix times at which the server has ended, or has not started, although nobody had ordered that."""
+        """The Unix times at which the server exited unexpectedly or failed to start."""
         self.start_aborted = False
-        """The running start was ended by order."""
+        """True if the daemon has aborted the current start."""
         self.killed = False
-        """This server is being killed by order of the daemon: its end is no crash."""
+        """True if the daemon is killing this server, so its exit does not count as a crash."""
         self.held_up_since: float | None = None
-        """When the running stop began (monotonic), while clients are left that do not end; None: it has none."""
+        """The monotonic time at which the current stop began, while clients are delaying it. Otherwise None."""
         self.on_crash: Callable[[], None] = lambda: None
         self.disk_silent: Callable[[], bool] = lambda: False
-        """Whether the data directory hangs: then nobody is to look into it."""
+        """Returns True while the data directory hangs. No thread may access it then."""
         self.disk_full: Callable[[], bool] = lambda: False
-        """Whether a disk had no room when it was last tried."""
+        """Returns True if a disk was full at its last probe."""
         self.ask_disk: Callable[[], None] = lambda: None
-        """Brings `disk_silent` up to date, within a second. For a thread that must not hang, before it looks."""
+        """Updates `disk_silent` within a second. A thread that must not hang calls this before it accesses the disk."""
         self.remarks = Remarks()
         self.callbacks = Callbacks(lambda: self.settings.callbacks, settings.scope, self.remarks)
         self.commands = Commands()
@@ -79,9 +81,9 @@ class Runtime:
         self.pending_callback: Action | None = None
         self.bootstrapping = False
         self.converting = False
-        """pg_upgrade is at work, and runs the server for itself: it is not to be taken over."""
+        """True while pg_upgrade is running. The daemon must not adopt the servers that pg_upgrade starts."""
         self.without_archive = False
-        """restore_command hangs: the next start as a standby of nobody, which is to lead, does without it."""
+        """True if restore_command hangs. The next start without an upstream, which precedes a promotion, omits it."""
         self.progress: Progress | None = None
         self.unfinished: Unfinished | None = None
 
@@ -100,7 +102,7 @@ class Runtime:
             return self._state, self._since
 
     def set_state(self, state: PgState) -> bool:
-        """Whether that was a change. Stamps the time of entering it either way."""
+        """Set the state, and return True if it has changed. The time of entering it is updated in either case."""
         with self._lock:
             changed, self._state = self._state is not state, state
             self._since = time.monotonic()
@@ -109,7 +111,7 @@ class Runtime:
         return changed
 
     def set_role(self, role: Role, *, only_from: Role | None = None) -> None:
-        """`only_from`: do nothing when it is another one by now."""
+        """Set the role. With `only_from`, do so only if that is still the current role."""
         with self._lock:
             if only_from is not None and self._role is not only_from:
                 return
@@ -118,7 +120,7 @@ class Runtime:
             self._on_change()
 
     def set_progress(self, progress: Progress | None) -> None:
-        """How far the running copy or rewind has come; None when it has ended."""
+        """Publish the progress of the running clone or rewind, or None when it has ended."""
         self.progress = progress
 
     @property
@@ -127,7 +129,7 @@ class Runtime:
 
     @property
     def config_role(self) -> str:
-        """The role that role sections of the configuration are for."""
+        """The role that selects the role-specific sections of the configuration."""
         if self._role in (Role.PRIMARY, Role.PROMOTED):
             return "primary"
         return "standby_leader" if self._role is Role.STANDBY_LEADER else "replica"
@@ -139,11 +141,11 @@ class Runtime:
     # -- the process
 
     def postmaster(self) -> Postmaster | None:
-        """The running server; None when there is none. A known one is kept even if its data directory vanishes."""
+        """Return the running postmaster, or None. A known one is kept even if its data directory disappears."""
         with self._lock:
             if self._postmaster is None or not self._postmaster.alive:
                 if self.converting or self.disk_silent():
-                    return None  # nobody can have started another one there
+                    return None  # any server there now is not to be adopted
                 name = os.path.basename(self.settings.program("postgres"))
                 found = postmaster.find(self.settings.data_dir, name)
                 if found and self._abandoned and found.pid == self._abandoned.pid and self._abandoned.alive:
@@ -157,37 +159,38 @@ class Runtime:
 
     @property
     def held_postmaster(self) -> Postmaster | None:
-        """The last known one, without looking for another. It may have ended."""
+        """The last known postmaster, without searching for a new one. It may have exited."""
         return self._postmaster
 
     @property
     def place(self) -> str:
-        """Working directory of the last known server, as the kernel should call it."""
+        """The working directory of the last known server, as the kernel reports it."""
         return self._place
 
     def abandon(self, killed: Postmaster | None) -> None:
-        """This server was killed, and counts as gone, though its process may wait for a disk before it ends."""
+        """Treat a killed server as gone, although its process may still be waiting for a disk."""
         with self._lock:
             self._postmaster, self._abandoned, self.positions = None, killed, None
 
     def end_backends(self) -> None:
-        """Kill what has outlived the last known server, without a look at its disk, which may be busy or hang."""
+        """Kill the processes that have outlived the last known postmaster, without accessing its disk, which may
+        hang."""
         postmaster.kill_backends_in(self._place)
 
     def crashed(self, at: float | None = None) -> None:
-        """Count a crash, or a start that has failed. `at`: its Unix time (None: now)."""
+        """Record a crash or a failed start at the Unix time `at`, by default now."""
         self.crashes.append(time.time() if at is None else at)
         self.on_crash()
 
     def adopt(self, started: Postmaster) -> None:
-        """Take over a server that has just been started, before it has a pid file."""
+        """Watch a postmaster that has just been started and has no pid file yet."""
         with self._lock:
             self._postmaster, self.killed = started, False
             self._address, self._place = self.settings, os.path.realpath(self.settings.data_dir)
             self._watcher.watch(started)
 
     def claim_before_stop(self, stopping: Postmaster) -> bool:
-        """Whether the caller is the first to stop this server, and so the one to run the before_stop script."""
+        """Return True for the first caller that stops this postmaster, which then runs the before_stop script."""
         with self._lock:
             first, self._before_stop = self._before_stop is not stopping, stopping
             return first
@@ -196,7 +199,8 @@ class Runtime:
 
     @property
     def major(self) -> int:
-        """150000; 0 when there is no readable PG_VERSION. The last known one while the disk hangs."""
+        """The major version, such as 150000, or 0 if PG_VERSION is unreadable. While the disk hangs, the last known
+        one."""
         if self.disk_silent():
             return self._known_major
         self._known_major = (found := controldata.major_version(self.settings.data_dir)) or self._known_major
@@ -204,8 +208,7 @@ class Runtime:
 
     @property
     def known_major(self) -> int:
-        """The same, remembered for a running server: its version cannot change, and its data directory may have become
-        unreadable."""
+        """Like `major`, but cached for a running server, whose data directory may have become unreadable."""
         held = self._postmaster
         if held is None or held is not self._major_of or not held.alive:
             self._major_of = held if self.major else None
@@ -213,7 +216,7 @@ class Runtime:
 
     @property
     def running_port(self) -> int:
-        """The port of the running server, which the configured one becomes by a restart only."""
+        """The port of the running server. A change of the configured port needs a restart."""
         held = self._postmaster
         pid, port = self._known_port
         if held is not None and pid == held.pid:
@@ -230,24 +233,24 @@ class Runtime:
         return self._address if held is not None and held.alive else None
 
     def conn_kwargs(self) -> dict[str, Any]:
-        """Of a superuser connection to the local server, at the address it was started with."""
+        """Return the parameters of a superuser connection to the local server, at the address it was started with."""
         kwargs = self.settings.local_conn_kwargs(self._address, self.running_port)
         return {**kwargs, "options": kwargs["options"] + without_timeouts(self.known_major)}
 
     def long_conn_kwargs(self) -> dict[str, Any]:
-        """The same without a limit for statements."""
+        """Like `conn_kwargs`, but without a statement timeout."""
         return {**self.conn_kwargs(), "options": f"{LONG_SESSION_OPTIONS} {self.without_limits}"}
 
     @property
     def without_limits(self) -> str:
-        """Options for sessions whose statements may take long, whatever the server's configuration says."""
+        """Session options that disable the server's timeouts, for statements that may take long."""
         return "-c statement_timeout=0" + without_timeouts(self.known_major)
 
     def replication_kwargs(self) -> dict[str, Any]:
         return self.settings.local_replication_kwargs(self._address, self.running_port)
 
     def close(self) -> None:
-        """End what watches the server, which goes on."""
+        """Stop watching the server and close the sessions. The server keeps running."""
         self._watcher.close()
         self.close_sessions()
 
@@ -257,5 +260,5 @@ class Runtime:
 
     @property
     def query_seconds(self) -> float:
-        """Budget of one question to the local server."""
+        """The timeout of one query to the local server."""
         return self.settings.limits.local_query or self.settings.timing.retry_timeout / 2

@@ -1,4 +1,4 @@
-"""The section `postgresql` of the configuration (with what belongs to it) as typed, frozen values."""
+"""The `postgresql` section of the configuration and related settings, as typed, immutable values."""
 
 from __future__ import annotations
 
@@ -23,34 +23,36 @@ _ANY_ADDRESS = frozenset(("*", "localhost", "0.0.0.0", "127.0.0.1"))
 # pg_stat_statements must not stall the daemon's own sessions. Once the library is preloaded, PostgreSQL refuses the
 # login of a role that sends this setting and is no superuser.
 UNTRACKED = "-c pg_stat_statements.track=none"
-# A hot standby refuses each statement of a session that is serializable by default, and a login takes the default.
+# A hot standby refuses all statements of a session whose default isolation level is serializable.
 PLAIN = "-c default_transaction_isolation=read\\ committed -c default_transaction_read_only=off"
 _TIMEOUTS = {
     "idle_in_transaction_session_timeout": 90600,
     "idle_session_timeout": 140000,
     "transaction_timeout": 170000,
 }
-"""What ends a session that does nothing wrong, and since which version."""
+"""The timeouts that can terminate a harmless session, with the version that introduced each."""
 CONNECT_TIMEOUT = 3
 APPLICATION = "Patroni"
 
 
 def without_timeouts(major: int) -> str:
-    """Options with which the users' timeouts do not end the daemon's own sessions."""
+    """Return the options that keep the users' timeouts from terminating the daemon's own sessions."""
     return "".join(f" -c {name}=0" for name, since in _TIMEOUTS.items() if major >= since)
 
 
 def local_host(listen_addresses: str) -> str:
-    """Host of TCP connections to a local server that listens there."""
+    """Return the host for TCP connections to a local server with these `listen_addresses`."""
     hosts = [host.strip() for host in listen_addresses.split(",")]
     if not hosts[0] or _ANY_ADDRESS & set(hosts):
         return "localhost"
-    return "::1" if hosts[0] == "::" else hosts[0]  # a connection to the former comes from the latter
+    return "::1" if hosts[0] == "::" else hosts[0]  # a connection to :: comes from ::1
 
 
 def as_reported(name: str) -> tuple[str, ...]:
-    """How PostgreSQL may show a cluster_name or application_name: at most 63 bytes; letters beyond ASCII as `?` before
-    version 16, and as `\\xc3` from then on."""
+    """Return the forms in which PostgreSQL may show a cluster_name or application_name.
+
+    It truncates the name to 63 bytes, and shows non-ASCII bytes as `?` before version 16 and as `\\xc3` from then on.
+    """
     content = name.encode(errors="replace")[:63]
     plain = [chr(byte) if 32 <= byte < 127 else "" for byte in content]
     older = "".join(letter or "?" for letter in plain)
@@ -60,7 +62,7 @@ def as_reported(name: str) -> tuple[str, ...]:
 
 @dataclass(frozen=True)
 class Credentials:
-    """A database login; never shows its secrets. `options`: sslmode, sslcert, gssencmode, ... as given."""
+    """A database login whose repr hides the secrets. `options` has sslmode, sslcert, gssencmode and so on."""
 
     username: str | None = None
     password: str | None = field(default=None, repr=False)
@@ -76,17 +78,17 @@ class Credentials:
         return cls(text("username"), text("password"), options)
 
     def conn_kwargs(self) -> dict[str, str]:
-        """As libpq connection parameters."""
+        """Return the login as libpq connection parameters."""
         login = {"user": self.username, "password": self.password}
         return {**{key: value for key, value in login.items() if value}, **self.options}
 
 
 @dataclass(frozen=True)
 class PgSettings:
-    """The configuration of the local server. `raw` is the merged section `postgresql`.
+    """The configuration of the local server. `raw` is the merged `postgresql` section.
 
-    `parameters` is merged (dynamic below local) and otherwise as written, names included; which of them reach the
-    server is decided by `parameters.server_parameters`.
+    `parameters` has the dynamic parameters overridden by the local ones, with names and values as the user wrote them.
+    `parameters.server_parameters` decides which of them reach the server.
     """
 
     scope: str
@@ -109,9 +111,9 @@ class PgSettings:
     def read(
         cls, config: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing, limits: TimeLimits = DEFAULT_LIMITS
     ) -> PgSettings:
-        """The settings of a merged configuration (scope, name, bootstrap, postgresql) and the raw dynamic one.
+        """Read the settings from the merged configuration and the raw dynamic configuration.
 
-        Raises ValueError with a sentence that names the key at fault.
+        Raises ValueError with a message that names the invalid key.
         """
         for key in ("scope", "name"):
             if config.get(key) in (None, ""):
@@ -152,7 +154,7 @@ class PgSettings:
             limits=limits,
         )
 
-    # -- places
+    # -- paths
 
     @property
     def config_base_name(self) -> str:
@@ -164,14 +166,14 @@ class PgSettings:
 
     @property
     def custom_conf(self) -> str | None:
-        """None also if it names the file that the daemon writes: that would include itself."""
+        """The user's included file. None also if it is the file that the daemon writes, which would include itself."""
         given = self._text("custom_conf")
         ours = given and os.path.join(self.config_dir, given) == self.postgresql_conf
         return None if ours else given
 
     @property
     def bin_dir(self) -> str:
-        """'' means PATH."""
+        """The directory of the server programs, or '' to search PATH."""
         return programs.directory(self.raw)
 
     @property
@@ -180,7 +182,7 @@ class PgSettings:
         return value if isinstance(value, Mapping) else _EMPTY
 
     def program(self, name: str) -> str:
-        """Path of a server program (`postgres`, `pg_ctl`, ...), a bare name when PATH is to be searched."""
+        """Return the path of a server program such as `pg_ctl`, or its bare name if PATH is to be searched."""
         file_name = str(self.bin_name.get(name) or name)
         return os.path.join(self.bin_dir, file_name) if self.bin_dir else file_name
 
@@ -216,12 +218,12 @@ class PgSettings:
 
     @property
     def local_host(self) -> str:
-        """Host for TCP connections to the local server."""
+        """The host for TCP connections to the local server."""
         return local_host(self.listen_addresses)
 
     @computed_once
     def conn_url(self) -> str:
-        """Published for others; never holds credentials."""
+        """The URL that is published for other members. It never contains credentials."""
         return self._url(self.connect_address or join_host_port(self.local_host, self.port))
 
     @computed_once
@@ -233,8 +235,10 @@ class PgSettings:
         return f"postgres://{','.join(join_host_port(host, port) for host in hosts.split(','))}/{self.database}"
 
     def socket_host(self) -> dict[str, str] | None:
-        """`host` of connections by unix socket: nothing (libpq's default) when no directory is configured; None when
-        the configured ones cannot be used."""
+        """Return the `host` parameter for Unix socket connections, or None if no configured directory is usable.
+
+        If no directory is configured, the result is empty, so that libpq uses its default.
+        """
         named = {str(k).lower(): v for k, v in self.parameters.items()}.get("unix_socket_directories")
         if named is None:
             return {}
@@ -242,9 +246,10 @@ class PgSettings:
         return next(({"host": d} for d in usable if d.startswith("/")), None)
 
     def local_conn_kwargs(self, address: PgSettings | None = None, port: int | None = None) -> dict[str, Any]:
-        """Parameters of a superuser connection to the local server.
+        """Return the parameters of a superuser connection to the local server.
 
-        `address` (settings it was started with) and `port`: those of the running one, if they may differ.
+        `address` (the settings at its start) and `port` describe the running server, if it may differ from the
+        configuration.
         """
         return {
             **(address or self)._local_address(self.use_unix_socket, port),
@@ -256,7 +261,7 @@ class PgSettings:
         }
 
     def local_replication_kwargs(self, address: PgSettings | None = None, port: int | None = None) -> dict[str, Any]:
-        """Parameters of a replication connection to the local server."""
+        """Return the parameters of a replication connection to the local server."""
         return {
             **(address or self)._local_address(self.use_unix_socket_repl, port),
             "dbname": self.database,
@@ -279,7 +284,7 @@ class PgSettings:
 
     @property
     def pg_ctl_timeout(self) -> int:
-        """Seconds to wait for a start or stop; 0: not at all."""
+        """The seconds to wait for a start or stop. Zero means not to wait."""
         value = self.raw.get("pg_ctl_timeout", 60)
         return 0 if not value else (parse_int(value, "s") or 0)
 
@@ -292,7 +297,8 @@ class PgSettings:
         return self._lines("pg_ident")
 
     def role_section(self, key: str, role: str) -> Any:
-        """`parameters`, `pg_hba` or `pg_ident` for a role (`primary`, `replica`, `standby_leader`); None if unset."""
+        """Return `parameters`, `pg_hba` or `pg_ident` for `primary`, `replica` or `standby_leader`, or None if
+        unset."""
         return self.raw.get(f"{key}_{role}")
 
     @property
@@ -316,18 +322,18 @@ class PgSettings:
         return tuple(str(name) for name in value) if isinstance(value, list) and value else ("basebackup",)
 
     def method(self, name: str) -> Mapping[str, Any]:
-        """Section of a replica method; empty if it has none."""
+        """Return the section of a replica creation method, which is empty if there is none."""
         value = self.raw.get(name)
         return value if isinstance(value, Mapping) else _EMPTY
 
     @property
     def basebackup_options(self) -> Any:
-        """List or mapping as written; see `commands.user_options`."""
+        """The list or mapping as the user wrote it; see `commands.user_options`."""
         return self.raw.get("basebackup")
 
     @property
     def rewind_options(self) -> Any:
-        """List or mapping as written; see `commands.user_options`."""
+        """The list or mapping as the user wrote it; see `commands.user_options`."""
         return self.raw.get("rewind")
 
     @property
@@ -349,7 +355,7 @@ class PgSettings:
 
     @property
     def keep_data_directories(self) -> Mapping[str, Any]:
-        """Which replaced data directories are kept; see `keeping`."""
+        """Which replaced data directories are kept; see `directory.kept_copies`."""
         value = self.raw.get("keep_data_directories")
         return value if isinstance(value, Mapping) else _EMPTY
 

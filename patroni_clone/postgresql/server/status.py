@@ -1,4 +1,4 @@
-"""The one monitoring statement of a cycle: its text for each major version, and what its row means."""
+"""The monitoring statement that runs once per cycle: its text for each major version, and the meaning of its result."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ...domain.values import parse_int
 from .runtime import Positions
 
 _PRIMARY = "NOT pg_catalog.pg_is_in_recovery()"
-_PROCESSES = "pg_catalog.pg_stat_get_activity(NULL)"  # the view would lock tables of roles and databases
+_PROCESSES = "pg_catalog.pg_stat_get_activity(NULL)"  # the view would lock the catalogs of roles and databases
 
 
 def _bytes(lsn: str) -> str:
@@ -27,7 +27,7 @@ def _json_rows(source: str) -> str:
 
 
 def _walsenders(major: int) -> str:
-    """What pg_stat_replication shows. The view would read all sessions and all roles."""
+    """Return a query like pg_stat_replication. The view itself would read all sessions and all roles."""
     age = "extract(epoch FROM pg_catalog.clock_timestamp() - reply_time)" if major >= 120000 else "NULL"
     lsns = ", ".join(f"{_bytes(f'{name}_lsn')} AS {name}_lsn" for name in ("sent", "write", "flush", "replay"))
     return _json_rows(
@@ -39,7 +39,7 @@ def _walsenders(major: int) -> str:
 
 
 def _slots(major: int) -> str:
-    """What pg_replication_slots shows. The view would read all databases."""
+    """Return a query like pg_replication_slots. The view itself would read all databases."""
     wal_status = "wal_status" if major >= 130000 else "NULL"
     failover = "failover, synced" if major >= 170000 else "false AS failover, false AS synced"
     database = "(SELECT datname FROM pg_catalog.pg_database WHERE oid = datoid)"
@@ -56,7 +56,7 @@ def _slots(major: int) -> str:
 def _receiver(major: int) -> str:
     position = "written_lsn" if major >= 130000 else "received_lsn"
     silent = "extract(epoch FROM pg_catalog.clock_timestamp() - last_msg_receipt_time)"
-    # both begin as the time of its start, and each message brings the sender's own time
+    # Both times are initially the walreceiver's start time, and each message carries the sender's own clock.
     heard = "last_msg_send_time <> last_msg_receipt_time"
     sender = "sender_host, sender_port, " if major >= 110000 else ""
     return _json_rows(
@@ -67,9 +67,10 @@ def _receiver(major: int) -> str:
 
 
 def _replaying(major: int) -> str:
-    """After its start a standby first replays the WAL it has, and asks for more when that has come to its end."""
+    """Return an expression that is true while a standby replays its local WAL after a start, before it requests
+    more."""
     if 0 < major < 100000:
-        return "false"  # the startup process cannot be seen
+        return "false"  # pg_stat_activity does not show the startup process
     return (
         "CASE WHEN pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_last_wal_receive_lsn() IS NULL THEN NOT EXISTS "
         f"(SELECT FROM {_PROCESSES} WHERE backend_type = 'startup' AND wait_event IN "
@@ -77,11 +78,14 @@ def _replaying(major: int) -> str:
     )
 
 
-def _deaf(major: int) -> str:
-    """Whether the checkpointer is where it reads no configuration. It does so in its main loop, and in the pauses of a
-    checkpoint that has time; and only it sets the flag in shared memory that commits wait for standbys at all."""
+def _reload_pending(major: int) -> str:
+    """Return an expression that is true while the checkpointer cannot process a reload.
+
+    It reloads only in its main loop and in the pauses of a spread checkpoint. Only the checkpointer sets the flag in
+    shared memory that makes commits wait for standbys.
+    """
     if 0 < major < 150000:
-        return "false"  # these pauses are not shown, and a checkpoint with them lasts for minutes
+        return "false"  # these versions do not show the pauses, and a spread checkpoint takes minutes
     return (
         "CASE WHEN pg_catalog.current_setting('synchronous_standby_names') <> '' THEN EXISTS (SELECT FROM "
         f"{_PROCESSES} WHERE backend_type = 'checkpointer' AND COALESCE(wait_event, '') NOT IN "
@@ -100,12 +104,15 @@ _NOT_PUBLISHED = {
 
 
 def monitoring_statement(major: int, *, published: bool = False) -> str:
-    """One row with all fields of `ServerSnapshot`, on primaries and standbys alike. `major`: 150000 for 15.
-    `published`: only those that GET /patroni shows, in two thirds of the time."""
+    """Return a query for one row with all fields of `ServerSnapshot`, which works on primaries and standbys.
+
+    `major` is 150000 for PostgreSQL 15. With `published`, the query computes only what GET /patroni shows, which saves
+    a third of the time.
+    """
     recovery = "pg_catalog.pg_is_in_recovery()"
     restore = "pg_catalog.current_setting('restore_command')" if major >= 120000 else "''"
     columns = {
-        "deaf": _deaf(major),
+        "deaf": _reload_pending(major),
         "in_recovery": recovery,
         "server_version": "pg_catalog.current_setting('server_version_num')::int",
         "started": "pg_catalog.pg_postmaster_start_time()",
@@ -149,13 +156,13 @@ CONNECTIONS_QUERY = (
     "- coalesce(pg_catalog.current_setting('reserved_connections', true), '0')::int "
     "FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend'"
 )
-"""Connections of clients: how many there are, and how many there may be."""
+"""Returns the number of client connections and their limit."""
 
 
 class StatusRow(Struct, frozen=True):
     """The row of `monitoring_statement`. The server computes its columns in this order."""
 
-    deaf: bool  # before the end of WAL is looked at: commits behind that then wait
+    deaf: bool  # evaluated before the WAL positions, so that later commits are known to wait
     in_recovery: bool
     server_version: int
     started: Any
@@ -173,29 +180,29 @@ class StatusRow(Struct, frozen=True):
     synchronous_standby_names: str
     walsenders: str | None
     slots: str | None
-    inserted: int = 0  # if `flush` was as far even before, nothing waits for the disk
+    inserted: int = 0  # if `flush`, read earlier, has reached this, no WAL waits for the disk
 
     def receiving(self) -> Mapping[str, Any]:
-        """The live wal receiver; empty if there is none."""
+        """Return the row of the running walreceiver, which is empty if there is none."""
         return _first(self.receiver)
 
     def positions(self) -> Positions | None:
-        """Of the WAL of a primary."""
+        """Return the WAL positions of a primary, or None for a standby."""
         if self.in_recovery:
             return None
         senders = tuple(row["pid"] for row in _rows(self.walsenders) if row["state"] in ("streaming", "catchup"))
         return Positions(int(self.inserted), int(self.flush), senders)
 
     def receiver_conninfo(self) -> tuple[str | None, str | None]:
-        """conninfo (password masked) and slot name of the live wal receiver."""
+        """Return the running walreceiver's conninfo (with a masked password) and slot name."""
         receiver = _first(self.receiver)
         return receiver.get("conninfo"), receiver.get("slot_name")
 
     def fill(self, snapshot: ServerSnapshot) -> ServerSnapshot:
-        """The snapshot completed by the row."""
+        """Return the snapshot with the values of this row added."""
         receiver = _first(self.receiver)
         latest_end = parse_int(receiver.get("latest_end_lsn") or 0) or 0
-        # the wal receiver's timeline means nothing before it has received something
+        # The walreceiver's timeline is meaningless until it has received something.
         received_timeline = int(receiver.get("received_tli") or 0) if latest_end else 0
         streaming = receiver.get("status") == "streaming"
         archive = self.in_recovery and bool(self.restore_command)

@@ -15,12 +15,12 @@ _ASK = struct.Struct("=BBBxI4s16s16sIII")
 _ANSWER = struct.Struct("=BBBB48xIIIII")
 _ANY = 0xFFFFFFFF
 _RETRANSMITS = 1
-"""The timer that runs while something sent has not been acknowledged."""
+"""The timer that runs while sent data are unacknowledged."""
 _MOST_KNOWN = 64  # processes; far above the walsenders of one server
 
 
 class _Connection(NamedTuple):
-    """The two ends as the kernel writes them: ports (ours first), our address, the other's."""
+    """A connection in the kernel's format: both ports (the local one first), the local and the remote address."""
 
     inode: int
     family: int
@@ -37,12 +37,11 @@ class _Backlog(NamedTuple):
 
 
 _known: dict[int, tuple[_Connection, ...]] = {}
-"""The connections of processes that were asked for: the ones watched here have the same for life."""
+"""Caches the connections of each process. Walsenders and walreceivers keep the same ones for their lifetime."""
 
 
 def unacknowledged(pid: int) -> int:
-    """How often in a row the kernel has sent in vain on a connection of this process (the most of its connections); 0
-    when it has none, or cannot be looked at."""
+    """Return the highest count of consecutive retransmissions on a process's connections, or 0 if that is unknown."""
     return max((backlog.retransmissions for backlog in _backlogs(pid)), default=0)
 
 
@@ -55,15 +54,15 @@ def _backlogs(pid: int) -> list[_Backlog]:
     with contextlib.suppress(OSError):
         known = _known.get(pid)
         if known:
-            return list(map(_asked, known))
-    found = _found(pid)
+            return list(map(_query_kernel, known))
+    found = _scan_connections(pid)
     if len(_known) >= _MOST_KNOWN:
         _known.clear()
     _known[pid] = tuple(found)
     return list(found.values())
 
 
-def _asked(connection: _Connection) -> _Backlog:
+def _query_kernel(connection: _Connection) -> _Backlog:
     """Ask the kernel about one connection. Raise OSError if it no longer exists."""
     size = _HEAD.size + _ASK.size
     head = _HEAD.pack(size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 0, 0)
@@ -79,7 +78,7 @@ def _asked(connection: _Connection) -> _Backlog:
     return _Backlog(count if timer == _RETRANSMITS else 0, unread)
 
 
-def _found(pid: int) -> dict[_Connection, _Backlog]:
+def _scan_connections(pid: int) -> dict[_Connection, _Backlog]:
     """Find the connections of a process in the table of all connections, which takes the kernel 20 ms."""
     inodes = set()
     with contextlib.suppress(OSError):
@@ -106,5 +105,5 @@ def _found(pid: int) -> dict[_Connection, _Backlog]:
 
 
 def _address(text: str) -> bytes:
-    """Hexadecimal words, each in the byte order of this machine."""
+    """Decode an address of hexadecimal words, each in this machine's byte order."""
     return b"".join(struct.pack("=I", int(text[i : i + 8], 16)) for i in range(0, len(text), 8))

@@ -1,6 +1,6 @@
-"""Timeline history: how the server's `.history` files and the TIMELINE_HISTORY command are read.
+"""Reads timeline histories from `.history` files and the TIMELINE_HISTORY command, and reserves timeline numbers.
 
-Format of a line (PostgreSQL manual, "Timelines"): parent timeline, switch point, reason, separated by tabs.
+Each line has the parent timeline, the switch point and a reason, separated by tabs (PostgreSQL manual, "Timelines").
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ _SEGMENT = re.compile("[0-9A-F]{24}")
 _HISTORY = re.compile(r"[0-9A-F]{8}\.history")
 _RESERVED = "# This number is in use on another member\n"
 _LINE = re.compile(r"\s*([0-9]{1,10})\s+([0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8})(?:\s(.*))?", re.DOTALL)
-_MOST_UNKNOWN = 50  # timelines in a row without a line; writers wait while a file is written for each
+_MOST_UNKNOWN = 50  # the largest accepted gap; each number needs a file, which delays the promotion
 
 
 def file_name(timeline: int) -> str:
-    """Name of a timeline's history file in the WAL directory."""
+    """Return the name of a timeline's history file."""
     return f"{timeline:08X}.history"
 
 
 def parse_history(content: str, origin: str = "timeline history") -> tuple[HistoryLine, ...]:
-    """The lines of a history; empty and comment lines are skipped silently, unreadable ones with a log line."""
+    """Parse a history. Empty lines and comments are skipped silently, and invalid lines with a warning."""
     lines = []
     for text in content.split("\n"):
         if not text.strip() or text.lstrip().startswith("#"):
@@ -46,7 +46,7 @@ def parse_history(content: str, origin: str = "timeline history") -> tuple[Histo
 
 
 def newest_segment(wal_dir: str) -> int:
-    """The highest timeline that a WAL segment here belongs to: none above it has been replayed. 0 if unknown."""
+    """Return the highest timeline of any local WAL segment, or 0 if unknown. No higher one has been replayed."""
     try:
         return max((int(name[:8], 16) for name in os.listdir(wal_dir) if _SEGMENT.fullmatch(name)), default=0)
     except OSError:
@@ -54,9 +54,9 @@ def newest_segment(wal_dir: str) -> int:
 
 
 def local_history(wal_dir: str, timeline: int) -> tuple[HistoryLine, ...]:
-    """The local history of `timeline`; empty if there is none (timeline 1 has none) or it cannot be read.
+    """Return the local history of `timeline`, which is empty for timeline 1 and if the file cannot be read.
 
-    The file's time of change is the time of the last switch, when that led directly to `timeline`.
+    If the last switch led directly to `timeline`, the file's modification time is used as the time of that switch.
     """
     if timeline <= 1:
         return ()
@@ -77,7 +77,7 @@ def local_history(wal_dir: str, timeline: int) -> tuple[HistoryLine, ...]:
 
 
 def _credible(local: int, known: Sequence[HistoryLine]) -> list[HistoryLine]:
-    """The lines without those whose timeline is far from all others: a typing error, or a damaged key."""
+    """Drop the lines whose timeline is far beyond all others. They come from a typing error or a damaged key."""
     found, last = [], local
     for line in sorted(known, key=lambda line: line.timeline):
         if line.timeline > last + _MOST_UNKNOWN:
@@ -91,12 +91,14 @@ def _credible(local: int, known: Sequence[HistoryLine]) -> list[HistoryLine]:
 
 
 def reserve(wal_dir: str, data_dir: str, local: int, known: Sequence[HistoryLine]) -> None:
-    """Leave the history files of timelines that exist elsewhere: PostgreSQL numbers a new timeline after the last one
-    whose file it finds (findNewestTimeLine in its timeline.c), and two timelines of one number but different content
-    could not be told apart by anybody afterwards.
+    """Create placeholder history files for the timelines that exist on other members.
 
-    The files name no parent. PostgreSQL would otherwise take such a timeline for its own, and the new leader's history
-    would claim WAL that it never had: members with that WAL could neither follow nor be rewound correctly."""
+    PostgreSQL numbers a new timeline after the last history file that it finds (findNewestTimeLine in timeline.c). Two
+    different timelines with the same number could not be distinguished afterwards.
+
+    The files name no parent. Otherwise PostgreSQL would follow such a timeline, and the new primary's history would
+    claim WAL that it never had. Members with that WAL could then neither follow it nor be rewound correctly.
+    """
     known = _credible(local, known)
     newest = max((line.timeline + 1 for line in known), default=local)
     for timeline in range(local + 1, newest + 1):
@@ -110,9 +112,11 @@ def reserve(wal_dir: str, data_dir: str, local: int, known: Sequence[HistoryLine
 
 
 def release(wal_dir: str) -> None:
-    """Remove what `reserve` has left for a promotion that did not take place. A standby that finds these files does not
-    start, and does not follow the timeline that has the number. After a promotion they stay: its followers ask for the
-    history of each number. Errors are logged."""
+    """Remove the placeholders of a promotion that did not take place. Errors are logged.
+
+    A standby that finds them does not start, and does not follow the real timeline with that number. After a promotion
+    they stay, because standbys request the history of each number.
+    """
     try:
         for name in sorted(filter(_HISTORY.fullmatch, os.listdir(wal_dir)), reverse=True):
             path = os.path.join(wal_dir, name)
