@@ -141,6 +141,27 @@ NAMES: dict[str, dict[str, str]] = {
     },
     # ------------------------------------------------------------------------------------ rest
     # ------------------------------------------------------------------------------------ rules
+    "rules.failover.candidates": {
+        "failover_possible": "_compat.rules:failover_possible",
+        "need_peers": "_compat.rules:need_peers",
+    },
+    "rules.failover.clean_stop": {"judge": "_compat.rules:judge"},
+    "rules.failover.election": {
+        "healthiest": "_compat.rules:healthiest",
+        "known_members": "rules.failover.positions:known_members",
+        "manual": "_compat.rules:manual",
+        "overtaken": "_compat.rules:overtaken",
+        "patience": "rules.failover.precedence:patience",
+        "race": "_compat.rules:race",
+    },
+    "rules.failover.failsafe": {"barred": "_compat.rules:barred"},
+    "rules.failover.missing_peers": {"awaited": "rules.failover.missing_peers:wait_reason"},
+    "rules.failover.precedence": {"judge": "rules.failover.precedence:compare"},
+    "rules.failover.still_writing": {
+        "may_write": "_compat.rules:may_write",
+        "promoted_before": "_compat.rules:promoted_before",
+        "still_primary": "_compat.rules:still_primary",
+    },
     # ------------------------------------------------------------------------------------ simulate
     # ------------------------------------------------------------------------------------ system and watchdog
     "system.log": {"FILE": "system.log_file:FILE"},

@@ -13,7 +13,6 @@ from ..domain.ports import Runtime
 from ..rules.failover import candidates
 from ..rules.health import assessment
 from ..rules.model import Answers, Observation
-from ..rules.steps import Decision
 from .state import LoopState
 
 _CONFIRM_SECONDS = 3.0  # the write outage that a slightly lagging standby may add
@@ -137,5 +136,4 @@ def _can_fail_over(obs: Observation, lsn: int, answers: Mapping[str, PeerAnswer]
     full = assessment.full(obs.vitals) or obs.memory.health.no_room
     leaves = obs.memory.leaving or candidates.requested(obs.cluster) is not None  # even if no member has more space
     found = replace(obs, answers=Answers(peers=answers))
-    verdict = candidates.failover_possible(found, at_least=lsn, for_room=full and not leaves, again=True)
-    return not isinstance(verdict, Decision) and verdict.ok
+    return candidates.has_candidate(found, at_least=lsn, for_room=full and not leaves, again=True)

@@ -9,7 +9,7 @@ from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
 from ..rules.model import Answers, Rewind
 from ..rules.replication import sync
-from ..rules.steps import Decision, DemoteCluster, GracefulDemote, Reason, StartAfterDemotion, done
+from ..rules.steps import DemoteCluster, GracefulDemote, Reason, StartAfterDemotion, done
 from . import handover
 from .following import follow_current_leader, start_after_demotion, wait_for_leader
 from .log import logger
@@ -54,8 +54,7 @@ def _is_replaceable(state: LoopState) -> bool:
     if obs is None or obs.pause or not sync.covered(obs):
         return False
     answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
-    verdict = candidates.failover_possible(replace(obs, server=state.parts.server.live_status(), answers=answers))
-    return not isinstance(verdict, Decision) and verdict.ok
+    return candidates.has_candidate(replace(obs, server=state.parts.server.live_status(), answers=answers))
 
 
 def _cancel_switchover(state: LoopState, task: CriticalTask) -> bool:

@@ -19,7 +19,7 @@ from ..rules.failover import candidates
 from ..rules.health import assessment, step_down
 from ..rules.model import Answers, Rewind
 from ..rules.replication import sync
-from ..rules.steps import Decision, GiveWay, GracefulDemote, Reason, StartAfterDemotion, done
+from ..rules.steps import GiveWay, GracefulDemote, Reason, StartAfterDemotion, done
 from .catchup import wait_for_catchup, wait_for_remaining_wal
 from .demotion import graceful_demote
 from .following import remember_clean_stop, start_after_demotion, wait_for_leader
@@ -226,8 +226,7 @@ def _may_lag(procedure: GiveWay, state: LoopState) -> bool:
     if obs is None:
         return False
     answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
-    verdict = candidates.failover_possible(replace(obs, answers=answers), for_room=procedure.for_room, again=True)
-    return not isinstance(verdict, Decision) and verdict.ok
+    return candidates.has_candidate(replace(obs, answers=answers), for_room=procedure.for_room, again=True)
 
 
 def _decided(state: LoopState, task: CriticalTask) -> bool:

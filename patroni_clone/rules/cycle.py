@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from ..domain.cluster import valid_system_identifier
 from ..domain.model import DataDir, PgState, Role
 from . import in_progress, leading, upgrade, upkeep
+from .asking import asks
 from .failover import clean_stop, election, failsafe, manual, quorum_barrier, unlisted_primary
 from .failover.candidates import requested
 from .failover.still_writing import switchover_under_way
@@ -48,6 +49,7 @@ from .steps import (
 _REPLY_SECONDS = 2.0  # a standby that receives WAL reports each flush to its walsender
 
 
+@asks
 def decide(obs: Observation) -> Decision:
     """The decision for what is known now."""
     obs = upgrade.remembered(obs)
@@ -145,7 +147,7 @@ def _no_data(obs: Observation) -> Decision | None:
 
 def _identity(obs: Observation) -> Decision | None:
     """The data directory must belong to this cluster."""
-    mine, theirs, memory = obs.server.system_identifier, obs.cluster.initialize, obs.memory
+    mine, theirs = obs.server.system_identifier, obs.cluster.initialize
     key = obs.cluster.upgrade
     if key is not None and key.committed and key.outdated(theirs or ""):
         theirs = key.identifier  # the leader changes `/initialize` a moment after it
@@ -159,8 +161,13 @@ def _identity(obs: Observation) -> Decision | None:
         return done(text, *((WatchdogOff(), SetRole(Role.DEMOTED), ReleaseLock(voluntary=True)) if obs.owner else ()))
     if obs.cluster.initialized:
         return _foreign(obs, mine, str(theirs))
-    if not obs.cluster.unlocked or obs.pause or memory.identified:
+    if not obs.cluster.unlocked or obs.pause or obs.memory.identified:
         return None
+    return _restore_initialize(obs)
+
+
+def _restore_initialize(obs: Observation) -> Decision:
+    """Write `/initialize` for a data directory that exists although the DCS does not know the cluster."""
     # what `/sync` says was written after the store had lost its keys: if it lists this member, nobody else may lead
     known = bootstrap.founded_here(obs) or obs.cluster.sync.lists(obs.name, with_leader=True)
     if obs.server.running and obs.server.in_recovery and not known:
@@ -223,9 +230,7 @@ def _unlocked(obs: Observation) -> Decision | None:
     wait = _backoff(obs)
     if wait is not None:
         return wait
-    verdict = election.healthiest(obs)
-    if isinstance(verdict, Decision):
-        return verdict
+    verdict = election.evaluate(obs)
     if verdict.ok:
         return Decision((Acquire(verdict.unproven),), reasons=verdict.reasons)
     if verdict.clear_failover and obs.cluster.failover and not obs.answers.request_stays:

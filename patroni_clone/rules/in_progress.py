@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from ..domain.model import Role
+from .asking import asks
 from .failover import manual
-from .failover.candidates import failover_possible, requested
+from .failover.candidates import check_candidates, requested
 from .health import step_down
 from .leading import renewal, start_timed_out
 from .model import Observation, RunningAction
@@ -23,49 +24,50 @@ from .steps import (
 )
 
 
+@asks
 def action(obs: Observation) -> Decision:
-    """While a long action runs."""
+    """Decide while a long action runs."""
     running = obs.action
     assert running is not None
-    if obs.owner:
-        if obs.answers.renewed is None:
-            return ask(renewal(obs))
-        if obs.answers.renewed:
-            overruled = _overruled(obs, running)
-            if overruled is not None:
-                return overruled
-            overlong = running.is_crash_recovery and obs.now - running.since > obs.dynamic.primary_start_timeout
-            if overlong and not obs.pause:
-                overdue = _crash_recovery_overdue(obs)
-                if overdue is not None:
-                    return overdue
-            return step_down.end_action(obs, running) or done(f"updated leader lock during {running.name}")
+    if obs.owner and obs.answers.renewed is None:
+        return ask(renewal(obs))
+    if obs.owner and obs.answers.renewed:
+        ended = _overruled(obs, running) or _crash_recovery_overdue(obs, running) or step_down.end_action(obs, running)
+        return ended or done(f"updated leader lock during {running.name}")
     if obs.memory.bootstrapping and obs.cluster.leader_name not in (None, obs.name):
-        # a member with data of this cluster was quicker; `bootstrap.finish` gives up what has been created
+        # A member with data of this cluster was quicker. `bootstrap.finish` discards what has been created.
         return done(f"{running.name} in progress, to be given up: {obs.cluster.leader_name} leads", CancelAction())
-    if not obs.memory.bootstrapping and not obs.pause:
-        if running.is_promote:
-            if obs.answers.cancelled is None:
-                return ask(CancelAction())
-            if obs.answers.cancelled:
-                return done("lost leader before promote")
-            if obs.server.role in (Role.PRIMARY, Role.PROMOTED):
-                return done(f"lost leader lock during {running.name}", Demote())
-        elif running.is_slot_copy and obs.cluster.unlocked and obs.server.running:
-            # without a leader there is no source, and this member may have to take over
-            if obs.answers.cancelled is None:
-                return ask(CancelAction())
-            if obs.answers.cancelled:
-                return done("cancelled copying logical slots because the cluster has no leader")
-        elif obs.primary_starts:
-            return done(f"lost leader lock during {running.name}", CancelAction(), AbortStart(), Demote())
-        elif obs.server.role is Role.PRIMARY and not (running.is_cluster_demotion and remote.configured(obs)):
-            # no member of a standby cluster can become a primary, so the clean stop may finish
-            return done(f"lost leader lock during {running.name}", Demote())
+    ended = None if obs.memory.bootstrapping or obs.pause else _without_lock(obs, running)
+    if ended is not None:
+        return ended
     reasons: tuple[Reason, ...] = ()
     if obs.cluster.unlocked:
         reasons = (Reason("busy", "not healthy enough for leader race", value=running.name),)
     return done(f"{running.name} in progress", reasons=reasons)
+
+
+def _without_lock(obs: Observation, running: RunningAction) -> Decision | None:
+    """End an action that must not continue while this member does not hold the leader lock."""
+    lost = f"lost leader lock during {running.name}"
+    if running.is_promote:
+        too_late = obs.server.role in (Role.PRIMARY, Role.PROMOTED)
+        return _cancel(obs, "lost leader before promote") or (done(lost, Demote()) if too_late else None)
+    if running.is_slot_copy and obs.cluster.unlocked and obs.server.running:
+        # Without a leader there is no source, and this member may have to be promoted.
+        return _cancel(obs, "cancelled copying logical slots because the cluster has no leader")
+    if obs.primary_starts:
+        return done(lost, CancelAction(), AbortStart(), Demote())
+    # No member of a standby cluster can become a primary, so the clean stop of a cluster demotion may finish.
+    if obs.server.role is Role.PRIMARY and not (running.is_cluster_demotion and remote.configured(obs)):
+        return done(lost, Demote())
+    return None
+
+
+def _cancel(obs: Observation, message: str) -> Decision | None:
+    """Cancel the long action and end the cycle with `message`. Return None if it is too late to cancel."""
+    if obs.answers.cancelled is None:
+        return ask(CancelAction())
+    return done(message) if obs.answers.cancelled else None
 
 
 def _overruled(obs: Observation, running: RunningAction) -> Decision | None:
@@ -75,20 +77,18 @@ def _overruled(obs: Observation, running: RunningAction) -> Decision | None:
     starts = obs.server.starting and running.kind in (StartPrimary, StartStandby)
     if obs.pause or request is None or request.leader or not (starts or running.is_crash_recovery):
         return None
-    possible = failover_possible(obs)
-    if isinstance(possible, Decision) or not possible.ok:
-        return possible if isinstance(possible, Decision) else None
+    possible = check_candidates(obs)
+    if not possible.ok:
+        return None
     end = (AbortStart(),) if starts else ()
     return done(
         "manual failover: demoting myself", CancelAction(), *end, Demote(release=True), reasons=possible.reasons
     )
 
 
-def _crash_recovery_overdue(obs: Observation) -> Decision | None:
-    possible = failover_possible(obs)
-    if isinstance(possible, Decision):
-        return possible
-    if not possible.ok:
+def _crash_recovery_overdue(obs: Observation, running: RunningAction) -> Decision | None:
+    overdue = running.is_crash_recovery and obs.now - running.since > obs.dynamic.primary_start_timeout
+    if not overdue or obs.pause or not check_candidates(obs).ok:
         return None
     return done("terminated crash recovery because of startup timeout", CancelAction(), Demote(release=True))
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ..domain.model import Role
-from .failover import election, failsafe, history, manual, quorum_barrier
-from .failover.candidates import failover_possible, requested
+from .asking import asks
+from .failover import failsafe, history, manual, positions, quorum_barrier
+from .failover.candidates import check_candidates, requested
 from .health import assessment
 from .model import Checkpoint, Observation
 from .remote_cluster import remote, standby_cluster
@@ -66,19 +67,24 @@ def _other(obs: Observation) -> Decision:
     )
 
 
+def _paused_standby_with_lock(obs: Observation) -> Decision:
+    """Release the lock of a standby while the cluster is paused, unless its promotion was requested or has begun."""
+    request = requested(obs.cluster)
+    postponed = obs.memory.postponed_since is not None  # It has won the lock, and its promotion is under way.
+    named = request is not None and request.candidate == obs.name
+    begun = obs.server.role is Role.PROMOTED or postponed or obs.memory.pre_promote_failed
+    if begun or named or obs.memory.handing_over:
+        return _enforce_named(obs)
+    if obs.server.role is Role.STANDBY_LEADER:  # The operator has promoted this cluster.
+        if obs.answers.renewed is None:
+            return ask(renewal(obs))
+        return done("promoted when the pause ends") if obs.answers.renewed else lost(obs)
+    return done("removed leader lock because postgres is not running as primary", ReleaseLock())
+
+
 def _owner(obs: Observation) -> Decision:
     if obs.pause and not obs.server.primary and not remote.configured(obs):
-        request = requested(obs.cluster)
-        postponed = obs.memory.postponed_since is not None  # it has won the lock, and its promotion is under way
-        named = request is not None and request.candidate == obs.name
-        begun = obs.server.role is Role.PROMOTED or postponed or obs.memory.pre_promote_failed
-        if begun or named or obs.memory.handing_over:
-            return _enforce_named(obs)
-        if obs.server.role is Role.STANDBY_LEADER:  # somebody has promoted this cluster
-            if obs.answers.renewed is None:
-                return ask(renewal(obs))
-            return done("promoted when the pause ends") if obs.answers.renewed else lost(obs)
-        return done("removed leader lock because postgres is not running as primary", ReleaseLock())
+        return _paused_standby_with_lock(obs)
     if obs.answers.renewed is None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
@@ -118,42 +124,59 @@ def lost(obs: Observation) -> Decision:
     return done("demoted self because failed to update leader lock in DCS", log, Demote())
 
 
+@asks
 def enforce_primary(obs: Observation, message: str, promote_message: str, *, idle: bool = False) -> Decision:
-    """I hold the lock: be a primary or become one. `idle`: `message` says that there is nothing to do."""
-    server, memory = obs.server, obs.memory
-    if not obs.pause and not obs.watchdog_running:
-        if obs.answers.watchdog is None:
-            return ask(ActivateWatchdog())
-        if not obs.answers.watchdog:
-            if server.primary or server.role is Role.PROMOTED:
-                return done("Demoting self because watchdog could not be activated", Demote(release=True))
-            text = "Not promoting self because watchdog could not be activated"
-            return done(text, *sync.give_back(obs), ReleaseLock(voluntary=True))
-    if memory.pre_promote_failed:
-        up = server.primary or server.role is Role.PROMOTED
-        return done(
-            "Promotion cancelled because the pre-promote script failed",
-            remember(pre_promote_failed=False, pre_promote_released_at=obs.now),
-            *_free_others(obs),
-            *((Demote(release=True),) if up else (*sync.give_back(obs), ReleaseLock(voluntary=True))),
-        )
-    if server.primary and not obs.pause and 0 < server.timeline < obs.cluster.timeline:
-        # the key came back to a node that slept through a promotion elsewhere
-        behind = f"My timeline {server.timeline} is behind last known cluster timeline {obs.cluster.timeline}"
-        return done(
-            "demoting self because i am not the healthiest node",
-            Demote(release=True),
-            reasons=(Reason("timeline", behind, value=server.timeline, limit=obs.cluster.timeline, warning=True),),
-        )
+    """Keep the lock holder's server a primary, or promote it. `idle` marks `message` as a routine message."""
+    server = obs.server
+    obstacle = _require_watchdog(obs) or _pre_promote_failed(obs) or _missed_promotion(obs)
+    if obstacle is not None:
+        return obstacle
     if server.primary:
         kept = sync.keep(obs)
         return kept if isinstance(kept, Decision) else done(message, *kept, *_as_primary(obs), idle=idle)
     if server.role is Role.PROMOTED:
-        return done(message, idle=idle)  # recovery is ending
-    if server.role is Role.PRIMARY:
-        return _postponed(
-            obs, done(message, idle=idle)
-        )  # it is ending, or somebody has made this server a standby by hand
+        return done(message, idle=idle)  # Recovery is ending.
+    if server.role is Role.PRIMARY:  # The server is shutting down, or an operator has made it a standby by hand.
+        return _postponed(obs, done(message, idle=idle))
+    return _promote(obs, promote_message)
+
+
+def _require_watchdog(obs: Observation) -> Decision | None:
+    """Activate the watchdog, and give up the lock if that fails."""
+    if obs.pause or obs.watchdog_running or obs.answers.watchdog:
+        return None
+    if obs.answers.watchdog is None:
+        return ask(ActivateWatchdog())
+    if obs.server.primary or obs.server.role is Role.PROMOTED:
+        return done("Demoting self because watchdog could not be activated", Demote(release=True))
+    text = "Not promoting self because watchdog could not be activated"
+    return done(text, *sync.give_back(obs), ReleaseLock(voluntary=True))
+
+
+def _pre_promote_failed(obs: Observation) -> Decision | None:
+    if not obs.memory.pre_promote_failed:
+        return None
+    promoted = obs.server.primary or obs.server.role is Role.PROMOTED
+    return done(
+        "Promotion cancelled because the pre-promote script failed",
+        remember(pre_promote_failed=False, pre_promote_released_at=obs.now),
+        *_free_others(obs),
+        *((Demote(release=True),) if promoted else (*sync.give_back(obs), ReleaseLock(voluntary=True))),
+    )
+
+
+def _missed_promotion(obs: Observation) -> Decision | None:
+    """Demote a primary that has the lock again although another member was promoted while it was frozen."""
+    mine, newest = obs.server.timeline, obs.cluster.timeline
+    if not obs.server.primary or obs.pause or not 0 < mine < newest:
+        return None
+    text = f"My timeline {mine} is behind last known cluster timeline {newest}"
+    reason = Reason("timeline", text, value=mine, limit=newest, warning=True)
+    return done("demoting self because i am not the healthiest node", Demote(release=True), reasons=(reason,))
+
+
+def _promote(obs: Observation, promote_message: str) -> Decision:
+    """Prepare the promotion of this standby, and begin it once every precondition holds."""
     if assessment.first_look(obs):
         return _postponed(obs, done("Postponing promotion because the disk was not looked at yet"))
     if not assessment.promotable(obs.vitals):
@@ -183,9 +206,7 @@ def _examined(obs: Observation) -> Decision:
     restored from a backup names the leader of that time, which may lag or have been away since: promoted, it would lose
     commits. A server that was restarted shows how much WAL it has only when it has replayed that. It gets ttl seconds,
     and is promoted then, as it mostly is the one that has most."""
-    ahead = election.overtaken(obs)
-    if isinstance(ahead, Decision):
-        return ahead
+    ahead = positions.check_lock_holder(obs)
     since = obs.now if obs.memory.postponed_since is None else obs.memory.postponed_since
     replays = ahead is not None and ahead.test == "position" and obs.server.replaying
     if ahead is None or (replays and obs.now >= since + obs.dynamic.timing.ttl):
@@ -249,11 +270,10 @@ def _as_primary(obs: Observation) -> list[Step]:
     return steps
 
 
+@asks
 def start_timed_out(obs: Observation, timeout: float) -> Decision:
     """The server I lead with has not come up within its limit."""
-    possible = failover_possible(obs)
-    if isinstance(possible, Decision):
-        return possible
+    possible = check_candidates(obs)
     if possible.ok:
         return done("stopped PostgreSQL because of startup timeout", Demote(release=True), reasons=possible.reasons)
     return done(

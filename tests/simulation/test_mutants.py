@@ -18,7 +18,16 @@ from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.loop.state import LoopState
 from patroni_clone.rules import cycle, leading
 from patroni_clone.rules import model as m
-from patroni_clone.rules.failover import election, history, quorum_barrier
+from patroni_clone.rules.failover import (
+    election,
+    history,
+    leader_race,
+    on_request,
+    positions,
+    quorum_barrier,
+    running_primary,
+    still_writing,
+)
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.remote_cluster import standby_cluster
 from patroni_clone.rules.replication import quorum, sync, sync_standbys
@@ -134,32 +143,32 @@ def released_before_the_stop(patch: Patch) -> None:
 
 @mutant()
 def lag_ignored(patch: Patch) -> None:
-    original = election.race
-    patch.setattr(election, "race", lambda obs, members, *, lag_test=True: original(obs, members, lag_test=False))
+    original = leader_race.run
+    patch.setattr(leader_race, "run", lambda obs, members, *, lag_test=True: original(obs, members, lag_test=False))
 
 
 @mutant()
 def positions_ignored(patch: Patch) -> None:
     """A member that is ahead of me does not matter."""
-    patch.setattr(election, "_further", lambda obs, name, answer: None)
+    patch.setattr(positions, "ahead_reason", lambda obs, name, answer: None)
 
 
 @mutant(focus="key_lost")
 def living_primary_ignored(patch: Patch) -> None:
-    original = election._compare
+    original = leader_race._compare
 
     def compare(obs: m.Observation, polled: Any) -> Verdict:
         peers = {n: replace(a, in_recovery=True) for n, a in obs.answers.peers.items()}
         return original(replace(obs, answers=replace(obs.answers, peers=peers)), polled)
 
-    patch.setattr(election, "_compare", compare)
-    patch.setattr(election, "still_primary", lambda obs: None)
+    patch.setattr(leader_race, "_compare", compare)
+    patch.setattr(still_writing, "check_last_leader", lambda obs: None)
 
 
 @mutant()
 def nofailover_ignored(patch: Patch) -> None:
-    original = election.healthiest
-    patch.setattr(election, "healthiest", lambda obs: original(replace(obs, tags=Tags({}))))
+    original = election.evaluate
+    patch.setattr(election, "evaluate", lambda obs: original(replace(obs, tags=Tags({}))))
 
 
 @mutant("standby")
@@ -171,7 +180,7 @@ def standby_leader_promoted(patch: Patch) -> None:
 
 @mutant(focus="primary_left_behind")
 def old_timeline_of_a_primary_ignored(patch: Patch) -> None:
-    patch.setattr(election, "_running_primary", lambda obs: Verdict(True))
+    patch.setattr(running_primary, "evaluate", lambda obs: Verdict(True))
 
 
 # ------------------------------------------------------------------------------------------------- divergence
@@ -273,25 +282,25 @@ def required_before_the_voters_are_widened(patch: Patch) -> None:
 
 @mutant("quorum")
 def votes_not_counted(patch: Patch) -> None:
-    original = election._compare
+    original = leader_race._compare
 
     def compare(obs: m.Observation, polled: Any) -> Verdict:
         verdict = original(obs, polled)
         return replace(verdict, ok=True) if any(r.test == "quorum" for r in verdict.reasons) else verdict
 
-    patch.setattr(election, "_compare", compare)
+    patch.setattr(leader_race, "_compare", compare)
 
 
 @mutant("quorum", focus="power_cut")
 def votes_of_who_still_replays(patch: Patch) -> None:
     """A standby that has just started votes by the position it has replayed, though it has more."""
-    original = election._compare
+    original = leader_race._compare
 
     def compare(obs: m.Observation, polled: Any) -> Verdict:
         told = {name: replace(answer, replaying=False) for name, answer in obs.answers.peers.items()}
         return original(replace(obs, answers=replace(obs.answers, peers=told)), polled)
 
-    patch.setattr(election, "_compare", compare)
+    patch.setattr(leader_race, "_compare", compare)
     detach = SimProcess.detach
     patch.setattr(SimProcess, "detach", lambda *a, **k: (final := detach(*a, **k)) and replace(final, replaying=False))
 
@@ -304,24 +313,24 @@ def votes_of_who_still_replays(patch: Patch) -> None:
 @mutant("sync")
 def anybody_takes_over(patch: Patch) -> None:
     """Who is not in /sync races as well."""
-    original = election.healthiest
+    original = election.evaluate
 
     def healthiest(obs: m.Observation) -> Any:
         return original(replace(obs, dynamic=type(obs.dynamic)({**obs.dynamic.data, "synchronous_mode": False})))
 
-    patch.setattr(election, "healthiest", healthiest)
+    patch.setattr(election, "evaluate", healthiest)
 
 
 @mutant("sync", focus="failover")
 def forced_failover_counts_before_its_promotion(patch: Patch) -> None:
     """Who was told to take over without every commit is named in /sync although it may never be promoted."""
-    original = election.manual
+    original = on_request.evaluate
 
     def manual(obs: m.Observation, request: Any) -> Any:
         verdict = original(obs, request)
         return replace(verdict, unproven=False) if isinstance(verdict, Verdict) else verdict
 
-    patch.setattr(election, "manual", manual)
+    patch.setattr(on_request, "evaluate", manual)
 
 
 # ------------------------------------------------------------------------------------------------- what people ask for

@@ -36,7 +36,7 @@ def mutant(focus: str, mode: str = "async") -> Any:
 @mutant("stopped_while_alone")
 def end_of_a_clean_stop_ignored(patch: Patch) -> None:
     """After a planned stop any standby leads, whatever WAL it lacks."""
-    patch.setattr(clean_stop, "judge", lambda obs: None)
+    patch.setattr(clean_stop, "check_commits", lambda obs: None)
 
 
 @mutant("full_disk")

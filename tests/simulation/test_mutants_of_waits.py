@@ -16,7 +16,6 @@ from patroni_clone.rules.model import Observation
 from patroni_clone.rules.remote_cluster import remote
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.startup import reason_to_keep
-from patroni_clone.rules.steps import Decision
 from patroni_clone.simulate import excuses, world
 from patroni_clone.simulate.__main__ import Plan
 
@@ -56,12 +55,12 @@ def a_replaying_standby_is_awaited_forever(patch: Patch) -> tuple[Plan, str]:
 
 
 def no_standby_leader_without_the_remote_site(patch: Patch) -> tuple[Plan, str]:
-    automatic = election._automatic
+    unusable = election._watchdog_unusable  # the first row that only an automatic failover reaches
 
-    def only_while_receiving(obs: Observation) -> Verdict | Decision:
-        return Verdict(False) if remote.configured(obs) and not obs.server.receiving else automatic(obs)
+    def only_while_receiving(obs: Observation) -> Verdict | None:
+        return Verdict(False) if remote.configured(obs) and not obs.server.receiving else unusable(obs)
 
-    patch.setattr(election, "_automatic", only_while_receiving)
+    patch.setattr(election, "VETOES", tuple(only_while_receiving if r is unusable else r for r in election.VETOES))
     return Plan(mode="standby"), "no primary"
 
 

@@ -26,7 +26,7 @@ def verdict_of(me: str, places: dict[str, Place], view: Cluster, mode: object = 
     obs = observation(server, view, {"synchronous_mode": mode, **dynamic}, name=me)
     ends = tuple(HistoryLine(number, END) for number in range(1, timeline))
     obs = answered(obs, peers=peers(*others), history=ends)
-    verdict = election.healthiest(obs)
+    verdict = election.evaluate(obs)
     assert isinstance(verdict, Verdict)
     return verdict
 

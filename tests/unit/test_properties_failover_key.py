@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Failover, SyncState
+from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election, manual
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Observation
@@ -83,7 +84,7 @@ def test_who_is_not_the_candidate_leaves_the_free_lock_to_a_healthy_one(
 ) -> None:
     request = replace(request, scheduled_at=None)
     obs = answered(observation(STANDBY, cluster(None, failover=request)), **answers)
-    verdict = election.healthiest(obs)
+    verdict = asks(election.evaluate)(obs)
     if isinstance(verdict, Decision):
         assert any(isinstance(step, AskPeers) for step in verdict.steps), "somebody else has to be asked"
         return

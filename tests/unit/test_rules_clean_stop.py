@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Cluster, RawKey, Status, SyncState, ViewBuilder
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import PeerAnswer
+from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Memory, Observation
@@ -42,7 +43,7 @@ def free(*answers: PeerAnswer, stop: CleanStop | None = STOP, **more: object) ->
 
 
 def verdict(obs: Observation) -> Verdict:
-    found = election.healthiest(obs)
+    found = election.evaluate(obs)
     assert isinstance(found, Verdict)
     return found
 
@@ -188,7 +189,7 @@ def test_who_had_the_end_is_asked_even_without_a_member_key() -> None:
     view = cluster(None, status=Status(END, clean_stop=STOP))
     view = replace(view, members=tuple(m for m in view.members if m.name == "n1"))
     obs = free()
-    question = election.healthiest(replace(obs, cluster=view))
+    question = asks(election.evaluate)(replace(obs, cluster=view))
     assert isinstance(question, Decision)
     assert {m.name for step in question.steps for m in step.members} == {"n2", "n3"}
     forgotten = replace(obs, cluster=view, memory=Memory(identified=True, started_once=True))

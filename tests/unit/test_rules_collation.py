@@ -20,7 +20,7 @@ def wins(other: PeerAnswer, *, mine: bool, theirs: bool, waited: float = 0.0, pr
     """Return True if n1 may take the free lock. `mine` and `theirs` say which member has a mismatch."""
     view = cluster(None, member("n1"), member("n2", collation_mismatch=theirs, tags={"failover_priority": priority}))
     obs = observation(MISMATCHED if mine else STANDBY, view, memory=Memory(unlocked_since=1000.0 - waited))
-    verdict = election.healthiest(answered(obs, peers=peers(other)))
+    verdict = election.evaluate(answered(obs, peers=peers(other)))
     assert isinstance(verdict, Verdict)
     return verdict.ok
 
@@ -52,6 +52,6 @@ def test_a_standby_with_the_right_versions_fetches_the_last_wal_and_goes_first()
     memory = Memory(identified=True, unlocked_since=1000.0)
     ahead = replace(STANDBY, receive_lsn=POSITION + 1, collation_mismatch=True)
     mismatched = answered(observation(ahead, view, memory=memory), peers=peers(peer("n2")))
-    assert not election.healthiest(mismatched).ok
+    assert not election.evaluate(mismatched).ok
     behind = answered(observation(STANDBY, view, name="n2", memory=memory), peers=peers(peer("n1", POSITION + 1)))
     assert following.whom(behind).name == "n1"

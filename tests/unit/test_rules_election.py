@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
 from patroni_clone.domain.health import Ability, Health, Proof, Trouble
 from patroni_clone.domain.model import HistoryLine, PgState
+from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import candidates, election, manual
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Memory, Rewind
@@ -36,7 +37,7 @@ from tests.support.rules import (
 
 def race(*answers, server=STANDBY, view=None, dynamic=None, **more) -> Verdict:
     obs = observation(server, view or cluster(None), dynamic, **more)
-    verdict = election.healthiest(answered(obs, peers=peers(*answers)))
+    verdict = election.evaluate(answered(obs, peers=peers(*answers)))
     assert isinstance(verdict, Verdict), verdict
     return verdict
 
@@ -144,7 +145,7 @@ def test_a_member_that_cannot_serve_waits_for_a_leader_that_could(role: str, lea
 
 def test_members_of_the_last_view_are_asked_too() -> None:
     view = cluster(None, member("n1"))
-    asked = election.healthiest(observation(STANDBY, view, memory=Memory(former=cluster("n2"))))
+    asked = asks(election.evaluate)(observation(STANDBY, view, memory=Memory(former=cluster("n2"))))
     assert isinstance(asked, Decision)
     assert {m.name for m in steps(asked, AskPeers)[0].members} == {"n2", "n3"}
 
@@ -302,11 +303,11 @@ def test_a_voter_with_wal_beyond_the_end_of_its_timeline_does_not_vote() -> None
     ahead = replace(STANDBY, timeline=2)
     obs = observation(ahead, view, {"synchronous_mode": "quorum"})
     obs = answered(obs, peers=peers(peer("n2", error="x"), peer("n3", POSITION - 5)))
-    asked = election.healthiest(obs)
+    asked = asks(election.evaluate)(obs)
     assert isinstance(asked, Decision)
     assert steps(asked, ReadHistory)
     for end, votes in ((POSITION - 5, True), (POSITION - 6, False)):
-        verdict = election.healthiest(answered(obs, history=(HistoryLine(1, end),)))
+        verdict = election.evaluate(answered(obs, history=(HistoryLine(1, end),)))
         assert isinstance(verdict, Verdict)
         assert verdict.ok is votes
     assert "n3 has WAL beyond the end of timeline 1" in texts(verdict)
@@ -320,7 +321,7 @@ def test_who_never_followed_the_last_leader_has_confirmed_nothing_of_it(promoted
     view = cluster(None, sync=cluster(None).sync.__class__("n2", ("n1", "n3"), 1, 3), history=history)
     obs = observation(replace(STANDBY, timeline=2), view, {"synchronous_mode": "quorum"})
     obs = answered(obs, peers=peers(peer("n2", error="x"), peer("n3", POSITION - 5)))
-    verdict = election.healthiest(answered(obs, history=(HistoryLine(1, POSITION - 6),)))
+    verdict = election.evaluate(answered(obs, history=(HistoryLine(1, POSITION - 6),)))
     assert isinstance(verdict, Verdict)
     assert verdict.ok is votes
 
@@ -370,9 +371,9 @@ def test_a_standby_that_has_replayed_everything_fetches_the_last_byte_and_is_pro
     memory = Memory(identified=True, unlocked_since=1000.0)
     obs = observation(replace(STANDBY, receive_lsn=end - 1, replay_lsn=end - 1), cluster(None), memory=memory)
     obs = answered(obs, peers=peers(slow, peer("n3", error="x")))
-    assert not election.healthiest(obs).ok
+    assert not election.evaluate(obs).ok
     assert following.whom(obs).name == "n2"
-    assert election.healthiest(replace(obs, server=replace(STANDBY, receive_lsn=end, replay_lsn=end))).ok
+    assert election.evaluate(replace(obs, server=replace(STANDBY, receive_lsn=end, replay_lsn=end))).ok
 
 
 def test_a_switchover_costs_no_more_than_a_failover_when_its_leader_has_died_before_its_stop() -> None:
@@ -416,19 +417,19 @@ def test_candidates_must_be_fit() -> None:
     obs = observation(view=view)
     assert [m.name for m in candidates.candidates(obs)] == ["n3"]
     lagging = answered(obs, peers=peers(peer("n3", POSITION - 2 * 1048576)))
-    assert not candidates.failover_possible(lagging).ok
-    assert candidates.failover_possible(answered(obs, peers=peers(peer("n3")))).ok
-    assert not candidates.failover_possible(answered(obs, peers=peers(peer("n3", watchdog_failed=True)))).ok
+    assert not candidates.check_candidates(lagging).ok
+    assert candidates.check_candidates(answered(obs, peers=peers(peer("n3")))).ok
+    assert not candidates.check_candidates(answered(obs, peers=peers(peer("n3", watchdog_failed=True)))).ok
 
 
 def test_a_position_on_a_timeline_that_has_ended_is_worth_nothing() -> None:
     """A former leader that could not be rewound: with it as the primary, all commits since would be gone."""
     leader, view = replace(PRIMARY, timeline=3), cluster("n1", member("n1"), member("n2"))
     obs = answered(observation(leader, view), peers=peers(peer("n2", 9 * POSITION, timeline=2)))
-    assert not candidates.failover_possible(obs).ok
-    assert not candidates.failover_possible(obs, at_least=POSITION).ok
+    assert not candidates.check_candidates(obs).ok
+    assert not candidates.check_candidates(obs, at_least=POSITION).ok
     obs = answered(observation(leader, view), peers=peers(peer("n2", POSITION, timeline=3)))
-    assert candidates.failover_possible(obs, at_least=POSITION).ok
+    assert candidates.check_candidates(obs, at_least=POSITION).ok
 
 
 def test_who_has_diverged_and_cannot_be_rewound_is_no_candidate_unless_a_person_accepts_the_loss() -> None:
@@ -438,7 +439,7 @@ def test_who_has_diverged_and_cannot_be_rewound_is_no_candidate_unless_a_person_
     def possible(request: Failover | None) -> bool:
         obs = observation(view=cluster("n1", *members, failover=request))
         answers = peers(peer("n2", timeline=2, streaming=False), peer("n3", error="refused"))
-        verdict = candidates.failover_possible(answered(obs, peers=answers))
+        verdict = candidates.check_candidates(answered(obs, peers=answers))
         assert isinstance(verdict, Verdict)
         return verdict.ok
 
@@ -466,8 +467,8 @@ def test_who_has_run_on_its_own_never_leads_by_itself(waited: int) -> None:
 
 def test_a_member_must_have_the_shutdown_checkpoint() -> None:
     obs = answered(observation(), peers=peers(peer("n2", POSITION - 1), peer("n3", POSITION)))
-    assert candidates.failover_possible(obs, at_least=POSITION).ok
-    assert not candidates.failover_possible(obs, at_least=POSITION + 1).ok
+    assert candidates.check_candidates(obs, at_least=POSITION).ok
+    assert not candidates.check_candidates(obs, at_least=POSITION + 1).ok
 
 
 def test_restart_filters() -> None:
@@ -503,7 +504,7 @@ def test_at_most_the_furthest_may_race(positions: list[int]) -> None:
         server = replace(STANDBY, receive_lsn=positions[i], replay_lsn=positions[i])
         others = [peer(n, p) for n, p in zip(names, positions, strict=True) if n != name]
         obs = answered(observation(server, cluster(None), name=name), peers=peers(*others))
-        verdict = election.healthiest(obs)
+        verdict = election.evaluate(obs)
         assert isinstance(verdict, Verdict)
         assert verdict.ok == (positions[i] == max(positions))
 
@@ -517,7 +518,7 @@ def test_who_has_all_wal_of_the_stopped_leader_may_lead_though_sync_does_not_lis
         view = cluster(None, member("n1"), sync=SyncState(leader, ("n9",), 0, 1), status=status)
         memory = Memory(unlocked_since=since)
         obs = observation(replace(STANDBY, **server), view, {"synchronous_mode": True}, memory=memory)
-        found = election.healthiest(obs)
+        found = election.evaluate(obs)
         assert isinstance(found, Verdict)
         return found.ok
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Status
 from patroni_clone.domain.model import Consent, FailsafePing, PgState
 from patroni_clone.loop.failsafe import FailsafeState
+from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election, failsafe
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import ConsentRound, Memory, Observation, RunningAction
@@ -170,7 +171,7 @@ def test_renewals_publish_the_list() -> None:
 
 def race(*answers: Any, listed: Any, **more: Any) -> Verdict | Decision:
     obs = observation(STANDBY, cluster(None, failsafe=listed), ON, **more)
-    return election.healthiest(answered(obs, peers=peers(*answers)))
+    return asks(election.evaluate)(answered(obs, peers=peers(*answers)))
 
 
 @pytest.mark.parametrize("memory", [Memory(started_at=980.0), Memory(unlocked_since=970.0)])
@@ -199,7 +200,7 @@ def test_an_unlisted_member_is_promoted_only_after_ttl_and_with_every_commit(sto
     server = replace(STANDBY, receive_lsn=POSITION - lacking, replay_lsn=POSITION - lacking)
     obs = observation(server, view, ON, memory=Memory(unlocked_since=1000.0 - waited))
     others = peers(peer("n2", error="no data", uninitialized=True), peer("n3", error="no answer"))
-    assert election.healthiest(answered(obs, peers=others)).ok is promoted
+    assert election.evaluate(answered(obs, peers=others)).ok is promoted
 
 
 def test_a_candidate_that_the_list_bars_drops_the_request_as_everybody_waits_for_it() -> None:
@@ -208,7 +209,7 @@ def test_a_candidate_that_the_list_bars_drops_the_request_as_everybody_waits_for
     for listed, memory, drops in ((others, Memory(), True), (URLS, Memory(started_at=980.0), False)):
         view = cluster(None, failsafe=listed, failover=switchover("n1", "n2"))
         obs = answered(observation(STANDBY, view, ON, memory=memory), peers=peers(peer("n2"), peer("n3", error="down")))
-        verdict = election.healthiest(obs)
+        verdict = election.evaluate(obs)
         assert isinstance(verdict, Verdict)
         assert (verdict.ok, verdict.clear_failover) == (False, drops)
 
@@ -222,7 +223,7 @@ def test_a_listed_member_that_has_run_for_ttl_races_as_always() -> None:
 def test_a_requested_failover_is_no_way_around_it() -> None:
     view = cluster(None, failsafe={"n2": URLS["n2"]}, failover=switchover("n1", None))
     obs = answered(observation(STANDBY, view, ON), peers=peers(peer("n2", error="timed out")))
-    verdict = election.healthiest(obs)
+    verdict = election.evaluate(obs)
     assert isinstance(verdict, Verdict)
     assert not verdict.ok
 

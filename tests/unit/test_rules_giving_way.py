@@ -229,7 +229,7 @@ def test_a_request_of_a_person_goes_first() -> None:
 def test_a_switchover_to_a_member_that_cannot_serve_is_refused_and_a_failover_is_not() -> None:
     sick = peers(peer("n2", trouble="data disk full", able=False))
     asked = [
-        candidates.failover_possible(answered(observation(view=cluster(failover=request)), peers=sick))
+        candidates.check_candidates(answered(observation(view=cluster(failover=request)), peers=sick))
         for request in (switchover("n2"), switchover("n2", leader=None))
     ]
     assert [isinstance(verdict, candidates.Verdict) and verdict.ok for verdict in asked] == [False, True]
@@ -238,7 +238,7 @@ def test_a_switchover_to_a_member_that_cannot_serve_is_refused_and_a_failover_is
 def test_a_switchover_that_names_it_goes_to_a_member_that_gave_way_a_short_time_ago() -> None:
     gave_way, other = member("n2", gave_way=1), member("n3", tags={"nofailover": True})
     asked = [
-        candidates.failover_possible(
+        candidates.check_candidates(
             answered(observation(view=cluster("n1", member("n1"), gave_way, other, failover=request)), peers=BETTER)
         )
         for request in (switchover("n2"), switchover(None))
@@ -420,7 +420,7 @@ def test_a_member_that_cannot_serve_lets_others_go_first_for_ttl_seconds() -> No
         obs = observation(STANDBY, cluster(None), memory=replace(sick, unlocked_since=since))
         return answered(obs, peers=peers(peer("n2"), peer("n3")))
 
-    early, late = election.healthiest(free(990.0)), election.healthiest(free(970.0))
+    early, late = election.evaluate(free(990.0)), election.evaluate(free(970.0))
     assert (early.ok, late.ok) == (False, True)  # type: ignore[union-attr]
 
 
@@ -430,7 +430,7 @@ def test_a_member_with_little_room_lets_an_equal_one_with_more_go_first() -> Non
     def ok(mine: dict[str, Room], theirs: dict[str, Room], **more: Any) -> bool:
         free = cluster(None, member("n1"), member("n2", tags={"failover_priority": 2}))
         obs = replace(observation(STANDBY, free), vitals=Vitals(rooms=mine))
-        return election.healthiest(answered(obs, peers=peers(peer("n2", rooms=theirs, **more)))).ok  # type: ignore[union-attr]
+        return election.evaluate(answered(obs, peers=peers(peer("n2", rooms=theirs, **more)))).ok
 
     assert not ok(little, ROOMS)
     assert ok(ROOMS, little), "whatever its priority, else each would wait for the other"
@@ -444,7 +444,7 @@ def test_it_also_waits_for_those_that_do_not_answer() -> None:
 
     def ok(memory: Memory, since: float) -> bool:
         obs = observation(STANDBY, cluster(None), memory=replace(memory, unlocked_since=since))
-        return election.healthiest(answered(obs, peers=silent)).ok  # type: ignore[union-attr]
+        return election.evaluate(answered(obs, peers=silent)).ok
 
     assert [ok(sick, 990.0), ok(sick, 970.0), ok(Memory(identified=True), 990.0)] == [False, True, True]
 

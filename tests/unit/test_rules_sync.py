@@ -519,7 +519,7 @@ def test_marks_of_another_life_are_forgotten() -> None:
 
 def race(published: SyncState, *answers, dynamic: dict = QUORUM, server=STANDBY, **more) -> Verdict:
     obs = observation(server, cluster(None, sync=published, **more), dynamic)
-    verdict = election.healthiest(answered(obs, peers=peers(*answers)))
+    verdict = election.evaluate(answered(obs, peers=peers(*answers)))
     assert isinstance(verdict, Verdict)
     return verdict
 

@@ -142,7 +142,7 @@ def test_priorities_count_among_synchronous_standbys() -> None:
         view = cluster(None, *tagged, sync=SyncState("n4", voters, 0, 5))
         obs = observation(STANDBY, view, {"synchronous_mode": True})
         told = peers(peer("n2", position), peer("n3"), peer("n4", error="no answer"))
-        return judged(election.healthiest(answered(obs, peers=told)))
+        return judged(election.evaluate(answered(obs, peers=told)))
 
     preferred = race("n1", "n2")
     assert not preferred.ok
@@ -164,7 +164,7 @@ def test_a_leader_does_not_step_down_for_voters_that_are_too_few(
     view = cluster("n1", *members, sync=SyncState("n1", voters, quorum, 5))
     obs = observation(PRIMARY, view, {"synchronous_mode": "quorum"})
     told = peers(peer("n2"), peer("n3"), peer("n4", error="no answer"), peer("n5"))
-    verdict = judged(candidates.failover_possible(answered(obs, peers=told)))
+    verdict = judged(candidates.check_candidates(answered(obs, peers=told)))
     assert verdict.ok is possible
     if not possible:
         assert verdict.reasons[-1].text == f"Quorum requirement {quorum} can not be reached"

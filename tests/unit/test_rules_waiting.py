@@ -147,7 +147,7 @@ def test_who_gave_the_lock_up_lets_others_go_first_for_ttl_seconds() -> None:
     for gave_up, free in ((975.0, False), (970.0, True)):
         memory = Memory(identified=True, started_once=True, stood_back_at=gave_up)
         obs = observation(STANDBY, cluster(None), memory=memory)
-        verdict = election.healthiest(answered(obs, peers=peers(peer("n2"), peer("n3"))))
+        verdict = election.evaluate(answered(obs, peers=peers(peer("n2"), peer("n3"))))
         assert verdict.ok is free
 
 
@@ -169,7 +169,7 @@ def test_a_failed_pre_promote_script_keeps_its_node_out_of_the_race_for_ttl_seco
     for released, free in ((975.0, False), (970.0, True)):
         memory = Memory(identified=True, started_once=True, pre_promote_released_at=released)
         obs = observation(STANDBY, cluster(None), memory=memory)
-        verdict = election.healthiest(answered(obs, peers=peers(peer("n2"), peer("n3"))))
+        verdict = election.evaluate(answered(obs, peers=peers(peer("n2"), peer("n3"))))
         assert verdict.ok is free
 
 

@@ -1,41 +1,59 @@
-"""Which other members could take over, and why the rest could not."""
+"""Decide which other members could be promoted, and why the rest could not."""
 
 from __future__ import annotations
-
-from collections.abc import Iterable
 
 from msgspec import Struct
 
 from ...domain.cluster import Cluster, Failover, Member
 from ...domain.model import PeerAnswer
 from ...domain.values import format_lsn
+from ..asking import AnswersNeeded, require_peers
 from ..health import assessment
 from ..model import Observation
 from ..remote_cluster import remote
-from ..steps import AskPeers, Decision, Reason, ask
+from ..steps import Reason
 
 
 class Verdict(Struct, frozen=True):
-    """Yes or no, and why. `clear_failover`: the request names a member that does not exist and is to be removed;
-    `unproven`: yes, although acknowledged commits may be lost."""
+    """Yes or no, with the reasons."""
 
     ok: bool
     reasons: tuple[Reason, ...] = ()
     clear_failover: bool = False
+    """The requested switchover or failover cannot succeed, and must be removed."""
     unproven: bool = False
+    """The answer is yes although acknowledged commits may be lost."""
+
+
+def refuse(
+    test: str,
+    text: str,
+    *,
+    about: str = "",
+    value: object = None,
+    limit: object = None,
+    warning: bool = False,
+    age: float | None = None,
+) -> Verdict:
+    """Return a negative verdict with one `Reason`."""
+    return Verdict(False, (Reason(test, text, about, value, limit, warning, age),))
+
+
+FOREIGN_WAL = refuse("diverged", "My last WAL is not the cluster's (to mend it: patronictl reinit)")
 
 
 def requested(cluster: Cluster) -> Failover | None:
-    """The switchover or failover that a person wants now. One that is scheduled for later decides nothing before it is
-    due: until then the leader may have to give way to another member than the named one."""
+    """Return the switchover or failover that is requested for now.
+
+    A scheduled request has no effect until it is due, because the leader may have to step down for another member
+    than the named one before."""
     request = cluster.failover
     return request if request is not None and request.scheduled_at is None else None
 
 
-def need_peers(obs: Observation, members: Iterable[Member]) -> Decision | None:
-    """A request for the answers that are still missing; None when all are there."""
-    missing = tuple(m for m in members if m.api_url and m.name != obs.name and m.name not in obs.answers.peers)
-    return ask(AskPeers(missing)) if missing else None
+def request_name(request: Failover) -> str:
+    """Return what log messages call the request."""
+    return "switchover" if request.leader else "manual failover"
 
 
 def limitation(obs: Observation, member: Member) -> str | None:
@@ -74,7 +92,7 @@ def candidates(obs: Observation, *, exclude: str | None = None) -> list[Member]:
     return members
 
 
-def failover_possible(
+def check_candidates(
     obs: Observation,
     *,
     at_least: int | None = None,
@@ -82,47 +100,77 @@ def failover_possible(
     planned: bool = False,
     for_room: bool = False,
     again: bool = False,
-) -> Verdict | Decision:
-    """Whether a good candidate exists. `at_least`: it must have this LSN; else it must not lag too much. `planned`: the
-    leader is about to stop for it, so it must be receiving WAL: else it would miss the end. `for_room`: the leader has
-    no room on its disk, so the candidate must have some. `again`: one that gave way itself a short time ago will do."""
-    request = requested(obs.cluster)
-    action = "failover" if request is None else ("switchover" if request.leader else "manual failover")
+) -> Verdict:
+    """Return whether another member could be promoted. This may raise `AnswersNeeded`.
+
+    * `at_least`: the candidate must have this LSN. By default, `maximum_lag_on_failover` applies.
+    * `exclude`: this member is no candidate, even if the request names it.
+    * `planned`: the primary is about to stop, so the candidate must be streaming, or it would miss the last WAL.
+    * `for_room`: the primary's disk is full, so the candidate must have free disk space.
+    * `again`: a member that has recently stepped down is acceptable.
+    """
     members = candidates(obs, exclude=exclude)
     if not members:
-        if request and request.candidate and obs.sync_active:
-            text = (
-                f"{action.capitalize()} candidate={request.candidate} does not match with "
-                f"sync_standbys={','.join(obs.cluster.sync.voters)}"
-            )
+        return refuse("candidates", _no_candidates_message(obs), warning=True)
+    require_peers(obs, members)
+    reasons, voters, good = [], [], []
+    for member in members:
+        reason = _ineligible(obs, member, at_least) or (_not_streaming(obs, member) if planned else None)
+        if reason is None:
+            voters.append(member)  # A member that is too unhealthy to be promoted still has a vote.
+            reason = _no_better(obs, member, for_room, again)
+        if reason is None:
+            good.append(member)
         else:
-            text = f"{action}: candidates list is empty"
-        return Verdict(False, (Reason("candidates", text, warning=True),))
-    missing = need_peers(obs, members)
-    if missing:
-        return missing
-    judged = [(m, _unfit(obs, m, at_least) or (_deaf(obs, m) if planned else None)) for m in members]
-    able = [(m, r or _no_better(obs, m, for_room, again)) for m, r in judged]  # one that cannot serve still votes
-    reasons = tuple(r for _, r in able if r)
-    good = sum(r is None for _, r in able)
-    specific = request is not None and request.candidate is not None and request.candidate != exclude
-    good_voters = sum(r is None and obs.cluster.sync.lists(m.name) for m, r in judged)
-    # the leader before this one, which was not promoted, needs no votes
-    voted = specific or any(r is None and _led_before(obs, m) for m, r in able)
-    if obs.server.in_recovery and obs.cluster.sync.lists(obs.name):
-        good_voters += 1  # this member holds the lock, was not promoted, and has a vote like the others
-    if obs.quorum_active and not voted and good_voters - 1 < obs.cluster.sync.quorum:
-        votes = _votes_of_barred(obs)
-        if isinstance(votes, Decision):
-            return votes
-        if good_voters + votes - 1 < obs.cluster.sync.quorum:
-            text = f"Quorum requirement {obs.cluster.sync.quorum} can not be reached"
-            return Verdict(False, (*reasons, Reason("quorum", text, value=good, warning=True)))
-    return Verdict(good > 0, reasons)
+            reasons.append(reason)
+    if _needs_votes(obs, good, exclude) and not _quorum_reachable(obs, voters):
+        text = f"Quorum requirement {obs.cluster.sync.quorum} can not be reached"
+        return Verdict(False, (*reasons, Reason("quorum", text, value=len(good), warning=True)))
+    return Verdict(bool(good), tuple(reasons))
+
+
+def has_candidate(
+    obs: Observation, *, at_least: int | None = None, for_room: bool = False, again: bool = False
+) -> bool:
+    """Return True if the answers at hand show that another member could be promoted; see `check_candidates`."""
+    try:
+        return check_candidates(obs, at_least=at_least, for_room=for_room, again=again).ok
+    except AnswersNeeded:
+        return False
+
+
+def _no_candidates_message(obs: Observation) -> str:
+    request = requested(obs.cluster)
+    action = "failover" if request is None else request_name(request)
+    if request and request.candidate and obs.sync_active:
+        voters = ",".join(obs.cluster.sync.voters)
+        return f"{action.capitalize()} candidate={request.candidate} does not match with sync_standbys={voters}"
+    return f"{action}: candidates list is empty"
+
+
+def _needs_votes(obs: Observation, good: list[Member], exclude: str | None) -> bool:
+    """Return True in quorum mode, unless the operator has named the candidate or `/sync` still names it as leader."""
+    request, leader = requested(obs.cluster), (obs.cluster.sync.leader or "").lower()
+    named = request is not None and request.candidate is not None and request.candidate != exclude
+    return obs.quorum_active and not named and not any(m.name.lower() == leader for m in good)
+
+
+def _quorum_reachable(obs: Observation, voters: list[Member]) -> bool:
+    """Return True if one of `voters` could get the votes of enough other members."""
+    sync = obs.cluster.sync
+    votes = sum(sync.lists(m.name) for m in voters) - 1  # The candidate's own vote does not count.
+    if obs.server.in_recovery and sync.lists(obs.name):
+        votes += 1  # This member holds the lock but was not promoted, so it votes like any standby.
+    if votes >= sync.quorum:
+        return True
+    barred = barred_voters(obs)
+    require_peers(obs, barred)
+    answers = [obs.answers.peers.get(m.name) for m in barred]
+    return votes + sum(a is not None and not a.error and not a.replaying for a in answers) >= sync.quorum
 
 
 def barred_voters(obs: Observation) -> list[Member]:
-    """Quorum mode: members with the tag `nofailover` are no candidates, but a candidate may need their votes."""
+    """Return the members that have the tag `nofailover`, but whose votes a candidate may need in quorum mode."""
     sync = obs.cluster.sync
     if not obs.quorum_active or not sync.quorum:
         return []
@@ -130,18 +178,7 @@ def barred_voters(obs: Observation) -> list[Member]:
     return [m for m in barred if sync.lists(m.name)]
 
 
-def _votes_of_barred(obs: Observation) -> int | Decision:
-    voters = barred_voters(obs)
-    answers = [obs.answers.peers.get(m.name) for m in voters]
-    return need_peers(obs, voters) or sum(a is not None and not a.error and not a.replaying for a in answers)
-
-
-def _led_before(obs: Observation, member: Member) -> bool:
-    """Whether `/sync` names this other member as the leader."""
-    return member.name.lower() == (obs.cluster.sync.leader or "").lower()
-
-
-def _deaf(obs: Observation, member: Member) -> Reason | None:
+def _not_streaming(obs: Observation, member: Member) -> Reason | None:
     if obs.answers.peers[member.name].streaming is not False or member.tags.nostream:
         return None
     return Reason("streaming", f"Member {member.name} is not streaming", member.name, warning=True)
@@ -162,7 +199,7 @@ def _no_better(obs: Observation, member: Member, for_room: bool, again: bool) ->
     return None if problem is None else Reason("able", f"Member {member.name}: {problem}", member.name, warning=True)
 
 
-def _unfit(obs: Observation, member: Member, at_least: int | None) -> Reason | None:
+def _ineligible(obs: Observation, member: Member, at_least: int | None) -> Reason | None:
     problem = limitation(obs, member)
     if problem:
         return Reason("member", f"Member {member.name} is {problem}", member.name, warning=True)

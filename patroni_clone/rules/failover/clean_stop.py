@@ -17,11 +17,12 @@ from __future__ import annotations
 from ...domain.cluster import CleanStop, Member
 from ...domain.model import PeerAnswer
 from ...domain.values import format_lsn
+from ..asking import require_peers
 from ..model import Observation
 from ..remote_cluster import remote
 from ..startup import divergence
-from ..steps import Decision, Reason
-from .candidates import Verdict, need_peers
+from ..steps import Reason
+from .candidates import Verdict
 
 
 def published(obs: Observation) -> CleanStop | None:
@@ -72,16 +73,14 @@ def complete(obs: Observation) -> bool:
     return waited and not obs.server.replaying and has_commits(obs, of_sync_leader(obs))
 
 
-def judge(obs: Observation) -> Verdict | Decision | None:
+def check_commits(obs: Observation) -> Verdict | None:
     """Decide whether this member may race although it lacks commits. Return None if it lacks none."""
     stop, server = published(obs), obs.server
     if stop is None or has_commits(obs, stop):
         return None
     names = dict.fromkeys((*stop.members, *obs.cluster.by_name))
     others = [_known(obs, name) for name in names if name != obs.name]
-    missing = need_peers(obs, others)
-    if missing is not None:
-        return missing
+    require_peers(obs, others)
     holders = [m.name for m in others if _may_have_commits(obs, stop, m.name, obs.answers.peers.get(m.name))]
     if server.replaying:
         holders.append(obs.name)  # the rest may be in its own pg_wal

@@ -15,12 +15,13 @@ from ... import __version__
 from ...domain.cluster import Cluster, Leader, Member
 from ...domain.model import FailsafePing
 from ...domain.values import slot_name
+from ..asking import require_peers
 from ..model import Observation
 from ..remote_cluster import remote
 from ..reporting import status
 from ..steps import AskConsent, Decision, LeadByConsent, Reason, ask, done
 from . import clean_stop
-from .candidates import Verdict, need_peers, requested
+from .candidates import Verdict, requested
 from .precedence import patience
 
 CONTINUE = "continue to run as a leader because failsafe mode is enabled and all members are accessible"
@@ -82,7 +83,7 @@ def unlisted(obs: Observation, name: str) -> bool:
     return obs.dynamic.failsafe_mode and bool(obs.cluster.failsafe) and name not in (obs.cluster.failsafe or {})
 
 
-def barred(obs: Observation) -> Verdict | Decision | None:
+def veto(obs: Observation) -> Verdict | None:
     """Why a standby must not take the free lock. None: no objection.
 
     The primary may be running with the consent of the members in `/failsafe`. A member that is not listed must not
@@ -106,12 +107,13 @@ def barred(obs: Observation) -> Verdict | Decision | None:
         why = f"this member may have agreed to a leader before its daemon started, {until - obs.now:.0f} seconds left"
     else:
         return None
-    if stop is not None:
-        return None
+    return None if stop is not None else _check_listed_members(obs, listed, why)
+
+
+def _check_listed_members(obs: Observation, listed: Mapping[str, str], why: str) -> Verdict | None:
+    """Refuse unless every other listed member answers as a standby or has no data."""
     others = [Member(name, {"api_url": url}) for name, url in listed.items() if name != obs.name]
-    missing = need_peers(obs, others)
-    if missing is not None:
-        return missing
+    require_peers(obs, others)
     for member in others:
         answer = obs.answers.peers.get(member.name)
         if answer is not None and answer.uninitialized:

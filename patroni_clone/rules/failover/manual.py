@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Failover
 from ...domain.model import ServerSnapshot
+from ..asking import asks
 from ..model import Observation
 from ..remote_cluster import remote
 from ..steps import (
@@ -24,7 +25,7 @@ from ..steps import (
     ask,
     done,
 )
-from .candidates import failover_possible
+from .candidates import check_candidates, request_name
 
 Due = Literal["early", "now", "stale"]
 _LATE_SECONDS = 5  # a cycle that asks a member in vain takes two, also where loop_wait is 1
@@ -39,50 +40,52 @@ def due(at: datetime, now: datetime, loop_wait: int) -> tuple[Due, float]:
     return ("stale", seconds) if seconds < -max(int(1.5 * loop_wait), _LATE_SECONDS) else ("now", seconds)
 
 
+@asks
 def process(obs: Observation) -> Decision | None:
-    """The failover key as the leader treats it after a renewal. None: go on as if there were none."""
+    """Act on `/failover` after the leader has renewed its lock. Return None if there is nothing to do now."""
     request = obs.cluster.failover
     if request is None or (obs.pause and not obs.server.primary):
         return None
     if request.leader == obs.name and not obs.server.primary and not remote.configured(obs):
-        return None  # a former primary that restarted read-only is promoted first: it may have WAL that others lack
-    action = "switchover" if request.leader else "manual failover"
-    if request.scheduled_at is not None:
-        state, seconds = due(request.scheduled_at, obs.wall, obs.dynamic.timing.loop_wait)
-        at = request.scheduled_at.isoformat()
-        if obs.pause:
+        return None  # A former primary that restarted read-only is promoted first, because others may lack its WAL.
+    if request.scheduled_at is None:
+        return _carry_out(obs, request)
+    return None if obs.pause else _activate_if_due(obs, request, request.scheduled_at)
+
+
+def _activate_if_due(obs: Observation, request: Failover, at: datetime) -> Decision | None:
+    """Rewrite a scheduled request that is due as an immediate one.
+
+    The other members obey only an immediate request. Otherwise they would not wait for the candidate, and none of them
+    would be promoted while the cluster is paused."""
+    action, loop_wait = request_name(request), obs.dynamic.timing.loop_wait
+    state, seconds = due(at, obs.wall, loop_wait)
+    if state == "stale":
+        return cleared(request, f"Found a stale {action} value, cleaning up: {at.isoformat()}")
+    if seconds > 0 or obs.answers.request_stays:
+        return None  # The loop wakes up at the scheduled time.
+    if seconds > -loop_wait / 2:
+        # A candidate may just be reconnecting, and there is time for a second try.
+        immediate = replace(obs.cluster, failover=replace(request, scheduled_at=None))
+        if not check_candidates(replace(obs, cluster=immediate), planned=request.leader is not None).ok:
             return None
-        if state == "early":
-            return None
-        if state == "stale":
-            return cleared(request, f"Found a stale {action} value, cleaning up: {at}")
-        if seconds > 0 or obs.answers.request_stays:
-            return None  # the loop wakes up at that instant
-        if seconds > -obs.dynamic.timing.loop_wait / 2:
-            # a candidate may only just be connecting again: there is time for a second try
-            present = replace(obs.cluster, failover=replace(request, scheduled_at=None))
-            possible = failover_possible(replace(obs, cluster=present), planned=request.leader is not None)
-            if isinstance(possible, Decision) or not possible.ok:
-                return possible if isinstance(possible, Decision) else None
-        # The other members follow a request only if it is for now: else they would not wait for the candidate, and in
-        # pause none would take over
-        now = ClearFailover(request.revision, keep_candidate=request.candidate, keep_leader=request.leader)
-        return ask(Log(f"{action.capitalize()} is due: {at}"), now, ReloadView())
+    rewrite = ClearFailover(request.revision, keep_candidate=request.candidate, keep_leader=request.leader)
+    return ask(Log(f"{action.capitalize()} is due: {at.isoformat()}"), rewrite, ReloadView())
+
+
+def _carry_out(obs: Observation, request: Failover) -> Decision:
+    """Begin the demotion for an immediate request, or remove the request if it cannot be met."""
+    action, bare = request_name(request), "switchover" if request.leader else "failover"
     if request.leader and request.leader != obs.name:
         return cleared(request, f"{action}: leader name does not match: {request.leader} != {obs.name}")
     if request.candidate == obs.name:
-        bare = "switchover" if request.leader else "failover"
         return cleared(request, f"{action}: I am already the leader, no need to {bare}")
     if obs.pause and not request.candidate:
-        text = f"{action.capitalize()} is possible only to a specific candidate in a paused state"
-        return cleared(request, text)
-    possible = failover_possible(obs, planned=request.leader is not None)
-    if isinstance(possible, Decision):
-        return possible
+        return cleared(request, f"{action.capitalize()} is possible only to a specific candidate in a paused state")
+    possible = check_candidates(obs, planned=request.leader is not None)
     if not possible.ok:
-        bare = "switchover" if request.leader else "failover"
         decision = cleared(request, f"{action}: no healthy members found, {bare} is not possible")
-        return Decision(decision.steps, decision.message, possible.reasons)
+        return replace(decision, reasons=possible.reasons)
     return done(
         f"{action}: demoting myself",
         Begin(f"{action}: demote", GracefulDemote(request.candidate, may_lose=not request.leader)),
@@ -101,7 +104,7 @@ def awaited(obs: Observation) -> list[str]:
     if obs.pause:
         return []
     if request and request.scheduled_at and obs.owner and obs.server.primary:
-        found.append(("switchover" if request.leader else "manual failover", request.scheduled_at))
+        found.append((request_name(request), request.scheduled_at))
     if restart and obs.cluster.leader_name and obs.action is None:
         found.append(("restart", restart.at))
     times = [(action, at, (at - obs.wall).total_seconds()) for action, at in found]

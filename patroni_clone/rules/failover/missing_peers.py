@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from ...domain.cluster import Member
 from ...domain.model import PeerAnswer, Role
@@ -16,30 +16,36 @@ from .precedence import patience
 _LEASES_OF_A_RECOVERY = 3.0  # in times of ttl
 
 
-def awaited(obs: Observation, polled: Iterable[Member]) -> Reason | None:
-    """Why this member waits although nobody is ahead of it; None if it does not. It knows that WAL is missing here, and
-    members that may have that WAL do not answer yet, or are still replaying. After a power cut they may start a moment
-    later, so they get ttl seconds, as a lost leader does. So does a standby that has published more WAL and cannot be
-    asked, as with an expired certificate: if it lives, it takes over at once. A standby that has followed nobody since
-    its start does not know what it lacks: the former leader may have lost its power, too, and start later."""
+def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
+    """Return why this member waits although no member is ahead of it, or None if it does not wait.
+
+    A standby that has followed no leader since its start cannot know what it lacks. After a power failure the other
+    members, including the former primary, may start a moment later, so they get `ttl` seconds, like a failed leader."""
     left, since = patience(obs), obs.memory.unlocked_since
     if obs.sync_active or remote.configured(obs) or since is None:
         return None
-    alone = _followed_nobody(obs)
-    for member in polled if alone else ():
+    if not _followed_nobody(obs):
+        return _wait_for_known_wal(obs, polled, left) if left > 0 else None
+    for member in polled:
         recovery = since + _recovery_seconds(obs, member) - obs.now
         if recovery > 0:
             text = f"{member.name} may have more WAL and is still recovering: waiting for up to {recovery:.0f} seconds"
             return Reason("position", text, member.name)
     if left <= 0:
         return None
+    text = "This server was a standby, and has not followed a leader since its start: waiting for up to"
+    return Reason("position", f"{text} {left:.0f} seconds for members that may have more WAL")
+
+
+def _wait_for_known_wal(obs: Observation, polled: Sequence[Member], left: float) -> Reason | None:
+    """Wait if WAL is known to be missing here, and members that may have it do not answer or are still replaying.
+
+    That includes a standby that has published more WAL but cannot be asked, for example because a certificate has
+    expired. If that standby is alive, it is promoted at once."""
     answers, position, published = obs.answers.peers, obs.server.position, obs.cluster.status.optime
     silent = [m.name for m in polled if m.name not in answers or comes_back(answers[m.name])]
     replaying = [m.name for m in polled if m.name in answers and answers[m.name].replaying]
     ahead = [m for m in map(obs.cluster.member, silent) if m is not None and _published_more(obs, m)]
-    if alone:
-        text = "This server was a standby, and has not followed a leader since its start: waiting for up to"
-        return Reason("position", f"{text} {left:.0f} seconds for members that may have more WAL")
     if ahead:
         most = max(m.lsn or 0 for m in ahead)
         who, value, limit = [m.name for m in ahead], format_lsn(position), format_lsn(most)

@@ -1,20 +1,18 @@
-"""Which of several members that could lead goes first.
+"""Decide which of two standbys that could both be promoted goes first. `PREFERENCES` lists the criteria.
 
-`judge` compares this member with another one, in this order:
+A member whose server cannot serve lets any healthier one go first. Otherwise the other member is promoted only with as
+much WAL, so that no commit is lost for convenience. If it has much less to replay, or the right collation versions, it
+first streams the WAL that it lacks from this member; see `following`.
 
-1. Can its server serve? One that cannot lets the other one go first.
-2. Is there room on its disks?
-3. How much WAL must it still replay? PostgreSQL takes no writes before that has ended, which can take hours.
-4. The tag `failover_priority`.
-
-From 2 on, only a member with as much WAL is promoted, so that no commit is lost for convenience. A member with much
-less to replay, or with the right collation versions, first streams the WAL that it lacks from this one; see
-`following`. No member waits longer than ttl seconds, because the other one may be unable to take the lock.
+No member waits longer than `ttl` seconds, because the preferred member may be unable to take the leader lock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from msgspec import Struct
 
 from ...domain.cluster import Member, primary_role
 from ...domain.model import PeerAnswer, Role
@@ -41,59 +39,109 @@ def patience(obs: Observation) -> float:
     return since + obs.dynamic.timing.ttl - obs.now if obs.cluster.unlocked else 0.0
 
 
-def judge(obs: Observation, member: Member, answer: PeerAnswer) -> tuple[tuple[Reason, ...], bool]:
-    """Whether another standby goes first, and why."""
-    left = patience(obs)
-    if left <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name)):
-        return (), False
-    mine, theirs = assessment.own_rank(obs), assessment.rank(obs, member, answer)
-    level = answer.position == obs.server.position
-    # who has held the lock since the last primary could not be promoted, and lets others go first for as long as they
-    # would wait for it
-    failed = obs.memory.former.leader_name if obs.memory.former else None
-    likely = level and member.name != failed
+class Preference(NamedTuple):
+    """The result of comparing this member with another standby."""
+
+    reasons: tuple[Reason, ...] = ()
+    other_first: bool = False
+
+
+_NO_WAIT = Preference()
+
+
+class _Rival(Struct, frozen=True):
+    """The other standby, and the facts about it that several rows need."""
+
+    member: Member
+    answer: PeerAnswer
+    level: bool
+    """It has exactly as much WAL as this member."""
+    held_lock: bool
+    """It held the leader lock last. It then lets the others go first for as long as they would wait for it."""
+    can_catch_up: bool
+    """It is on this member's timeline and within `maximum_lag_on_failover`, and did not hold the lock last."""
+
+    @property
+    def ready(self) -> bool:
+        """It can be expected to take the lock now."""
+        return self.level and not self.held_lock
+
+
+def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
+    """Return whether the other standby, which is not ahead of this member, goes first."""
+    if patience(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name)):
+        return _NO_WAIT
+    held_lock = obs.memory.former is not None and obs.memory.former.leader_name == member.name
     near = obs.cluster.status.optime - answer.position <= obs.dynamic.maximum_lag_on_failover
-    can_catch_up = member.name != failed and answer.timeline == obs.server.timeline and near
-    unable = mine is assessment.Rank.UNABLE and not _not_promoted(obs, member)
-    if theirs < mine and (unable or likely or (mine is assessment.Rank.COLLATION and can_catch_up)):
-        text = f"{member.name} can serve better than this member ({WORSE[mine]}): it has {left:.0f} seconds"
-        return (Reason("able", text, member.name),), True
-    if theirs > mine:
-        return (), False
-    cramped, scarce = (assessment.cramped(rooms, obs.vitals.wal_segment) for rooms in (obs.vitals.rooms, answer.rooms))
-    if cramped and not scarce and answer.rooms and likely:
-        text = f"{member.name} has room on its disks, and this member has little: it has {left:.0f} seconds"
-        return (Reason("able", text, member.name),), True
-    if scarce and not cramped:
-        return (), False
-    spared = _spared(obs, answer)
-    if spared >= _LESS_TO_REPLAY and (likely or can_catch_up):
-        text = f"{member.name} has {spared >> 20} MB less WAL to replay than this member: it has {left:.0f} seconds"
-        return (Reason("replay", text, member.name, answer.replayed, obs.server.replay_lsn),), True
-    return ((), False) if not level or spared <= -_LESS_TO_REPLAY else _priority(obs, member, failed)
+    can_catch_up = not held_lock and answer.timeline == obs.server.timeline and near
+    rival = _Rival(member, answer, answer.position == obs.server.position, held_lock, can_catch_up)
+    for row in PREFERENCES:
+        preference = row(obs, rival)
+        if preference is not None:
+            return preference
+    return _NO_WAIT
+
+
+def _health(obs: Observation, rival: _Rival) -> Preference | None:
+    mine, theirs = assessment.own_rank(obs), assessment.rank(obs, rival.member, rival.answer)
+    unable = mine is assessment.Rank.UNABLE and not _not_promoted(obs, rival.member)
+    if theirs < mine and (unable or rival.ready or (mine is assessment.Rank.COLLATION and rival.can_catch_up)):
+        return _wait_for(obs, rival, "able", f"can serve better than this member ({WORSE[mine]})")
+    return _NO_WAIT if theirs > mine else None
+
+
+def _disk_space(obs: Observation, rival: _Rival) -> Preference | None:
+    low_here = assessment.cramped(obs.vitals.rooms, obs.vitals.wal_segment)
+    low_there = assessment.cramped(rival.answer.rooms, obs.vitals.wal_segment)
+    if low_here and not low_there and rival.answer.rooms and rival.ready:
+        return _wait_for(obs, rival, "able", "has room on its disks, and this member has little")
+    return _NO_WAIT if low_there and not low_here else None
+
+
+def _replay_backlog(obs: Observation, rival: _Rival) -> Preference | None:
+    """PostgreSQL accepts no writes until it has replayed its WAL, which can take hours."""
+    lead = _replay_lead(obs, rival.answer)
+    if lead >= _LESS_TO_REPLAY and (rival.ready or rival.can_catch_up):
+        text = f"has {lead >> 20} MB less WAL to replay than this member"
+        return _wait_for(obs, rival, "replay", text, rival.answer.replayed, obs.server.replay_lsn)
+    return _NO_WAIT if lead <= -_LESS_TO_REPLAY else None
+
+
+def _priority(obs: Observation, rival: _Rival) -> Preference | None:
+    name, theirs, ours = rival.member.name, rival.member.tags.failover_priority, obs.tags.failover_priority
+    if not rival.level or theirs <= ours:
+        return None
+    if rival.held_lock or name == former_leader(obs):  # In the synchronous modes, /sync names the last primary.
+        return Preference((Reason("priority", f"Ignoring former leader {name} having priority {theirs}"),))
+    text = f"{name} has equally tolerable WAL position and priority {theirs}, while this node has priority {ours}"
+    return Preference((Reason("priority", text, name, theirs, ours),), other_first=True)
+
+
+PREFERENCES: tuple[Callable[[Observation, _Rival], Preference | None], ...] = (
+    _health,  # The member with the better `assessment.Rank` goes first. That includes collation versions.
+    _disk_space,  # A member with free disk space goes before one that has little.
+    _replay_backlog,  # A member with at least 1 GB less WAL to replay goes first.
+    _priority,  # Of two members with the same WAL, the one with the higher failover_priority goes first.
+)
+"""The first row that returns a preference decides. If none does, this member does not wait."""
+
+
+def _wait_for(
+    obs: Observation, rival: _Rival, test: str, advantage: str, value: object = None, limit: object = None
+) -> Preference:
+    text = f"{rival.member.name} {advantage}: it has {patience(obs):.0f} seconds"
+    return Preference((Reason(test, text, rival.member.name, value, limit),), other_first=True)
 
 
 def should_catch_up(obs: Observation, member: Member, answer: PeerAnswer) -> bool:
     """Return True if the other standby has more WAL, but lets this member fetch it and go first."""
     mismatch = member.collation_mismatch and assessment.own_rank(obs) < assessment.Rank.COLLATION
-    return mismatch or _spared(obs, answer) <= -_LESS_TO_REPLAY
+    return mismatch or _replay_lead(obs, answer) <= -_LESS_TO_REPLAY
 
 
-def _spared(obs: Observation, answer: PeerAnswer) -> int:
-    """How many bytes less the other member must replay before it takes writes; 0 if one of them does not tell."""
+def _replay_lead(obs: Observation, answer: PeerAnswer) -> int:
+    """Return how many bytes further the other member has replayed, or 0 if either position is unknown."""
     return answer.replayed - obs.server.replay_lsn if answer.replayed and obs.server.replay_lsn else 0
-
-
-def _priority(obs: Observation, member: Member, failed: str | None) -> tuple[tuple[Reason, ...], bool]:
-    theirs, ours = member.tags.failover_priority, obs.tags.failover_priority
-    if theirs <= ours:
-        return (), False
-    if member.name in (former_leader(obs), failed):  # in the synchronous modes /sync names the last primary
-        return (Reason("priority", f"Ignoring former leader {member.name} having priority {theirs}"),), False
-    text = (
-        f"{member.name} has equally tolerable WAL position and priority {theirs}, while this node has priority {ours}"
-    )
-    return (Reason("priority", text, member.name, theirs, ours),), True
 
 
 def former_leader(obs: Observation) -> str | None:

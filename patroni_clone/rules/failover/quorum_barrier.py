@@ -23,7 +23,7 @@ from ..replication.sync import next_standbys
 from ..replication.sync_memory import SyncMemory
 from ..startup import divergence
 from ..steps import Decision, Detach, ReadHistory, Reason, ReleaseLock, RequestVotes, Step, ask, done, remember
-from . import clean_stop, election
+from . import clean_stop, votes
 from .candidates import left_behind
 
 PATIENCE_SECONDS = 3.0
@@ -55,15 +55,24 @@ def awaited(obs: Observation) -> Decision | None:
     final = [answer for answer in answers.values() if _is_final(obs, answer)]
     if obs.answers.history is None and any(left_behind(obs, answer) for answer in final):
         return ask(ReadHistory())
-    granted = {answer.name for answer in final if election.votes_for_this_member(obs, answer)}
+    granted = {answer.name for answer in final if votes.for_this_member(obs, answer)}
     if len(granted) >= needed:
         return None
+    return _release_if_overtaken(obs, final) or _wait_for_voters(obs, names, granted, needed)
+
+
+def _release_if_overtaken(obs: Observation, final: list[PeerAnswer]) -> Decision | None:
     for answer in final:
         ahead = answer.timeline == obs.server.timeline and answer.position > obs.server.position
-        if ahead and answer.name != sync.leader:
+        if ahead and answer.name != obs.cluster.sync.leader:
             text = f"{answer.name} has received WAL of the former leader since the election: releasing the lock"
             reason = Reason("position", text, answer.name, answer.position, obs.server.position)
             return done("Postponing promotion: another member has more WAL", ReleaseLock(True), reasons=(reason,))
+    return None
+
+
+def _wait_for_voters(obs: Observation, names: list[str], granted: set[str], needed: int) -> Decision:
+    sync = obs.cluster.sync
     missing = [name for name in names if name not in granted]
     text = (
         f"{len(granted)} of {needed} required voters have detached from {sync.leader}, so it could still get a commit "

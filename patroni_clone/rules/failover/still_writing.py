@@ -3,28 +3,27 @@
 from __future__ import annotations
 
 from ...domain.model import Upstream
+from ..asking import AnswersNeeded, require_peers
 from ..model import Observation, upstream_of
-from ..steps import CheckDivergence, Decision, Reason, ask
+from ..steps import CheckDivergence, Reason
 from . import clean_stop
-from .candidates import Verdict, need_peers
+from .candidates import Verdict
 
 
-def still_primary(obs: Observation) -> Verdict | Decision | None:
+def check_last_leader(obs: Observation) -> Verdict | None:
     """The store may have lost the lock of a leader that does not know it yet. Its tags, and what people have requested,
     do not count: two would take writes."""
     last = obs.memory.former.leader_member if obs.memory.former else None
     if last is None or last.name == obs.name or clean_stop.last(obs) is not None:
         return None
-    missing = need_peers(obs, [last])
-    if missing:
-        return missing
+    require_peers(obs, [last])
     answer = obs.answers.peers.get(last.name)
     if answer is None or answer.error or answer.in_recovery:
         return None
     return Verdict(False, (Reason("primary", f"Primary ({last.name}) is still alive", last.name),))
 
 
-def promoted_before(obs: Observation) -> Verdict | Decision | None:
+def check_unsupervised_server(obs: Observation) -> Verdict | None:
     """While paused, refuse the promotion if a server without a daemon is still a primary.
 
     Stopping the daemon of a paused cluster leaves PostgreSQL running, so that server is asked directly."""
@@ -32,7 +31,7 @@ def promoted_before(obs: Observation) -> Verdict | Decision | None:
     if server is None or server.name == obs.name or not server.conn_kwargs:
         return None
     if obs.answers.divergence is None:
-        return ask(CheckDivergence(server))
+        raise AnswersNeeded(CheckDivergence(server))
     found = obs.answers.divergence.remote
     if found is None or found.in_recovery or found.system_identifier not in ("", obs.server.system_identifier):
         return None
@@ -60,14 +59,12 @@ def _unsupervised(obs: Observation) -> Upstream | None:
     return Upstream(f"{host}:{port}", {"host": host, "port": port})
 
 
-def may_write(obs: Observation, name: str) -> Verdict | Decision | None:
+def check_switchover_leader(obs: Observation, name: str) -> Verdict | None:
     """Why the candidate of a switchover may not lead in pause, in which nobody stops that leader; None: it says that it
     is a standby. Patroni and versions up to 73cc3a5 publish no clean stop, and follow some seconds after it."""
     former = obs.memory.former.member(name) if obs.memory.former else None
     member = obs.cluster.member(name) or former
-    missing = need_peers(obs, [member] if member else [])
-    if missing:
-        return missing
+    require_peers(obs, [member] if member else [])
     answer = obs.answers.peers.get(name)
     if answer is not None and not answer.error and answer.in_recovery:
         return None
@@ -79,6 +76,11 @@ def about_to_end(obs: Observation) -> bool:
     """Whether the last leader may have released the lock on its way down: then it is a standby some seconds later."""
     since = obs.memory.unlocked_since
     return since is not None and obs.now < since + obs.dynamic.timing.ttl
+
+
+def pause_applies(obs: Observation) -> bool:
+    """Return True if the cluster is paused and no switchover has to be completed."""
+    return obs.pause and not switchover_under_way(obs)
 
 
 def switchover_under_way(obs: Observation) -> bool:

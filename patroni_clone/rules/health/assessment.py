@@ -236,8 +236,13 @@ def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool =
     if choosy and member is not None and "gave_way" in member.data:
         remedy = f"patronictl switchover --candidate {member.name}"
         return f"it gave way itself within the last 10 minutes (to go there all the same: {remedy})"
+    return _lacks_disk_space(obs, answer, again) if for_room else None
+
+
+def _lacks_disk_space(obs: Observation, answer: PeerAnswer, again: bool) -> str | None:
+    """Return why the member has too little disk space to replace a primary whose disk is full, or None."""
     segment = obs.vitals.wal_segment
-    if not for_room or roomy(answer.rooms, segment) or (again and _some_room(answer.rooms, segment)):
+    if roomy(answer.rooms, segment) or (again and _some_room(answer.rooms, segment)):
         return None
     if again and obs.memory.read_only and all(segment_fits(room.free, segment) for room in answer.rooms.values()):
         return None

@@ -25,8 +25,9 @@ from functools import partial
 from ...domain.health import DISKS, PLACES, SCARCE, Ability, Health, Outlook, Proof, Trouble
 from ...domain.model import DataDir, Role, ServerSnapshot
 from ...domain.node import NodeStatus
+from ..asking import asks
 from ..failover import manual
-from ..failover.candidates import Verdict, candidates, failover_possible, requested
+from ..failover.candidates import Verdict, candidates, check_candidates, requested
 from ..leading import NO_ROOM, renewal
 from ..model import Observation, RunningAction
 from ..remote_cluster import remote
@@ -128,6 +129,7 @@ def _report(obs: Observation, now: Health, before: Health) -> Note:
 # ------------------------------------------------------------------------------------------ the decision
 
 
+@asks
 def decide(obs: Observation) -> Decision | None:
     """The row of the decision table. None: there is no trouble, or nothing follows from it."""
     now = obs.memory.health
@@ -144,8 +146,6 @@ def decide(obs: Observation) -> Decision | None:
     if now.healing:
         return None if obs.memory.outlook == HEALING else Decision((remember(outlook=HEALING),))
     possible = _possible(obs, now, way)
-    if isinstance(possible, Decision):
-        return possible
     outlook = _outlook(obs, possible)
     if outlook != obs.memory.outlook:
         return Decision((remember(outlook=outlook),))
@@ -155,6 +155,11 @@ def decide(obs: Observation) -> Decision | None:
     if passes_on and request is not None and not possible.ok:
         cleared = manual.cleared(request, "switchover: no healthy members found, switchover is not possible")
         return Decision(cleared.steps, reasons=possible.reasons)
+    return _step_down_or_wait(obs, now, way, possible)
+
+
+def _step_down_or_wait(obs: Observation, now: Health, way: str, possible: Verdict) -> Decision | None:
+    """Step down if a better member exists. Otherwise keep a server with a full disk read-only."""
     # also after a restart of the daemon, which does not remember why the server runs read-only
     waits = now.no_room and way == READ_ONLY and obs.server.in_recovery is True and obs.server.role is not Role.PROMOTED
     if waits and not obs.memory.read_only:
@@ -199,10 +204,10 @@ def way_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) ->
     return CLEAN if server.running and server.postmaster_alive and server.in_recovery is not True else READ_ONLY
 
 
-def _possible(obs: Observation, health: Health, way: str) -> Verdict | Decision:
+def _possible(obs: Observation, health: Health, way: str) -> Verdict:
     """Return whether a better member exists."""
     judge = partial(
-        failover_possible,
+        check_candidates,
         obs,
         # a member with little disk space still does more than a server that is down
         for_room=health.no_room and way != ABANDON and not _asked(obs),
@@ -210,10 +215,10 @@ def _possible(obs: Observation, health: Health, way: str) -> Verdict | Decision:
     )
     must_stream = way == CLEAN or (way == FENCE and not _may_lag(obs, health))
     possible = judge(planned=must_stream, at_least=_needed(obs, health, way))
-    if isinstance(possible, Decision) or possible.ok or not must_stream or health.trouble is Trouble.CRASHES:
+    if possible.ok or not must_stream or health.trouble is Trouble.CRASHES:
         return possible
     complete = judge(at_least=max(obs.server.flush_lsn, obs.cluster.status.optime))  # it has nothing left to stream
-    return complete if isinstance(complete, Decision) or complete.ok else possible
+    return complete if complete.ok else possible
 
 
 def _needed(obs: Observation, health: Health, way: str) -> int | None:
@@ -290,6 +295,7 @@ def _procedure(obs: Observation, health: Health, way: str, *, may_lag: bool) -> 
 # ------------------------------------------------------------------------------------------ during another long action
 
 
+@asks
 def end_action(obs: Observation, running: RunningAction) -> Decision | None:
     """A long action of this leader waits for a server that cannot serve. If another member is better, a start is
     cancelled, and a server that does not stop is fenced: the lock would be renewed as long as its disk hangs. None: the
@@ -303,17 +309,11 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
     way = way_for(obs.server, health, standby_cluster=_standby_leader(obs))
     if way == RELEASE and running.kind in (RestartServer, RewindFrom, RecoverCrash, StartStandby):
         possible = _possible(obs, health, way)  # a standby takes no writes, so the action need not end first
-        return possible if isinstance(possible, Decision) else _go(obs, health, way, possible) if possible.ok else None
-    upgrades = running.kind is UpgradeServer and way in (FENCE, ABANDON)  # to undo it, that disk is needed, too
-    own = isinstance(running.procedure, GiveWay) and running.procedure.way == CLEAN
-    stuck = upgrades or (way == FENCE and (own or running.kind in (GracefulDemote, RestartServer, DemoteCluster)))
-    # its files cannot be written, and nothing ends the thread that waits for that
-    stuck = stuck or (way == ABANDON and health.trouble is not Trouble.CRASHES and _vain(health, running))
+        return _go(obs, health, way, possible) if possible.ok else None
+    stuck = _is_stuck(health, running, way)
     if not stuck and not _vain(health, running):
         return None
-    possible = failover_possible(obs, again=True) if stuck and lossy else _possible(obs, health, way)
-    if isinstance(possible, Decision):
-        return possible
+    possible = check_candidates(obs, again=True) if stuck and lossy else _possible(obs, health, way)
     if not possible.ok:
         return None
     if not stuck:
@@ -322,6 +322,16 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
     procedure = _procedure(obs, health, way, may_lag=lossy or _may_lag(obs, health))
     reasons = (Reason("able", text, warning=True), *possible.reasons)
     return done(f"giving way during {running.name}", Fence(procedure), reasons=reasons)
+
+
+def _is_stuck(health: Health, running: RunningAction, way: str) -> bool:
+    """Return True if cancelling would not end the action, because its thread waits for a hung server or disk."""
+    if running.kind is UpgradeServer and way in (FENCE, ABANDON):
+        return True  # Undoing the upgrade needs that disk too.
+    if way == FENCE:
+        stepping_down = isinstance(running.procedure, GiveWay) and running.procedure.way == CLEAN
+        return stepping_down or running.kind in (GracefulDemote, RestartServer, DemoteCluster)
+    return way == ABANDON and health.trouble is not Trouble.CRASHES and _vain(health, running)
 
 
 def _ordered_in_vain(obs: Observation, running: RunningAction) -> bool:
@@ -345,6 +355,7 @@ def _vain(health: Health, running: RunningAction) -> bool:
 # ------------------------------------------------------------------------------------------ a server that is down
 
 
+@asks
 def start_failed(obs: Observation) -> Decision | None:
     """The leader's server could not be started. If its disk is full, no start as a primary will succeed, and the others
     may lack WAL that only this member has. None: the lock is released as after any failed start."""
@@ -363,8 +374,6 @@ def start_failed(obs: Observation) -> Decision | None:
     now = Health(Ability.UNABLE, *_full_disk(obs), obs.server.state_since, unable_at)
     way = ABANDON if obs.memory.read_only else READ_ONLY  # it has just tried that
     possible = _possible(obs, now, way)
-    if isinstance(possible, Decision):
-        return possible
     ended = remember(recovering=False, start_timeout=None, failed_starts=obs.memory.failed_starts + 1)
     if possible.ok and (way == ABANDON or not _called_off(obs)):
         reason = Reason("able", f"{now.why}: {WAYS[way]}", warning=True)
@@ -386,9 +395,9 @@ def _wait_for_repair(obs: Observation) -> Decision | None:
         return None
     if obs.answers.renewed is None:
         return ask(renewal(obs))
-    possible = failover_possible(obs, at_least=needed) if obs.answers.renewed else Verdict(True)
-    if isinstance(possible, Decision) or possible.ok:
-        return possible if isinstance(possible, Decision) else None
+    possible = check_candidates(obs, at_least=needed) if obs.answers.renewed else Verdict(True)
+    if possible.ok:
+        return None
     left = (health.unable_at or obs.now) + _patience(obs) - obs.now
     text = (
         f"{health.why}, and no other member has all WAL: the leader lock is kept for {left:.0f} more seconds. Repair "

@@ -89,19 +89,13 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
         if obs.pause:
             return done("waiting for the end of the promotion, without the lock")
         return done(demote_message, divergence.armed(obs), Demote())
+    if server.primary:
+        return _demote(obs, demote_message)
     if obs.pause and not (divergence.pending(obs) and obs.cluster.leader_name):
-        if server.primary:
-            return done("continue to run as primary without lock", SetRole(Role.PRIMARY))
         if server.role is not Role.STANDBY_LEADER:
             steps.append(SetRole(Role.REPLICA))
         if target is None:
             return done(f"no action. I am ({obs.name})", *steps, idle=True)
-    elif server.primary:
-        if obs.pause:
-            return done("continue to run as primary without lock", SetRole(Role.PRIMARY))
-        if remote.configured(obs):
-            return done(demote_message, Begin(DEMOTE_CLUSTER, DemoteCluster()))
-        return done(demote_message, divergence.armed(obs), Demote(examine=divergence.beside_its_leader(obs)))
     left_behind = _left_behind(obs)
     if left_behind is not None:
         return left_behind
@@ -116,6 +110,15 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
             return done("continue following the old known standby leader", *steps)
         return done(follow_message, *steps, idle=idle)
     return _point_at(obs, target, steps, follow_message, idle=idle)
+
+
+def _demote(obs: Observation, message: str) -> Decision:
+    """Demote a primary that must follow another server, unless the cluster is paused."""
+    if obs.pause:
+        return done("continue to run as primary without lock", SetRole(Role.PRIMARY))
+    if remote.configured(obs):
+        return done(message, Begin(DEMOTE_CLUSTER, DemoteCluster()))
+    return done(message, divergence.armed(obs), Demote(examine=divergence.beside_its_leader(obs)))
 
 
 def _point_at(
@@ -158,6 +161,11 @@ def _left_behind(obs: Observation) -> Decision | None:
     if not remote.configured(obs):
         behind = 0 < obs.server.timeline < timeline and not obs.server.receiving
         return ask(divergence.armed(obs)) if behind else None
+    return _remote_timeline_ended(obs, timeline)
+
+
+def _remote_timeline_ended(obs: Observation, timeline: int) -> Decision | None:
+    """Request a divergence check in a standby cluster if the remote server has left `timeline`."""
     if obs.server.replication_state == "streaming":
         return None
     if not obs.owner and (obs.server.timeline != timeline or (divergence.began_here(obs) and not obs.tags.nostream)):

@@ -43,12 +43,20 @@ def _walsenders(obs: Observation, name: str) -> list[WalSender]:
     return [row for row in obs.server.walsenders if row.state == "streaming" and row.application_name.lower() == wanted]
 
 
+def _expected_walsenders(obs: Observation, name: str) -> tuple[int, bool]:
+    """Return how many walsenders the member can account for, and whether its replication slot proves that."""
+    if not obs.options.use_slots:
+        return 1, False
+    slot = obs.server.slots.get(slot_name(name))
+    if slot is not None:
+        return int(slot.active), True
+    # A member's slot is dropped some time after the member has left.
+    return (0, True) if obs.cluster.member(name) is None else (1, False)
+
+
 def _examine(obs: Observation, name: str, rows: Sequence[WalSender]) -> NameConflict | None:
     before, member = obs.memory.sync.conflicts.get(name), obs.cluster.member(name)
-    slot = obs.server.slots.get(slot_name(name)) if obs.options.use_slots else None
-    # A member's slot is dropped some time after the member has left.
-    by_slot = slot is not None or (obs.options.use_slots and member is None)
-    expected = int(slot is not None and slot.active) if by_slot else 1
+    expected, by_slot = _expected_walsenders(obs, name)
     suspicious, pids = len(rows) > expected, tuple(sorted(row.pid for row in rows))
     if not suspicious and (by_slot or not rows or before is None or not before.confirmed):
         return None

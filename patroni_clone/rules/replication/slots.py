@@ -143,14 +143,20 @@ def _given_up(obs: Observation) -> list[SlotInfo]:
         return []
     since = obs.now - obs.dynamic.timing.ttl * (1 if room.free < share // 2 else 10)
     members = {*obs.memory.slots_seen, *(slot_name(m.name) for m in obs.cluster.members)} - obs.dynamic.slots.keys()
-    needed = {slot_name(m.name) for m in _followers(obs, list(obs.cluster.members))}
-    running = {slot_name(m.name) for m in obs.cluster.members if m.running}
-    later = members & running - needed if not (obs.owner or obs.cluster.unlocked) else frozenset()
+    later = members & _failover_only(obs)
     unused = [name for name, (_, at) in idle(obs).items() if name in later or (at <= since and name in members)]
     much = min(share, max(room.free, share // _LITTLE))  # a disk may have less than the share free at rest
     found = [obs.server.slots[name] for name in unused]
     kept = [_kept_later(obs, slot) if slot.name in later else end - (slot.restart_lsn or 0) for slot in found]
     return [slot for slot, size in zip(found, kept, strict=True) if size > much]
+
+
+def _failover_only(obs: Observation) -> set[str]:
+    """Return the slots that this standby keeps for running members that stream from another server."""
+    if obs.owner or obs.cluster.unlocked:
+        return set()
+    followers = {slot_name(m.name) for m in _followers(obs, list(obs.cluster.members))}
+    return {slot_name(m.name) for m in obs.cluster.members if m.running} - followers
 
 
 def _kept_later(obs: Observation, slot: SlotInfo) -> int:
@@ -183,28 +189,41 @@ def colliding_members(obs: Observation) -> list[str]:
 def plan(obs: Observation) -> SlotPlan:
     """The slots for the members that follow this node, or may follow it after a failover, and the permanent ones."""
     permanent = _permanent(obs)
-    mine = slot_name(obs.name)
-    physical = _permanent_physical(obs, permanent.physical)
     found = SlotPlan(
-        physical,
+        _permanent_physical(obs, permanent.physical),
         logical={} if remote.configured(obs) else _logical(obs, permanent.logical),
         ignored=obs.dynamic.ignore_slots,
         keep_all=obs.pause,
         may_drop_xmin=not obs.cluster.unlocked and (not obs.owner or obs.server.primary),
         drop_former_primary=_replaced_as_primary(obs) and not obs.dynamic.keep_former_primary_slots,
     )
-    if not obs.dynamic.use_slots:
-        return found
+    return _with_member_slots(obs, found, permanent) if obs.dynamic.use_slots else found
+
+
+def _slot_users(obs: Observation) -> list[Member]:
+    """Return the other members that stream WAL. A member that is kept for a rollback may stay down for days."""
     upgrade = obs.cluster.upgrade
-    reserve = upgrade.reserve if upgrade and upgrade.committed else ""  # it may stay down for days
-    others = [m for m in obs.cluster.members if m.name not in (obs.name, reserve) and not m.tags.nostream]
-    followers = {slot_name(m.name) for m in _followers(obs, others)} - {mine}
+    kept = upgrade.reserve if upgrade and upgrade.committed else ""
+    return [m for m in obs.cluster.members if m.name not in (obs.name, kept) and not m.tags.nostream]
+
+
+def _member_slots(obs: Observation, others: list[Member], followers: set[str]) -> dict[str, int | None]:
+    """Return the members' slots, each with the position to advance it to, or None if it is not to be advanced."""
     leads_soon = obs.owner or obs.cluster.unlocked or not obs.tags.nofailover
     everywhere = obs.dynamic.member_slots_ttl > 0 and leads_soon and can_advance(obs)
+    found = {}
     for member in others:
         name = slot_name(member.name)
-        if name != mine and (everywhere or name in followers):
-            physical[name] = None if name in followers else _position(obs, member, name)
+        if name != slot_name(obs.name) and (everywhere or name in followers):
+            found[name] = None if name in followers else _position(obs, member, name)
+    return found
+
+
+def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent) -> SlotPlan:
+    """Add the members' slots to a plan that contains the permanent slots."""
+    mine, others = slot_name(obs.name), _slot_users(obs)
+    followers = {slot_name(m.name) for m in _followers(obs, others)} - {mine}
+    physical = {**found.physical, **_member_slots(obs, others, followers)}
     living = {mine, *(slot_name(m.name) for m in others)}
     given_up = {slot.name for slot in _given_up(obs)}
     for name in given_up:
@@ -216,6 +235,7 @@ def plan(obs: Observation) -> SlotPlan:
     leader, path = obs.cluster.leader_member, _path(obs, obs.name, obs.tags)
     return replace(
         found,
+        physical=physical,
         active=frozenset(followers | expected),
         retained=frozenset(retained),
         feedback=_feedback(obs, permanent.logical),

@@ -20,9 +20,10 @@ from ...domain.health import Ability, Health, Proof, Trouble, Vitals
 from ...domain.model import DataDir, HistoryLine, PeerAnswer, PgState, Role, ServerSnapshot
 from ...domain.values import format_lsn
 from .. import upgrade
+from ..asking import AnswersNeeded
 from ..failover import candidates, election
 from ..model import Answers, Memory, Observation, Rewind
-from ..steps import Decision, Reason
+from ..steps import Reason
 
 POLL_SECONDS = 2  # a candidate waits as long for members that give no answer
 _COMPARISONS = ("position", "timeline", "priority", "able", "candidate")  # tests that are about somebody else
@@ -275,8 +276,9 @@ def _candidacy(facts: Facts, member: Member) -> Candidacy:
     if facts.request and facts.request.leader:  # which stops cleanly, once the member has received everything
         stop = CleanStop(answer.position, answer.timeline, (facts.request.leader, member.name))
         free = replace(free, status=replace(free.status, clean_stop=stop))
-    verdict = election.healthiest(_observation(facts, member, answer, free, leader))
-    if isinstance(verdict, Decision):
+    try:
+        verdict = election.evaluate(_observation(facts, member, answer, free, leader))
+    except AnswersNeeded:
         missing = Reason("member", "not all members whose answers count were asked", member.name)
         return Candidacy(member.name, False, (missing,), answer.position, answer.timeline)
     told = [replace(r, text=_in_third_person(r.text, member.name)) for r in verdict.reasons]
@@ -353,8 +355,11 @@ def _refusal(facts: Facts) -> tuple[Reason, ...]:
     answer = facts.answers.get(leader.name) or PeerAnswer(leader.name, "it was not asked")
     now = replace(request, scheduled_at=None)
     obs = _observation(facts, leader, replace(answer, in_recovery=False), replace(cluster, failover=now), None)
-    verdict = candidates.failover_possible(obs, planned=request.leader is not None)
-    if isinstance(verdict, Decision) or verdict.ok:
+    try:
+        verdict = candidates.check_candidates(obs, planned=request.leader is not None)
+    except AnswersNeeded:
+        return ()
+    if verdict.ok:
         return ()
     return verdict.reasons or (Reason("candidates", "no member is able to take over"),)
 
@@ -380,28 +385,33 @@ def _commits_wait(facts: Facts) -> bool:
     return strict and leader is not None and all(a.error for name, a in facts.answers.items() if name != leader)
 
 
+def _awaited_leader(facts: Facts) -> list[str]:
+    """Return what an initialized cluster without a leader waits for."""
+    cluster, key = facts.cluster, facts.cluster.upgrade
+    if key and key.committed and _all_old(cluster):
+        return [
+            f"{key.leader}, which alone has the data of PostgreSQL {key.version}. If it is lost for good: "
+            "`patronictl upgrade --back`"
+        ]
+    stop = None if facts.dynamic.synchronous_mode != "off" else cluster.status.clean_stop
+    who = "the first able one"
+    if stop is not None:
+        who = f"{', '.join(stop.members)} or, after primary_return_timeout, a member that lacks commits"
+    found = [f"a leader: {who} to create the leader key"]
+    if not cluster.status.optime:
+        ttl = facts.dynamic.timing.ttl
+        found.append(f"members with more WAL: the store has lost its keys, so former standbys wait for {ttl} seconds")
+    return found
+
+
 def _awaited(facts: Facts) -> tuple[str, ...]:
     cluster, found = facts.cluster, []
     if facts.dynamic.pause:
         found.append("the end of the pause: nobody takes over by itself until `patronictl resume`")
     if not cluster.initialized:
         found.append("the bootstrap of the cluster")
-    elif cluster.leader_name is None and (key := cluster.upgrade) and key.committed and _all_old(cluster):
-        found.append(
-            f"{key.leader}, which alone has the data of PostgreSQL {key.version}. If it is lost for good: "
-            "`patronictl upgrade --back`"
-        )
     elif cluster.leader_name is None:
-        stop = None if facts.dynamic.synchronous_mode != "off" else cluster.status.clean_stop
-        who = "the first able one"
-        if stop is not None:
-            who = f"{', '.join(stop.members)} or, after primary_return_timeout, a member that lacks commits"
-        found.append(f"a leader: {who} to create the leader key")
-        if not cluster.status.optime:
-            ttl = facts.dynamic.timing.ttl
-            found.append(
-                f"members with more WAL: the store has lost its keys, so former standbys wait for {ttl} seconds"
-            )
+        found += _awaited_leader(facts)
     if _commits_wait(facts):
         found.append("a synchronous standby: synchronous_mode_strict is on, so commits wait until one confirms them")
     if cluster.upgrade is not None and cluster.upgrade.pending:
@@ -447,6 +457,12 @@ def _guarantees(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
         voters = facts.cluster.sync.voters
         where = voters[0] if len(voters) == 1 else f"at least one of {', '.join(voters)}"
         return Guarantees(0, seconds, (f"acknowledged commits are not lost: they are on {where}", *takeover))
+    return _asynchronous_guarantees(dynamic, able, seconds, takeover)
+
+
+def _asynchronous_guarantees(
+    dynamic: Dynamic, able: list[Candidacy], seconds: int, takeover: tuple[str, ...]
+) -> Guarantees:
     lags = [c.lag_bytes for c in [c for c in able if not c.stale] or able if c.lag_bytes is not None]
     loss = min(lags, default=None)
     known = "an unknown number of bytes" if loss is None else f"{loss} bytes"

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from ...domain.model import PgState, Role
-from ..failover.candidates import failover_possible
+from ..asking import asks
+from ..failover.candidates import check_candidates
 from ..health import step_down
 from ..leading import renewal
 from ..model import CRASH_RECOVERY, Observation, Rewind
@@ -64,6 +65,7 @@ def attempt_ended(obs: Observation) -> Decision | None:
     return done("failed to start postgres", *steps, reasons=(Reason("start", text, value=failed),))
 
 
+@asks
 def recover(obs: Observation) -> Decision:
     """No postmaster, not in pause."""
     if obs.server.state in (PgState.RUNNING, PgState.STARTING):
@@ -85,9 +87,7 @@ def recover(obs: Observation) -> Decision:
     timeout = obs.dynamic.primary_start_timeout if leads else None
     reasons: tuple[Reason, ...] = ()
     if timeout == 0:
-        possible = failover_possible(obs)
-        if isinstance(possible, Decision):
-            return possible
+        possible = check_candidates(obs)
         if possible.ok:
             return done(
                 "stopped PostgreSQL to fail over after a crash",
@@ -98,6 +98,11 @@ def recover(obs: Observation) -> Decision:
             )
         # no member can take over: the fastest way back is to start the server again
         timeout, reasons = 300, possible.reasons
+    return _start(obs, timeout, leads, reasons)
+
+
+def _start(obs: Observation, timeout: float | None, leads: bool, reasons: tuple[Reason, ...]) -> Decision:
+    """Start the server as the primary, run crash recovery first, or start it as a standby."""
     control = obs.server.control
     state = control.state if control else ""
     crashed = obs.server.state is PgState.CRASHED and obs.server.role is Role.PRIMARY

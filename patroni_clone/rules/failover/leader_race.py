@@ -1,0 +1,262 @@
+"""The leader race: compare this standby's WAL with the last primary's and with that of the other members.
+
+`run` proceeds in this order:
+
+1. After a clean stop of the primary, the standby needs its last commit; see `clean_stop`.
+2. `VETOES` tests the standby's own WAL.
+3. The standby asks the other members. It loses if one of them is a primary, has more WAL, or goes first according to
+   `precedence.PREFERENCES`.
+4. In quorum mode it needs enough `votes`. In the other modes it waits a while for `missing_peers`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.cluster import Member
+from ...domain.model import PeerAnswer
+from ...domain.values import format_lsn
+from ..asking import AnswersNeeded, require_peers
+from ..health import assessment
+from ..model import Observation, Rewind
+from ..remote_cluster import remote
+from ..startup import divergence
+from ..steps import ReadHistory, Reason
+from . import clean_stop, failsafe, history, missing_peers, positions, precedence, votes
+from .candidates import FOREIGN_WAL, Verdict, left_behind, refuse, unarmed
+from .precedence import patience
+
+
+class _Race(Struct, frozen=True):
+    """The members to compare with, and whether `maximum_lag_on_failover` applies."""
+
+    members: Sequence[Member]
+    lag_test: bool
+
+
+def run(obs: Observation, members: Iterable[Member], *, lag_test: bool = True) -> Verdict:
+    """Compare this member's WAL with that of `members` and, if `lag_test`, with the leader's published position."""
+    others, lacking = list(members), clean_stop.check_commits(obs)
+    if lacking is None:  # If there was a clean stop, this member has every commit, so its lag does not matter.
+        return _run(obs, _Race(others, lag_test and clean_stop.published(obs) is None))
+    if not lacking.ok:
+        return lacking
+    verdict = _run(obs, _Race(others, lag_test=True))
+    return replace(verdict, reasons=lacking.reasons + verdict.reasons)
+
+
+def _run(obs: Observation, race: _Race) -> Verdict:
+    for row in VETOES:
+        veto = row(obs, race)
+        if veto is not None:
+            return veto
+    return _compare(obs, _poll(obs, race.members))
+
+
+# ------------------------------------------------------------------------------------------------- this member's WAL
+
+
+def _foreign_wal(obs: Observation, race: _Race) -> Verdict | None:
+    """The daemon does not start such a server, but an operator may have."""
+    return FOREIGN_WAL if obs.memory.rewind is Rewind.FOREIGN else None
+
+
+def _diverged(obs: Observation, race: _Race) -> Verdict | None:
+    if not divergence.departed(obs) or patience(obs) <= 0:
+        return None
+    text = "My data have left the cluster's history (to mend it: patronictl reinit)"
+    return refuse("diverged", f"{text}: others may lead instead for {patience(obs):.0f} seconds")
+
+
+def _lagging(obs: Observation, race: _Race) -> Verdict | None:
+    """The synchronous modes are exempt. A bulk load can cause lag there, but an eligible member has every commit."""
+    lag, limit = _lag(obs), obs.dynamic.maximum_lag_on_failover
+    if not race.lag_test or lag <= limit or obs.sync_active or obs.quorum_active:
+        return None
+    if patience(obs) <= 0:
+        require_peers(obs, race.members)  # `following` fetches the WAL from a member that cannot be promoted.
+    if _remote_wal_lost(obs, race.members):
+        return None
+    return refuse("lag", "My wal position exceeds maximum replication lag", value=lag, limit=limit, age=obs.optime_age)
+
+
+def _old_timeline(obs: Observation, race: _Race) -> Verdict | None:
+    if not obs.dynamic.check_timeline or remote.configured(obs) or obs.sync_active or obs.quorum_active:
+        return None
+    mine, known = obs.server.timeline, obs.cluster.timeline
+    if not mine:
+        return refuse("timeline", "Can not figure out my timeline")
+    if mine < known:
+        return refuse("timeline", f"My timeline {mine} is behind last known cluster timeline {known}")
+    return None
+
+
+VETOES: tuple[Callable[[Observation, _Race], Verdict | None], ...] = (
+    _foreign_wal,  # The data have run as a separate server.
+    _diverged,  # The standby has diverged and cannot be rewound. This veto ends after ttl.
+    _lagging,  # Replication is asynchronous, and the standby lags by more than maximum_lag_on_failover.
+    _old_timeline,  # check_timeline is on, and the standby has missed a promotion.
+)
+"""The continuation of `election.VETOES`. The first row that returns a verdict decides."""
+
+
+def _lag(obs: Observation) -> int:
+    """Return how many bytes of the last leader's WAL this member lacks.
+
+    In a standby cluster only the WAL of the remote server counts, because that server may fail before it has sent the
+    WAL again. WAL that the leader wrote itself, as in a drill, does not count, and neither does WAL on a timeline that
+    the remote server has abandoned."""
+    server, status = obs.server, obs.cluster.status
+    if not (remote.configured(obs) and server.receiving):
+        return max(status.optime, obs.memory.told_position) - server.position
+    last = status.followed
+    return last.position - server.position if last is not None and server.timeline <= last.timeline else 0
+
+
+def _remote_wal_lost(obs: Observation, members: Iterable[Member]) -> bool:
+    """Return True if a standby cluster should stop waiting for WAL that the remote server no longer has.
+
+    That happens when the remote server is restored from a disk snapshot on the same timeline. All members must answer,
+    because one with more WAL still goes first. This includes members whose keys have expired after a power failure."""
+    names = {m.name for m in members} | (obs.memory.fellows - {obs.name})
+    answers = [obs.answers.peers.get(name) for name in names]
+    follows = remote.configured(obs) and obs.server.receiving and clean_stop.volumes_awaited(obs)
+    return follows and all(answer is not None and not answer.error for answer in answers)
+
+
+# ------------------------------------------------------------------------------------------------- the other members
+
+
+class _Comparison(Struct, frozen=True):
+    """What the answer of one standby means for this member."""
+
+    reasons: tuple[Reason, ...] = ()
+    ahead: bool = False  # The standby may have commits that this member lacks.
+    preferred: bool = False  # The standby goes first; see `precedence`.
+    vote: bool = False  # In quorum mode, this member has every commit that the standby has confirmed.
+
+
+def _poll(obs: Observation, members: Iterable[Member]) -> list[Member]:
+    """Require the answers of the members that could be promoted or have a vote, and return those members."""
+    voters = obs.cluster.sync if obs.quorum_active else None
+    polled = [m for m in members if not m.tags.nofailover or (voters and voters.lists(m.name))]
+    require_peers(obs, polled)
+    if voters and obs.answers.history is None and any(left_behind(obs, a) for a in obs.answers.peers.values()):
+        raise AnswersNeeded(ReadHistory())
+    return polled
+
+
+def _compare(obs: Observation, polled: Sequence[Member]) -> Verdict:
+    """Return the verdict that follows from the answers of the polled members."""
+    answers = obs.answers.peers
+    rivals = [(m, answers[m.name]) for m in polled if m.name in answers and is_rival(obs, m, answers[m.name])]
+    reasons: tuple[Reason, ...] = ()
+    comparisons = []
+    for member, answer in rivals:
+        if not answer.in_recovery:
+            return refuse("primary", f"Primary ({member.name}) is still alive", about=member.name)
+        comparison = _compare_standby(obs, member, answer)
+        reasons += comparison.reasons
+        if comparison.preferred:
+            return Verdict(False, reasons)
+        comparisons.append(comparison)
+    waiting = _wait_for_healthier(obs, polled)
+    if waiting is not None:
+        return Verdict(False, (*reasons, waiting))
+    ahead = any(c.ahead for c in comparisons)
+    if obs.quorum_active:
+        return votes.tally(obs, sum(c.vote for c in comparisons) + _votes_of_ineligible(obs, polled), ahead, reasons)
+    waiting = missing_peers.wait_reason(obs, polled)
+    if waiting is not None:
+        return Verdict(False, (*reasons, waiting))
+    return Verdict(False, reasons) if ahead else Verdict(True, (*reasons, _summarize_positions(obs, polled)))
+
+
+def is_rival(obs: Observation, member: Member, answer: PeerAnswer) -> bool:
+    """Return True if the member could be promoted instead of this one. No member waits for one that could not.
+
+    A standby whose disk hangs or is broken, or that `/failsafe` does not list, stops being a rival after `ttl`. If the
+    unlisted standby has more WAL, the others get another `ttl` to fetch it; see `following`. A standby that has
+    diverged is no rival, because WAL past the divergence point does not count."""
+    if positions.diverged(obs, member) and answer.in_recovery:
+        return False
+    fetch_seconds = obs.dynamic.timing.ttl if answer.position > obs.server.position else 0
+    unhealthy = answer.able is False and not answer.no_room and patience(obs) <= 0
+    unlisted = failsafe.unlisted(obs, member.name) and patience(obs) <= -fetch_seconds
+    stuck = (unhealthy or unlisted) and obs.memory.unlocked_since is not None
+    return not (answer.error or member.tags.nofailover or unarmed(obs, answer) or (stuck and answer.in_recovery))
+
+
+def _compare_standby(obs: Observation, member: Member, answer: PeerAnswer) -> _Comparison:
+    """Compare one standby's WAL position and precedence with this member's."""
+    ahead = positions.ahead_reason(obs, member.name, answer)
+    if ahead is not None:
+        ignored = _reason_to_ignore(obs, member, answer)
+        return _Comparison((ahead,), ahead=True) if ignored is None else _Comparison((ahead, ignored))
+    reasons, preferred = precedence.compare(obs, member, answer)
+    if preferred or not obs.quorum_active:
+        return _Comparison(reasons, preferred=preferred)
+    vote, reason = votes.cast(obs, answer)
+    return _Comparison((*reasons, reason) if reason else reasons, vote=vote)
+
+
+def _reason_to_ignore(obs: Observation, member: Member, answer: PeerAnswer) -> Reason | None:
+    """Return why the additional WAL of a member that is ahead does not count, or None if it does."""
+    synchronous, leader = obs.sync_active or obs.quorum_active, obs.cluster.sync.leader
+    if synchronous and leader and member.name.lower() == leader.lower():
+        # Every commit that the former leader acknowledged has also reached a member of /sync.
+        return Reason("position", "Ignoring the former leader being ahead of us", member.name)
+    if left_behind(obs, answer):
+        text = f"Ignoring {member.name} being ahead of us: its timeline {answer.timeline} has ended"
+    elif _lags_on_later_timeline(obs, answer):
+        text = f"Ignoring the timeline {answer.timeline} of {member.name}: it lags too far to be promoted"
+    else:
+        return None
+    return Reason("timeline", text, member.name, answer.timeline, obs.server.timeline)
+
+
+def _lags_on_later_timeline(obs: Observation, answer: PeerAnswer) -> bool:
+    """Return True if the member has a later timeline, lags too far to be promoted, and has been awaited for `ttl`.
+
+    With synchronous replication, this applies only to a timeline that no leader has begun, as after `pg_ctl promote`.
+    Otherwise `check_timeline` decides whether the commits of a leader's timeline may be given up."""
+    protected = obs.sync_active or obs.quorum_active or remote.configured(obs)
+    later = answer.timeline > max(history.newest(obs.cluster) if protected else 0, obs.server.timeline)
+    lag = obs.cluster.status.optime - answer.position
+    return later and lag > obs.dynamic.maximum_lag_on_failover and patience(obs) <= 0
+
+
+def _votes_of_ineligible(obs: Observation, polled: Iterable[Member]) -> int:
+    """Count the votes of standbys that cannot be promoted themselves, for example because their watchdog has failed."""
+    count = 0
+    for member in polled:
+        answer = obs.answers.peers.get(member.name)
+        if answer is None or answer.error or not answer.in_recovery or is_rival(obs, member, answer):
+            continue
+        count += not positions.diverged(obs, member) and votes.for_this_member(obs, answer)
+    return count
+
+
+def _wait_for_healthier(obs: Observation, polled: Iterable[Member]) -> Reason | None:
+    """Return why this unhealthy member waits for members that do not answer, or None if it does not wait.
+
+    They may be unreachable only from here. One of them is then promoted in a moment."""
+    mine, answers = assessment.own_rank(obs), obs.answers.peers
+    if mine is assessment.Rank.WELL or obs.memory.unlocked_since is None or patience(obs) <= 0:
+        return None
+    silent = [m.name for m in polled if m.name not in answers or missing_peers.comes_back(answers[m.name])]
+    if not silent:
+        return None
+    text = f"{' and '.join(silent)} may serve better than this member ({precedence.WORSE[mine]})"
+    return Reason("able", f"{text}: {patience(obs):.0f} seconds left", silent[0])
+
+
+def _summarize_positions(obs: Observation, polled: Iterable[Member]) -> Reason:
+    """Return the positions of the other members, for the log of the winner."""
+    mine, answers = format_lsn(obs.server.position), [obs.answers.peers.get(m.name) for m in polled]
+    others = ", ".join(f"{a.name}: {a.error or format_lsn(a.position)}" for a in answers if a is not None)
+    text = f"Nobody is ahead of my wal position {mine} ({others or 'nobody was asked'})"
+    return Reason("position", text, value=mine)

@@ -1,0 +1,150 @@
+"""The election after an operator has requested a switchover or a failover.
+
+A switchover names the leader and must lose no commit. A failover names no leader, and accepts a loss. `manual` has the
+leader's side of both.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Failover, Member
+from ..asking import require_peers
+from ..model import Observation
+from ..remote_cluster import remote
+from ..steps import Reason
+from . import clean_stop, leader_race, positions, precedence, still_writing
+from .candidates import Verdict, check_candidates, left_behind, limitation, refuse, request_name
+
+PAUSED = refuse("pause", "in pause only a requested candidate is promoted")
+
+
+def evaluate(obs: Observation, request: Failover) -> Verdict | None:
+    """Return whether the request lets this member take the free leader lock.
+
+    Return None if the request is obsolete, because it names a leader that another member has replaced since."""
+    last = precedence.former_leader(obs)
+    if request.leader and last and last.lower() != request.leader.lower():
+        return None
+    if request.candidate == obs.name:
+        return _as_candidate(obs, request)
+    if still_writing.pause_applies(obs):
+        return _while_paused(obs, request)
+    if not request.candidate:
+        return _open_race(obs, request, exclude=None)
+    if obs.sync_active and not obs.cluster.sync.lists(obs.name, with_leader=True):
+        return refuse("sync", "not a synchronous standby")
+    action, problem = request_name(request), _candidate_problem(obs, request.candidate)
+    if problem is None:
+        return refuse("candidate", f"{action}: to {request.candidate}, i am {obs.name}", about=request.candidate)
+    failed = Reason("candidate", f"{action}: member {request.candidate} is {problem}", request.candidate, warning=True)
+    verdict = _open_race(obs, request, exclude=request.candidate)
+    return replace(verdict, reasons=(failed, *verdict.reasons))
+
+
+# ------------------------------------------------------------------------------------------------- the other members
+
+
+def _while_paused(obs: Observation, request: Failover) -> Verdict:
+    if not request.candidate:
+        return PAUSED
+    action = request_name(request)
+    if obs.cluster.member(request.candidate) is None and obs.server.primary:
+        text = f"{action}: candidate {request.candidate} does not exist in the cluster"
+        return Verdict(False, (Reason("candidate", text, warning=True),), clear_failover=True)
+    return refuse("candidate", f"{action}: to {request.candidate}, i am {obs.name}")
+
+
+def _candidate_problem(obs: Observation, name: str) -> str | None:
+    """Return why the requested candidate cannot be promoted, or None if it can."""
+    candidate = obs.cluster.member(name)
+    if candidate is None or not candidate.api_url:
+        return "not reachable"
+    require_peers(obs, [candidate])
+    return limitation(obs, candidate)
+
+
+def _open_race(obs: Observation, request: Failover, exclude: str | None) -> Verdict:
+    """Decide if the request names no candidate, or if its candidate `exclude` has failed."""
+    if precedence.former_leader(obs) and request.leader == obs.name and not _lock_untaken(obs):
+        # The former leader takes the lock back only if no other member can take it.
+        stop = clean_stop.published(obs)
+        possible = check_candidates(obs, exclude=exclude, at_least=stop.needed if stop else None)
+        return Verdict(not possible.ok, possible.reasons)
+    members = _without_leader(obs, request)
+    if obs.sync_active:
+        members = [m for m in members if obs.cluster.sync.lists(m.name)]
+    return leader_race.run(obs, members, lag_test=_leader_crashed(obs, request))
+
+
+def _lock_untaken(obs: Observation) -> bool:
+    """Return True if the lock has been free for `loop_wait`. The former leader then races like all other members."""
+    since = obs.memory.unlocked_since
+    return since is not None and obs.now - since >= obs.dynamic.timing.loop_wait
+
+
+def _without_leader(obs: Observation, request: Failover) -> list[Member]:
+    return [m for m in positions.known_members(obs) if m.name != request.leader]
+
+
+def _leader_crashed(obs: Observation, request: Failover) -> bool:
+    """Return True if the leader of a switchover failed before it had stopped cleanly, which makes this a failover."""
+    return bool(request.leader) and obs.cluster.status.clean_stop is None and not remote.configured(obs)
+
+
+# ------------------------------------------------------------------------------------------------- the candidate
+
+
+def _as_candidate(obs: Observation, request: Failover) -> Verdict:
+    action = request_name(request)
+    if obs.cluster.initialize not in (None, "", obs.server.system_identifier):
+        text = f"{action}: the system identifier of the data directory does not match /initialize"
+        return refuse("system identifier", text)
+    veto = _switchover_veto(obs, request) if request.leader else None
+    proven = bool(request.leader) or (obs.sync_active and obs.cluster.sync.lists(obs.name, with_leader=True))
+    return veto or Verdict(True, (Reason("candidate", f"{action}: I am the requested candidate"),), unproven=not proven)
+
+
+def _switchover_veto(obs: Observation, request: Failover) -> Verdict | None:
+    """Return why the candidate of a switchover may not be promoted, or None if it may.
+
+    It needs the WAL from before the leader's clean stop, and every commit that synchronous replication has confirmed.
+    A candidate that cannot prove this removes the request, and all members race."""
+    if obs.pause and _leader_crashed(obs, request):
+        alive = still_writing.check_switchover_leader(obs, str(request.leader))
+        if alive is not None:
+            return alive
+    if obs.sync_active:
+        proof = Verdict(obs.cluster.sync.lists(obs.name, with_leader=True))
+    elif obs.quorum_active and clean_stop.has_commits(obs, clean_stop.of_sync_leader(obs)):
+        return None  # It needs no votes.
+    elif obs.quorum_active:
+        proof = leader_race.run(obs, _without_leader(obs, request), lag_test=False)
+    elif _leader_crashed(obs, request):
+        proof = _check_failover_loss(obs, _without_leader(obs, request))
+    else:
+        proof = clean_stop.check_commits(obs) or Verdict(True)
+        if clean_stop.lacks_commits(obs):
+            proof = replace(proof, ok=False)
+            if obs.server.replaying:
+                return proof  # The rest may be in its own pg_wal, so the request stays.
+    if proof.ok:
+        return None
+    text = f"switchover: {obs.name} is not known to have every acknowledged commit"
+    return Verdict(False, (*proof.reasons, Reason("sync", text, warning=True)), clear_failover=True)
+
+
+def _check_failover_loss(obs: Observation, others: list[Member]) -> Verdict:
+    """Say yes if this member lacks no more WAL than an automatic failover may lose. Preferences do not apply."""
+    require_peers(obs, others)
+    lag = obs.cluster.status.optime - obs.server.position
+    if lag > obs.dynamic.maximum_lag_on_failover:
+        return refuse("lag", "My wal position exceeds maximum replication lag", value=lag)
+    for member in others:
+        answer = obs.answers.peers.get(member.name)
+        if answer is None or not leader_race.is_rival(obs, member, answer) or left_behind(obs, answer):
+            continue
+        ahead = positions.ahead_reason(obs, member.name, answer)
+        if ahead is not None:
+            return Verdict(False, (ahead,))
+    return Verdict(True)

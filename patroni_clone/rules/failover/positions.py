@@ -1,0 +1,88 @@
+"""Which members may have WAL that this member lacks, and how two WAL positions compare."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Member
+from ...domain.model import PeerAnswer
+from ...domain.values import format_lsn
+from ..asking import require_peers
+from ..model import Observation
+from ..remote_cluster import remote
+from ..startup import divergence
+from ..steps import Reason
+from .candidates import left_behind
+
+
+def other_members(obs: Observation) -> list[Member]:
+    """Return the other members of the current view, of the last view that had a leader, and of `/failsafe`."""
+    found: dict[str, Member] = {}
+    if obs.memory.former:
+        found.update(obs.memory.former.by_name)
+    if obs.cluster.failsafe:
+        found.update({n: Member(n, {"api_url": url}) for n, url in obs.cluster.failsafe.items() if n not in found})
+    found.update(obs.cluster.by_name)
+    return [m for m in found.values() if m.name != obs.name]
+
+
+def known_members(obs: Observation) -> list[Member]:
+    """Return the other members whose WAL matters. In synchronous mode, these are only the members in `/sync`."""
+    members = other_members(obs)
+    if obs.sync_active:
+        members = [m for m in members if obs.cluster.sync.lists(m.name, with_leader=True)]
+    return members
+
+
+def without_diverged_wal(obs: Observation) -> Observation:
+    """Return the observation without this standby's WAL past the divergence point; see `Status.shared`."""
+    server = obs.server
+    if not server.in_recovery:
+        return obs
+    before = server.timeline, server.position, server.timeline_begun
+    timeline, position, begun = obs.cluster.status.shared(*before)
+    if (timeline, position, begun) == before:
+        return obs
+    mine = replace(server, timeline=timeline, timeline_begun=begun, receive_lsn=position, replay_lsn=position)
+    return replace(obs, server=mine)
+
+
+def ahead_reason(obs: Observation, name: str, answer: PeerAnswer) -> Reason | None:
+    """Return why the member may have commits that this member lacks, or None if it has none.
+
+    The timeline is compared before the position, because WAL that a former primary wrote past the end of its timeline
+    is no longer part of the cluster."""
+    mine = obs.server
+    if 0 < mine.timeline < answer.timeline and not remote.configured(obs):
+        text = f"Timeline {answer.timeline} of {name} is ahead of my timeline {mine.timeline}"
+        return Reason("timeline", text, name, answer.timeline, mine.timeline)
+    if answer.position > mine.position:
+        text = f"Wal position of {name} is ahead of my wal position"
+        return Reason("position", text, name, format_lsn(answer.position), format_lsn(mine.position))
+    return None
+
+
+def diverged(obs: Observation, member: Member) -> bool:
+    """Return True if the member has diverged from the cluster's history and this member has not.
+
+    If both have diverged, their positions are compared as usual."""
+    return member.diverged and not divergence.departed(obs)
+
+
+def check_lock_holder(obs: Observation) -> Reason | None:
+    """Return why this standby, which holds the leader lock, may lack commits, or None if no reachable member has more.
+
+    While the standby replays its own WAL, its position proves nothing, so any other reason is returned first."""
+    members, position = other_members(obs), None
+    require_peers(obs, members)
+    for member in members:
+        answer = obs.answers.peers.get(member.name)
+        if answer is None or answer.error or left_behind(obs, answer):
+            continue
+        if not answer.in_recovery:
+            return Reason("primary", f"Primary ({member.name}) is still alive", member.name, warning=True)
+        ahead = None if member.tags.nofailover or diverged(obs, member) else ahead_reason(obs, member.name, answer)
+        if ahead is not None and (ahead.test == "timeline" or not obs.server.replaying):
+            return replace(ahead, warning=True)
+        position = position or ahead
+    return position

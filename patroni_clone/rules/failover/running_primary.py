@@ -1,0 +1,84 @@
+"""Decide whether a member whose server is already a primary may take the free leader lock."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ..asking import require_peers
+from ..model import Observation, Rewind
+from ..steps import Reason
+from . import history, positions
+from .candidates import FOREIGN_WAL, Verdict, refuse
+
+
+def evaluate(obs: Observation) -> Verdict:
+    """Say yes unless another member has been promoted since this server was the cluster's primary."""
+    if obs.pause:
+        return _while_paused(obs)
+    newest = history.newest(obs.cluster)
+    veto = _old_timeline(obs, newest) or _separate_server(obs, newest) or _replaced_in_sync(obs)
+    return veto or Verdict(True, (Reason("primary", "PostgreSQL is a running primary on the newest known timeline"),))
+
+
+def _while_paused(obs: Observation) -> Verdict:
+    ours, theirs, former = obs.server.system_identifier, obs.cluster.initialize, obs.memory.former
+    if theirs not in (None, "", ours):
+        return refuse("system identifier", "this primary belongs to another cluster", value=ours, limit=theirs)
+    newest = stored = history.newest(obs.cluster)
+    if former is not None and former.leader_name != obs.name:
+        newest = max(newest, history.newest(former))  # The DCS may have lost its keys since.
+    veto = _old_timeline(obs, newest) or (None if stored else _newer_primary(obs))
+    return veto or Verdict(True, (Reason("primary", "PostgreSQL is a running primary"),))
+
+
+def _old_timeline(obs: Observation, newest: int) -> Verdict | None:
+    mine = obs.server.timeline
+    if not newest or mine >= newest:
+        return None
+    text = f"My timeline {mine} is behind last known cluster timeline {newest}"
+    return refuse("timeline", text, value=mine, limit=newest, warning=True)
+
+
+def _separate_server(obs: Observation, newest: int) -> Verdict | None:
+    """Refuse a clone of the cluster that has run as a separate server.
+
+    Such a primary has less WAL than the last leader published, and a standby on the same timeline has more."""
+    server = obs.server
+    if obs.memory.rewind is Rewind.FOREIGN:
+        return FOREIGN_WAL
+    if not (0 < server.position < obs.cluster.status.optime and server.timeline == (newest or 1)):
+        return None
+    others = positions.other_members(obs)
+    require_peers(obs, others)
+    for member in others:
+        answer = obs.answers.peers.get(member.name)
+        if answer and not answer.error and answer.in_recovery and answer.timeline == server.timeline:
+            ahead = positions.ahead_reason(obs, member.name, answer)
+            if ahead is not None:
+                return Verdict(False, (replace(ahead, warning=True),))
+    return None
+
+
+def _replaced_in_sync(obs: Observation) -> Verdict | None:
+    """A new leader writes its name to `/sync` before its promotion, so standbys may have confirmed its commits."""
+    leader = obs.cluster.sync.leader
+    if (obs.sync_active or obs.quorum_active) and leader and leader.lower() != obs.name.lower():
+        return refuse("sync", f"{leader} has taken over as the synchronous leader since", about=leader)
+    return None
+
+
+def _newer_primary(obs: Observation) -> Verdict | None:
+    """Refuse if another member is a primary on a newer timeline.
+
+    While the cluster is paused, a primary keeps running without the lock, even after another member was promoted. If
+    the DCS has lost its keys since, only that member knows of the promotion."""
+    others = {
+        m.name: m for view in (obs.memory.former, obs.cluster) if view for m in view.members if m.name != obs.name
+    }
+    require_peers(obs, others.values())
+    for name in others:
+        answer = obs.answers.peers.get(name)
+        if answer and not answer.error and not answer.in_recovery and answer.timeline > obs.server.timeline:
+            text = f"Primary ({name}) is still alive, on the newer timeline {answer.timeline}"
+            return refuse("primary", text, about=name, value=obs.server.timeline, limit=answer.timeline)
+    return None

@@ -1,0 +1,70 @@
+"""Count the votes of an election in quorum mode.
+
+A standby votes by its WAL position: it votes for this member if this member has every commit that it has confirmed.
+"""
+
+from __future__ import annotations
+
+from ...domain.model import PeerAnswer
+from ...domain.values import parse_int
+from ..model import Observation
+from ..steps import Reason
+from . import clean_stop, positions
+from .candidates import Verdict, left_behind
+
+
+def for_this_member(obs: Observation, answer: PeerAnswer) -> bool:
+    """Return True if this member has every commit that the answering standby has confirmed."""
+    ahead = positions.ahead_reason(positions.without_diverged_wal(obs), answer.name, answer)
+    return ahead is None and cast(obs, answer)[0]
+
+
+def cast(obs: Observation, answer: PeerAnswer) -> tuple[bool, Reason | None]:
+    """Return whether a standby that is not ahead of this member votes for it, and the reason for the log."""
+    name = answer.name
+    if answer.replaying:
+        text = f"{name} is still replaying its own WAL and may have more than it reports: no vote yet"
+        return False, Reason("vote", text, name)
+    if _past_switchpoint(obs, answer):
+        text = f"{name} has WAL beyond the end of timeline {answer.timeline}: no vote"
+        return False, Reason("vote", text, name, answer.timeline, obs.server.timeline)
+    if answer.position > 0 and obs.cluster.sync.lists(name, with_leader=True):
+        return True, Reason("vote", f"Got quorum vote from {name}", name)
+    return False, None
+
+
+def tally(obs: Observation, votes: int, other_ahead: bool, reasons: tuple[Reason, ...]) -> Verdict:
+    """Say yes if there are enough votes, or if this member has all WAL of the last primary and no other has more."""
+    sync = obs.cluster.sync
+    if not sync.lists(obs.name, with_leader=True):
+        votes -= 1  # `quorum` assumes that the candidate is in /sync and votes for itself.
+    if votes >= sync.quorum:
+        return Verdict(True, reasons)
+    short = Reason("quorum", f"{votes} of {sync.quorum} required votes", value=votes, limit=sync.quorum)
+    if votes < 0:
+        listed = ", ".join((sync.leader or "", *sync.voters))
+        short = Reason("quorum", f"not in /sync, and no member in it has voted for this one: start {listed}")
+    complete = (sync.leader is not None and sync.leader.lower() == obs.name.lower()) or clean_stop.complete(obs)
+    return Verdict(not other_ahead and complete, (*reasons, short))
+
+
+def _past_switchpoint(obs: Observation, answer: PeerAnswer) -> bool:
+    """Return True if the member has WAL past the end of its timeline.
+
+    It may then have confirmed commits that this member lacks, even if its position is smaller."""
+    ends = {line.timeline: line.lsn for line in obs.answers.history or ()}
+    beyond = left_behind(obs, answer) and answer.position > ends.get(answer.timeline, 0)
+    return beyond and not _never_followed(obs, answer)
+
+
+def _never_followed(obs: Observation, answer: PeerAnswer) -> bool:
+    """Return True if the leader in `/sync` began a later timeline than the member is on.
+
+    The member has then confirmed no commit of that leader, and that leader had all commits confirmed before."""
+    leader = (obs.cluster.sync.leader or "").lower()
+    rows = obs.cluster.history.rows if obs.cluster.history else ()
+    begun = [parse_int(row[0]) or 0 for row in rows if len(row) >= 5 and str(row[4]).lower() == leader]
+    status = obs.cluster.status
+    if leader and (status.announced_by or "").lower() == leader and (status.announced or 0) > answer.timeline:
+        return True  # The leader failed before it wrote its row to /history.
+    return bool(leader) and any(ended >= answer.timeline for ended in begun)
