@@ -1,5 +1,7 @@
-"""`python -m patroni_clone.replay FILE...`: what a member decided, decided again from what it had seen. Of journals it
-makes one story of all members."""
+"""`python -m patroni_clone.replay FILE...` runs the rules again on the observations in a flight recording.
+
+Given the decision logs of several members instead, it merges them in chronological order.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,7 @@ from .system.arguments import Parser
 
 
 class Replayed(Struct, frozen=True):
-    """One decision: as recorded and as decided now. `recorded` and `now` are equal where nothing has changed."""
+    """One decision, as it was recorded and as the rules make it now."""
 
     place: str
     obs: Observation
@@ -38,22 +40,24 @@ class Replayed(Struct, frozen=True):
 
     @property
     def same(self) -> bool:
-        return bool(_decided(self.recorded) == _decided(self.now))
+        return bool(_comparable(self.recorded) == _comparable(self.now))
 
 
-def _decided(decision: Any) -> Any:
-    """What a decision does; earlier versions did not record whether its message is that of an idle member."""
+def _comparable(decision: Any) -> Any:
+    """Return a decision without its field `idle`, which earlier versions did not record."""
     return {k: v for k, v in decision.items() if k != "idle"} if isinstance(decision, dict) else decision
 
 
 def replay(path: Path, damaged: Callable[[str], None] | None = None) -> Iterator[Replayed]:
-    """Every decision of a recording. Raises OSError, and WireError for a line that is none; `damaged` is told of it
-    instead, if given."""
+    """Yield every decision of a recording. Raises OSError.
+
+    An invalid line raises WireError, unless `damaged` is given, which is then called with the message.
+    """
     with path.open(encoding="utf-8", errors="replace") as file:
         for number, text in enumerate(file, 1):
             place = f"{path}:{number}"
             try:
-                obs, recorded = _recorded(place, text)
+                obs, recorded = _parse_line(place, text)
             except WireError as error:
                 if damaged is None:
                     raise
@@ -63,8 +67,8 @@ def replay(path: Path, damaged: Callable[[str], None] | None = None) -> Iterator
             yield Replayed(place, obs, decision, recorded, json.loads(json.dumps(encode(decision))))
 
 
-def _recorded(place: str, text: str) -> tuple[Observation, Any]:
-    """What was seen and what was decided."""
+def _parse_line(place: str, text: str) -> tuple[Observation, Any]:
+    """Return the observation and the recorded decision of one line."""
     try:
         entry = json.loads(text)
         journal = "observation" not in entry and "reasons" in entry
@@ -79,7 +83,7 @@ def _recorded(place: str, text: str) -> tuple[Observation, Any]:
 
 
 def _as_written_now(decision: Any) -> Any:
-    """A recorded decision without the fields that only another version had: they are no difference."""
+    """Encode a recorded decision again, so that former names and unknown fields do not count as differences."""
     try:
         return json.loads(json.dumps(encode(decode(decision))))
     except WireError:
@@ -87,8 +91,11 @@ def _as_written_now(decision: Any) -> Any:
 
 
 def journals(paths: Sequence[Path]) -> list[dict[str, Any]]:
-    """The lines of journals in the order of their times, without damaged ones; none if a file is no journal, or a pipe:
-    a recording that comes through one can be read only once."""
+    """Return the undamaged lines of the decision logs in chronological order.
+
+    The result is empty if a file is not a decision log. It is also empty for a pipe, which may carry a recording and
+    can be read only once.
+    """
     if not all(path.is_file() for path in paths):
         return []
     found = []
@@ -103,8 +110,8 @@ def journals(paths: Sequence[Path]) -> list[dict[str, Any]]:
     return sorted(found, key=lambda entry: str(entry.get("time")))
 
 
-def _tell(entry: Mapping[str, Any]) -> None:
-    """Print a line of a journal."""
+def _print_entry(entry: Mapping[str, Any]) -> None:
+    """Print one entry of a decision log."""
     names = entry.get("steps")
     steps = f"  [{', '.join(map(str, names))}]" if isinstance(names, list) and names else ""
     print(f"{entry.get('time')}  {entry.get('member')}  {entry.get('message') or '...'}{steps}")
@@ -114,7 +121,7 @@ def _tell(entry: Mapping[str, Any]) -> None:
 
 
 class _Printer:
-    """Shows what changed something or refused something, and counts what lies between."""
+    """Prints the decisions that changed or refused something, and counts the others."""
 
     def __init__(self, *, everything: bool, only_differences: bool) -> None:
         self._everything, self._only_differences = everything, only_differences
@@ -122,7 +129,7 @@ class _Printer:
         self._quiet = 0
 
     def show(self, found: Replayed) -> None:
-        if found.same and (self._only_differences or (self._dull(found) and not self._everything)):
+        if found.same and (self._only_differences or (self._is_routine(found) and not self._everything)):
             self._quiet += 1
             return
         self.end()
@@ -136,12 +143,12 @@ class _Printer:
             print(f"    {json.dumps(found.now)}")
 
     def end(self) -> None:
-        """Tell of what was left out."""
+        """Print the number of decisions that were left out."""
         if self._quiet and not self._only_differences:
             print(f"    ({self._quiet} more that changed nothing)")
         self._quiet = 0
 
-    def _dull(self, found: Replayed) -> bool:
+    def _is_routine(self, found: Replayed) -> bool:
         decision, name = found.decision, found.obs.name
         if not all(isinstance(step, ROUTINE) for step in decision.steps):
             return False
@@ -152,7 +159,7 @@ class _Printer:
 
 
 def argument_parser() -> argparse.ArgumentParser:
-    """The options; the reference is made of them."""
+    """Return the parser, from which the reference page is generated, too."""
     parser = Parser(
         prog="python -m patroni_clone.replay",
         description="Feeds a flight recording (*.flight.jsonl) through the rules and shows the decisions that changed "
@@ -168,7 +175,7 @@ def argument_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Exit codes: 0 all decisions are the same, 1 some differ, 2 a file is no recording."""
+    """Return 0 if all decisions are unchanged, 1 if some differ, and 2 if a file is not a recording."""
     arguments = argument_parser().parse_args(argv)
     printer = _Printer(everything=arguments.all, only_differences=arguments.quiet)
     count = different = 0
@@ -176,7 +183,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         if told := journals(arguments.files):
             for entry in told:
-                _tell(entry)
+                _print_entry(entry)
             return 0
         for path in arguments.files:
             before = count

@@ -1,1 +1,1 @@
-"""The words that everybody shares: the cluster, the server, the ports, timing, tags and values."""
+"""The values and protocols that all other packages share: the cluster, the server, the ports, timing and tags."""

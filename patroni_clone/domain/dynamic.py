@@ -1,7 +1,7 @@
-"""The dynamic configuration (`/config`): what all members share.
+"""The dynamic configuration, which all members share through the key `/config`.
 
-Each setting is described once, in the class `Dynamic`: the same lines give the value that the rules use, the checks of
-every interface, and the reference page. A value that does not fit its description counts as the default.
+Each setting is declared once, in the class `Dynamic`. That declaration provides the value for the rules, the validation
+in every interface, and the reference page. An invalid value is replaced by the default.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from . import timing
 from .key import Key, Kind
@@ -19,14 +20,14 @@ from .values import computed_once, parse_amount, parse_bool, parse_int
 T = TypeVar("T")
 SyncMode = Literal["off", "on", "quorum"]
 UnableMode = Literal["off", "watch", "on"]
-_LONGEST = 2**32  # seconds: what calls and dates of the system can still take
+_LONGEST = 2**32  # seconds; system calls and dates overflow at larger values
 
 
 class Setting(Generic[T]):
-    """A setting: `Dynamic.ttl.keys` describes it, `Dynamic(data).ttl` is its value, computed once.
+    """A descriptor for one setting. On the class it provides `keys`, and on an instance the cached value.
 
-    Its path in `/config` is the name of the attribute, unless `path` says otherwise. `formerly` is an older path that
-    still counts where the setting itself is absent.
+    The path in `/config` is the name of the attribute unless `path` is given. `formerly` lists older paths, which apply
+    if the current one is absent.
     """
 
     def __init__(
@@ -46,11 +47,11 @@ class Setting(Generic[T]):
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
-        self.key = Key(**{**{f: getattr(self.key, f) for f in Key.__struct_fields__}, "path": self.key.path or name})
+        self.key = replace(self.key, path=self.key.path or name)
 
     @property
     def keys(self) -> Iterator[Key]:
-        """The description, and one for each older name."""
+        """The description of the setting, followed by one for each former name."""
         yield self.key
         for path in self._formerly:
             options = {f: getattr(self.key, f) for f in ("kind", "scope", "minimum", "unit", "open")}
@@ -67,7 +68,7 @@ class Setting(Generic[T]):
         return result
 
     def given(self, data: Mapping[str, Any]) -> Any:
-        """The value under the current name, else under an older one, if it fits the description; else the default."""
+        """Return the first valid value under the current name or a former one, or else the default."""
         for path in (self.key.path, *self._formerly):
             value: Any = data
             for name in path.split("."):
@@ -87,12 +88,12 @@ class Setting(Generic[T]):
 
 
 def _whole(default: int, description: str, *, minimum: int | None = 0, **options: Any) -> Setting[int]:
-    """A whole number; with a `unit`, values may carry one: `16MB`, `5min`."""
+    """Declare an integer setting. If it has a `unit`, values may specify one, as in `16MB` or `5min`."""
     return Setting(None, "integer", default, description, minimum=minimum, **options)
 
 
 def _timeout(description: str) -> Setting[int | None]:
-    """A time whose default is `ttl`; see `Dynamic.seconds`."""
+    """Declare a timeout whose default is `ttl`; see `Dynamic.seconds`."""
     return Setting(None, "integer", None, f"{description}; -1: forever. The default is `ttl`", minimum=-1, unit="s")
 
 
@@ -101,18 +102,18 @@ def _switch(default: bool, description: str, **options: Any) -> Setting[bool]:
 
 
 def _setting(kind: Kind, default: Any, description: str, **options: Any) -> Callable[[Callable[[Any], T]], Setting[T]]:
-    """For a method that reads a setting in a way of its own."""
+    """Declare a setting whose value is computed by the decorated method."""
     return lambda read: Setting(read, kind, default, description, **options)
 
 
 class Dynamic(Struct, frozen=True, dict=True):
-    """Typed reading of a dynamic configuration; `data` is what the store holds."""
+    """Typed access to a dynamic configuration. `data` is the content of `/config`."""
 
     data: Mapping[str, Any] = field(default_factory=dict)
 
     @computed_once
     def timing(self) -> Timing:
-        """`ttl`, `loop_wait` and `retry_timeout` after adjustment; the defaults if one of them is unreadable."""
+        """The adjusted `ttl`, `loop_wait` and `retry_timeout`, or the defaults if one of them is invalid."""
         try:
             return adjusted(self.data)[0]
         except ValueError:
@@ -246,7 +247,7 @@ class Dynamic(Struct, frozen=True, dict=True):
         formerly=("permanent_slots", "permanent_replication_slots"),
     )  # fmt: skip
     def slots(self) -> Mapping[str, Any]:
-        """The oldest name wins, as in Patroni."""
+        """If several names are present, the oldest one wins, as in Patroni."""
         for name in ("permanent_replication_slots", "permanent_slots", "slots"):
             value = self.data.get(name)
             if isinstance(value, Mapping) and value:
@@ -267,7 +268,7 @@ class Dynamic(Struct, frozen=True, dict=True):
         "`restore_command`",
     )  # fmt: skip
     def standby_cluster(self) -> Mapping[str, Any] | None:
-        """The section if it makes this a standby cluster; else None."""
+        """Return the section if it makes this cluster a standby cluster, otherwise None."""
         section = self.data.get("standby_cluster")
         if isinstance(section, Mapping) and any(section.get(k) for k in ("host", "port", "restore_command")):
             return section
@@ -275,7 +276,7 @@ class Dynamic(Struct, frozen=True, dict=True):
 
 
 def kind_of_slot(slot: Mapping[str, Any]) -> Any:
-    """`physical` or `logical`, also where only the other keys tell; or what somebody has written for it."""
+    """Return the slot's `type` as written. If it is missing, infer `physical` or `logical` from the other keys."""
     return slot.get("type") or ("logical" if "plugin" in slot or "database" in slot else "physical")
 
 
@@ -283,4 +284,4 @@ KEYS: tuple[Key, ...] = (
     *timing.KEYS,
     *(key for setting in vars(Dynamic).values() if isinstance(setting, Setting) for key in setting.keys),
 )
-"""All settings but those inside of `slots`, `standby_cluster` and `postgresql`."""
+"""All settings except those within `slots`, `standby_cluster` and `postgresql`."""

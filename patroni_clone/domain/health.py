@@ -1,6 +1,7 @@
-"""Whether the local server can serve: what was proved, how much room there is, and what follows.
+"""The health of the local server: the results of its probes, its free disk space, and the resulting assessment.
 
-A lock says who may write, not who can. `Fitness` of `ports` collects the `Vitals`, `rules.able` judges them.
+The leader lock decides which member may write, but not whether that member can. The port `Fitness` collects the
+`Vitals`, and `rules.health.assessment` assesses them.
 """
 
 from __future__ import annotations
@@ -14,22 +15,22 @@ from .python310 import StrEnum
 
 
 class Proof(StrEnum):
-    """What is tried. The texts are public."""
+    """A kind of probe. The values appear in the public interfaces."""
 
     COMMIT = "commit"
-    """WAL reaches the disk. Only a primary can prove it."""
+    """WAL reaches the disk. This applies only to a primary."""
     DATA = "data disk"
-    """A file in the data directory is written and synchronized."""
+    """A file in the data directory can be written and synced."""
     WAL = "WAL disk"
-    """The same in pg_wal, if that is on another file system."""
+    """A file in pg_wal can be written and synced. This applies only if pg_wal is on another file system."""
     CONNECT = "connect"
     """The postmaster answers."""
     SERVER = "server"
-    """The server stays up. Nothing tries this: crashes are counted."""
+    """The server stays up. This is not probed; crashes are counted instead."""
 
 
 class Trouble(StrEnum):
-    """Why a proof has failed. The texts are public."""
+    """The reason why a probe has failed. The values appear in the public interfaces."""
 
     NO_ROOM = "full"
     """ENOSPC, EDQUOT, or less than 1 MiB free."""
@@ -42,68 +43,70 @@ class Trouble(StrEnum):
     CRASHES = "crash loop"
     """The server has crashed too often."""
     SILENT = "no answer"
-    """Nothing has come back yet, or a connection was broken. Load can cause that, too."""
+    """The probe has not returned yet, or its connection was lost. High load can cause this, too."""
 
     @property
     def certain(self) -> bool:
-        """Whether load cannot cause it."""
+        """True if high load cannot cause this fault."""
         return self is not Trouble.SILENT
 
 
 class Tried(Struct, frozen=True):
-    """What is known of one proof. Times are monotonic seconds.
+    """The state of one probe. Times are monotonic seconds.
 
-    A try counts from its beginning, and as failed only once it has failed or has had no answer for 5 seconds. Any
-    success, however late, ends the trouble; so does any progress of the flush position for `Proof.COMMIT`."""
+    An attempt counts as failed once it has returned an error or has not returned for 5 seconds, and the failure is
+    dated from its start. Any success, however late, clears the fault. For `Proof.COMMIT`, so does any advance of the
+    flush position.
+    """
 
     succeeded_at: float | None = None
-    """When the last success was known; None: this daemon has seen none."""
+    """When the last success was observed, or None if this daemon has seen none."""
     failing_since: float | None = None
-    """When the first try began that has failed since the last success; None: none has."""
+    """The start of the first failed attempt since the last success, or None if none has failed."""
     trouble: Trouble | None = None
-    """Why the newest try has failed; None: it has not."""
+    """Why the latest attempt has failed, or None if it has not."""
     certain: bool = False
-    """All failures since the last success were of a kind that load cannot cause."""
+    """No failure since the last success could have been caused by high load."""
     error: str = ""
-    """The newest failure in the words of the system."""
+    """The system's error message for the latest failure."""
     row: int = 0
-    """Successes in a row since the last failure."""
+    """The number of consecutive successes since the last failure."""
     row_since: float | None = None
-    """When the first of them was known."""
+    """When the first of those successes was observed."""
 
 
 class Room(Struct, frozen=True):
-    """A file system, in bytes, as the server's account may use it."""
+    """The space on a file system that is available to the server's OS user, in bytes."""
 
     free: int
     total: int
 
 
 class Vitals(Struct, frozen=True):
-    """All that is known of the server's ability at one instant. Empty: nothing is known, and nothing follows."""
+    """All measurements of the server's health at one instant. An empty value leads to no action."""
 
     tried: Mapping[Proof, Tried] = field(default_factory=dict)
-    """A proof that does not apply is missing: `WAL` without a file system of its own, `COMMIT` on a standby, `COMMIT`
-    and `CONNECT` while no postmaster runs."""
+    """The probes that apply. `WAL` is missing unless pg_wal has its own file system, `COMMIT` is missing on a standby,
+    and `COMMIT` and `CONNECT` are missing while no postmaster runs."""
     rooms: Mapping[str, Room] = field(default_factory=dict)
-    """`data`, `wal` (also if it is the same file system), and `tablespace PLACE` for those on others. A full tablespace
-    moves no leader: everything else can still be written."""
+    """The disk space of `data`, of `wal` (even on the same file system), and of each `tablespace PLACE` on another one.
+    A full tablespace does not cause a failover, because everything else can still be written."""
     wal_segment: int = 16 * 1024 * 1024
-    """Bytes."""
+    """The size of a WAL segment in bytes."""
     crashes: tuple[float, ...] = ()
-    """Unix times at which the server has crashed or could not be started since this daemon runs, oldest first. Nobody
-    had ordered it."""
+    """The Unix times, oldest first, at which the server crashed or failed to start during this daemon's lifetime.
+    Requested stops are not included."""
     reserved: bool | None = None
-    """Whether the reserve exists; None: none is wanted, or it is not known."""
+    """Whether the ballast file exists. None if it is not wanted, or if that is unknown."""
 
 
 class Watch(Struct, frozen=True):
-    """What the probes are to do."""
+    """The settings for the probes."""
 
     leads: bool
-    """This member holds the lock: a shorter period, and the proof of a commit."""
+    """This member holds the leader lock, so the probes run more often and include a commit."""
     after: float
-    """Seconds of silence until a leader is unable."""
+    """The seconds without a successful probe after which a leader counts as unable."""
     reserve: bool = True
 
 
@@ -120,22 +123,23 @@ _SILENT = {Proof.COMMIT: "commits do not return", Proof.CONNECT: "the postmaster
 
 
 class Health(Struct, frozen=True):
-    """The verdict on a server. `since`, `proof` and `trouble` are None while it is able."""
+    """The assessment of a server. `since`, `proof` and `trouble` are None while the server is healthy."""
 
     ability: Ability = Ability.ABLE
     proof: Proof | None = None
     trouble: Trouble | None = None
     since: float | None = None
-    """Monotonic seconds: the beginning of the trouble."""
+    """When the fault began, in monotonic seconds."""
     unable_at: float | None = None
-    """When it is unable unless the proof succeeds before."""
+    """When the server will count as unable, unless the probe succeeds first."""
     error: str = ""
     healing: bool = False
-    """The proof has succeeded since, but not often enough yet: the server works."""
+    """The server works again, but the probe has not yet succeeded often enough."""
 
     @property
     def why(self) -> str:
-        """`data disk full`, `commits do not return`; '' while it is able."""
+        """The fault in words, such as `data disk full` or `commits do not return`. Empty while the server is
+        healthy."""
         if self.proof is None or self.trouble is None:
             return ""
         if self.trouble is Trouble.SILENT:
@@ -148,7 +152,7 @@ class Health(Struct, frozen=True):
 
     @property
     def failing(self) -> bool:
-        """Unable, and not healing: only then does a leader act."""
+        """True if the server is unable and is not recovering. A leader acts only in this case."""
         return self.unable and not self.healing
 
     @property
@@ -157,47 +161,53 @@ class Health(Struct, frozen=True):
 
 
 class Outlook(Struct, frozen=True):
-    """What becomes of a leader in trouble."""
+    """What is expected to happen to an unhealthy leader."""
 
     text: str = ""
-    """For people: `n2 takes over`, or why nobody does."""
+    """A message such as `n2 takes over`, or the reason why no member can be promoted."""
     better: bool = False
-    """Whether another member could take over."""
+    """Whether another member could be promoted."""
 
 
 PLACES = ("data", "wal")
-"""The rooms that every member has."""
+"""The keys of `Vitals.rooms` that every member has."""
 SCARCE = 1 << 20
-"""Bytes free that count as none: 8 kB may still fit where each INSERT fails."""
-_BESIDE_SEGMENT = 64 << 10  # what a promotion writes beside it
+"""A disk with fewer free bytes counts as full, because 8 kB may still fit while every INSERT fails."""
+_BESIDE_SEGMENT = 64 << 10  # a promotion writes this much in addition to the segment
 
 
 def segment_fits(free: int, wal_segment: int) -> bool:
-    """Whether a disk for WAL, with so many bytes free, has room for another segment. A promotion copies the last one to
-    the new timeline. Without that room it ends the server, and so does the next promotion."""
+    """Return True if a WAL disk with this many free bytes has space for another segment.
+
+    A promotion copies the last segment to the new timeline. Without space for it the server exits, and it exits again
+    at the next promotion.
+    """
     return free >= wal_segment + _BESIDE_SEGMENT
 
 
 def sizes(vitals: Vitals, field: str) -> dict[str, Any]:
-    """`free` or `total` of data directory, WAL and tablespaces, as it is published."""
+    """Return the `free` or `total` space of the data directory, WAL and tablespaces, in the form that is published."""
     return {where: getattr(room, field) for where, room in vitals.rooms.items()}
 
 
 DISKS = (Proof.DATA, Proof.WAL)
 FRESH_SECONDS = 90.0
-"""So old may the last proof of a disk be."""
+"""The maximum age of the last successful disk probe."""
 
 
 def told(health: Health, vitals: Vitals, now: float) -> bool | None:
-    """What the member answers when it is asked whether it is able; None: nothing. One that crashes now and then has its
-    WAL, and can lead: nobody may lead without its commits."""
+    """Return the member's answer to the question whether it is healthy, or None if it gives no answer.
+
+    A member whose server crashes now and then gives no answer. It still has its WAL and can be promoted, so no other
+    member may be promoted without its commits.
+    """
     if health.unable:
         return None if health.trouble is Trouble.CRASHES else False
-    return True if health.proof is None and _disks_proved(vitals, now) else None
+    return True if health.proof is None and _disks_probed_recently(vitals, now) else None
 
 
-def _disks_proved(vitals: Vitals, now: float) -> bool:
-    """Whether the disks have proved lately that they take data."""
+def _disks_probed_recently(vitals: Vitals, now: float) -> bool:
+    """Return True if all disk probes have succeeded recently."""
     disks = [vitals.tried[proof] for proof in DISKS if proof in vitals.tried]
     return bool(disks) and all(
         t.trouble is None and t.succeeded_at is not None and now - t.succeeded_at < FRESH_SECONDS for t in disks

@@ -1,4 +1,4 @@
-"""The description of a configuration key, and whether a value fits it."""
+"""Describes a configuration key, and checks whether a value is valid for it."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ Kind = Literal[
     "format",
     "any",
 ]
-"""`options`: a list or a mapping; `hosts`: a list or a comma separated text; `names`: the same, or a mapping whose keys
-are the names; `address`: HOST:PORT; `host`: the same
-without the port, or several with commas; `format`: a text or a list of field names."""
+"""The type of a value. `options` is a list or a mapping. `hosts` is a list or a comma-separated string. `names` is
+either of those, or a mapping whose keys are the names. `address` is HOST:PORT. `host` is a host without a port, or
+several separated by commas. `format` is a string or a list of field names."""
 Scope = Literal["local", "dynamic", "both"]
 Reload = Literal["reload", "restart", "server", "once"]
-"""What makes a new value effective: a reload; a restart of the daemon; a restart of PostgreSQL (the daemon flags it);
-nothing, as it is used only when a cluster is made."""
+"""When a new value takes effect: after a `reload`, after a `restart` of the daemon, after a restart of the `server`
+(which the daemon flags as pending), or only `once`, when the cluster is created."""
 
 EXPECTED: Mapping[Kind, str] = {
     "text": "a text",
@@ -51,43 +51,43 @@ EXPECTED: Mapping[Kind, str] = {
     "any": "a value",
 }
 SECRET_SOURCES = ("file", "command")
-"""Where a secret may come from instead: `password_file`, `password_command`."""
+"""The suffixes of the keys that supply a secret indirectly, as in `password_file` and `password_command`."""
 
 
 class Key(Struct, frozen=True):
     """The description of one configuration key."""
 
     path: str
-    """With dots, as in the YAML file; of a dynamic key, as in `/config`. `*` stands for a name that users choose."""
+    """The dotted path in the YAML file or, for a dynamic key, in `/config`. `*` stands for a user-defined name."""
     kind: Kind
     default: Any = None
-    """None: without a value the key has no effect."""
+    """None means that the key has no effect unless it is set."""
     description: str = ""
     """What the value means, what 0 does, and which other keys it depends on."""
     scope: Scope = "local"
     reload: Reload = "reload"
     minimum: float | None = None
-    """In `unit`, like `maximum`."""
+    """Both `minimum` and `maximum` are expressed in `unit`."""
     maximum: float | None = None
     unit: str | None = None
-    """Of a plain number. Values may carry another unit: `16MB`, `5min`."""
+    """The unit of a plain number. A value may specify a different one, as in `16MB` or `5min`."""
     choices: tuple[str, ...] = ()
     """The permitted values in lower case."""
     required: bool = False
     environment: bool = False
-    """A variable `PATRONI_...` sets the key, too."""
+    """The key can also be set by a `PATRONI_...` environment variable."""
     open: bool = False
-    """A mapping that may hold keys which are not in the table."""
+    """The value is a mapping that may contain keys which are not in the table."""
     octal: bool = False
-    """Permission bits: `'644'` and `644` are octal."""
+    """The value holds permission bits, so both `'644'` and `644` are read as octal."""
     secret: bool = False
     """The value is never shown."""
     old: bool = False
-    """A former name. It is still read."""
+    """The key is a former name, which is still accepted."""
     several: bool = False
-    """A text may name several values, with commas between them."""
+    """A string may contain several values separated by commas."""
     misread: Any = None
-    """What a value that does not fit counts as in the dynamic configuration. None: as the default."""
+    """The value that replaces an invalid one in the dynamic configuration. If it is None, the default does."""
     privileged: bool | None = None
     """The value runs a program, loads a library or admits a login. Of an open mapping: any name in it may do so.
     None: true for every free-form value, so that a new key is protected until it declares otherwise."""
@@ -103,25 +103,25 @@ class Key(Struct, frozen=True):
 
     @property
     def section(self) -> str:
-        """First part of the path."""
+        """The first component of the path."""
         return self.path.partition(".")[0]
 
     @property
     def environment_name(self) -> str:
-        """Name of the variable without the prefix: `restapi.authentication.username` is `RESTAPI_USERNAME`."""
+        """The variable's name without its prefix. For `restapi.authentication.username` it is `RESTAPI_USERNAME`."""
         path = self.path.replace("postgresql.authentication.", "").replace("authentication.", "")
         return path.replace("bin_name.", "bin_").replace(".", "_").upper()
 
     def is_valid(self, value: object) -> bool:
-        """Whether a value can be used, in any of the spellings that are understood; null counts as not given."""
+        """Return True if the value is valid in any accepted spelling. Null is valid, and means that it is not set."""
         if self._is_series(value):
             return all(self.is_valid(part) for part in value.split(","))
-        return value is None or (self._kind_fits(value) and self._range_fits(value))
+        return value is None or (self._has_valid_type(value) and self._is_in_range(value))
 
     def _is_series(self, value: object) -> TypeGuard[str]:
         return self.several and isinstance(value, str) and "," in value
 
-    def _kind_fits(self, value: object) -> bool:
+    def _has_valid_type(self, value: object) -> bool:
         match self.kind:
             case "mapping":
                 return isinstance(value, Mapping) or left_empty(value)
@@ -144,12 +144,12 @@ class Key(Struct, frozen=True):
         return True
 
     def mistake(self, value: object) -> str | None:
-        """What to correct in an address; None if nothing is known, empty if it is no text."""
+        """Return what to correct in an address, None if no mistake is found, or '' if the value is not a string."""
         if self.kind == "host":
             return mistake_in_host(value)
         return mistake_in_address(value) if self.kind == "address" else None
 
-    def _range_fits(self, value: object) -> bool:
+    def _is_in_range(self, value: object) -> bool:
         if self.choices:
             return str(value).strip().lower() in self.choices
         if self.minimum is None and self.maximum is None:
@@ -162,17 +162,17 @@ class Key(Struct, frozen=True):
         )
 
     def _number(self, value: object) -> float | None:
-        """In `unit`, which the value may write in any way."""
+        """Return the value converted to `unit`, or None if it is not a number. Any spelling of a unit is accepted."""
         if self.octal and isinstance(value, str) and re.fullmatch("(0o?)?[0-7]{3}", value.strip()):
             return int(value, 8)
         if self.octal and type(value) is int and re.fullmatch("[67][0-7]{2}", str(value)):
-            return int(str(value), 8)  # `mode: 644`, a decimal number for YAML, and far too large for one
+            return int(str(value), 8)  # YAML reads `mode: 644` as decimal, which is too large to be meant
         read = parse_int if self.kind == "integer" else parse_real
         number = read(value, self.unit)
         return read(in_units_of_postgres(value, self.unit), self.unit) if number is None else number
 
     def portable(self, value: Any) -> Any:
-        """A value that fits, as every part of the program reads it: a size or a time in PostgreSQL's own units."""
+        """Normalize a valid value for the rest of the program. Sizes and times get PostgreSQL's own units."""
         if self.octal:
             return self._number(value)
         if self.kind == "mapping" and left_empty(value):
@@ -193,7 +193,7 @@ class Key(Struct, frozen=True):
 
     @property
     def range(self) -> str:
-        """The permitted values beyond the kind: `from 0 to 4096`, `at least 20`, `one of on, off`; maybe empty."""
+        """The permitted values in words, such as `from 0 to 4096` or `one of on, off`. Empty if there is no limit."""
         if self.choices:
             return "one of " + ", ".join(self.choices)
         if self.minimum is not None and self.maximum is not None:
@@ -204,13 +204,13 @@ class Key(Struct, frozen=True):
 
     @property
     def expected(self) -> str:
-        """What is expected, for a sentence: `a whole number from 0 to 4096`."""
+        """The expected value in words, such as `a whole number from 0 to 4096`."""
         if self.choices or not self.range:
             return self.range or EXPECTED[self.kind]
         return EXPECTED[self.kind] + (", " if self.range.startswith("at") else " ") + self.range
 
     def alternatives(self) -> tuple[Key, ...]:
-        """The keys that name where a secret comes from; none for what is no secret."""
+        """Return the keys that supply this secret indirectly, or an empty tuple if the key is not a secret."""
         if not self.secret:
             return ()
         texts = {
@@ -225,12 +225,12 @@ class Key(Struct, frozen=True):
 
 
 def left_empty(value: object) -> bool:
-    """Whether a template was filled in with nothing. Many write an empty mapping as `[]`, `''` or `no`."""
+    """Return True for a value that a template has left empty. Templates often write `[]`, `''` or `no` for that."""
     return value is False or (isinstance(value, (str, list, Mapping)) and not value)
 
 
 def mistake_in_address(value: object) -> str | None:
-    """What to correct in a value that must be HOST:PORT; None if it is one, empty if it is no text."""
+    """Return what to correct in a HOST:PORT value, None if it is valid, or '' if it is not a string."""
     if not isinstance(value, str):
         return ""
     try:
@@ -241,12 +241,12 @@ def mistake_in_address(value: object) -> str | None:
 
 
 def mistake_in_host(value: object) -> str | None:
-    """The same for a value that must be a host, or several with commas: their ports stand under a key of their own."""
+    """Like `mistake_in_address`, for one or more comma-separated hosts whose port is set by a separate key."""
     if isinstance(value, (Mapping, list, bool)):
         return ""
     for part in map(str.strip, str(value).split(",")):
         bare = part.partition("://")[2].rpartition("@")[2].partition("/")[0] if "://" in part else part
-        if not part or part.startswith(("/", "@")):  # the directory of a socket
+        if not part or part.startswith(("/", "@")):  # a Unix socket directory
             continue
         try:
             host, port = split_host_port(bare, 0)
@@ -260,6 +260,7 @@ def mistake_in_host(value: object) -> str | None:
 
 
 def _bare_host(text: str) -> str:
-    """As libpq reads it: without brackets, and an address that ends like a port written out."""
+    """Return a host as libpq needs it. Brackets are removed, and an IPv6 address that seems to end in a port is
+    expanded."""
     host = text.strip().strip("[]")
     return ip_address(host).exploded if mistake_in_host(host) else host

@@ -1,4 +1,4 @@
-"""A member as its key in the store describes it."""
+"""A member of the cluster, as its key in the DCS describes it."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ _DOWN = (PgState.START_FAILED, PgState.RESTART_FAILED, PgState.CREATING_REPLICA)
 
 
 @lru_cache(maxsize=64)
-def _version(text: str) -> tuple[int, ...] | None:
+def _parse_version(text: str) -> tuple[int, ...] | None:
     parts = text.split(".")
     return tuple(int(p) for p in parts) if all(p.isdecimal() and len(p) < 10 for p in parts) else None
 
 
 @lru_cache(maxsize=1024)
-def _address(url: str) -> Mapping[str, Any]:
-    """The libpq keywords that a `conn_url` stands for."""
+def _parse_conn_url(url: str) -> Mapping[str, Any]:
+    """Return the libpq keywords for a `conn_url`."""
     if not url:
         return EMPTY
     try:
@@ -42,7 +42,7 @@ def _address(url: str) -> Mapping[str, Any]:
 
 
 class Member(Struct, frozen=True, dict=True):
-    """A member key. Attributes read `data` tolerantly; a field of a wrong kind counts as absent."""
+    """A member key. The attributes read `data` leniently: a field of the wrong type counts as absent."""
 
     name: str
     data: Mapping[str, Any] = field(default_factory=dict)
@@ -58,12 +58,12 @@ class Member(Struct, frozen=True, dict=True):
 
     @computed_once
     def conn_kwargs(self) -> Mapping[str, Any]:
-        """libpq keywords of the server's address (host, port, dbname), never credentials; empty if unknown."""
+        """The server's host, port and dbname as libpq keywords, never with credentials. Empty if unknown."""
         given = self.data.get("conn_kwargs")
         if isinstance(given, dict):
             allowed = ("host", "port", "dbname")
             return {k: v for k, v in given.items() if k in allowed and v}
-        return _address(self._text("conn_url") or "")
+        return _parse_conn_url(self._text("conn_url") or "")
 
     @property
     def conn_url(self) -> str | None:
@@ -77,7 +77,7 @@ class Member(Struct, frozen=True, dict=True):
 
     @computed_once
     def state(self) -> str:
-        """State of the member's PostgreSQL, `unknown` when it published none."""
+        """The state of the member's PostgreSQL, or `unknown` if it has not published one."""
         return self._text("state") or "unknown"
 
     @property
@@ -86,15 +86,17 @@ class Member(Struct, frozen=True, dict=True):
 
     @property
     def feeds_nobody(self) -> bool:
-        """Whether nobody can stream from it for some time: its server does not start, it is being copied, an operator
-        has stopped it in pause, it has data from before an upgrade, or has left the cluster's history. A restart is no
-        reason."""
+        """True if no standby can stream from this member for some time.
+
+        That is the case if its server fails to start, is being cloned, was stopped by an operator while paused, has
+        data from before an upgrade, or has diverged. A restart does not count.
+        """
         down = self.state in _DOWN or (self.paused and self.state == PgState.STOPPED)
         return down or self.diverged or self.upgrade is not None
 
     @property
     def role(self) -> str | None:
-        """Published role; `master` of old members reads as `primary`."""
+        """The published role. Old members publish `master`, which is returned as `primary`."""
         role = self._text("role")
         return "primary" if role == "master" else role
 
@@ -105,7 +107,8 @@ class Member(Struct, frozen=True, dict=True):
 
     @computed_once
     def lsn(self) -> int | None:
-        """`xlog_location`: primary: current position; replica: the further of received and replayed. Bytes."""
+        """`xlog_location` in bytes: a primary's current position, or the greater of what a standby has received and
+        replayed."""
         return self._number("xlog_location")
 
     @property
@@ -122,54 +125,55 @@ class Member(Struct, frozen=True, dict=True):
 
     @property
     def replication_state(self) -> str | None:
-        """`streaming` or `in archive recovery`, on standbys."""
+        """On a standby, `streaming` or `in archive recovery`."""
         return self._text("replication_state")
 
     @computed_once
     def version(self) -> tuple[int, ...] | None:
-        """Software version as integers, None when absent or unreadable."""
-        return _version(self._text("version") or "")
+        """The software version as integers, or None if it is absent or invalid."""
+        return _parse_version(self._text("version") or "")
 
     @computed_once
     def checkpoint_after_promote(self) -> bool | None:
-        """Whether the leader's post-promotion checkpoint is done; None if this member does not tell (before 1.5.7)."""
+        """Whether the leader has finished the checkpoint after its promotion. None for members before version 1.5.7,
+        which do not publish it."""
         if self.version is None or self.version <= (1, 5, 6):
             return None
         return self.data.get("checkpoint_after_promote") is not False
 
     @property
     def leaving(self) -> bool:
-        """Whether it is about to stop, and to give up the lock if it has it."""
+        """True if the member is about to stop, and to release the leader lock if it holds it."""
         return "leaving" in self.data and is_true(self.data["leaving"])
 
     @property
     def diverged(self) -> bool:
-        """Whether its data have left the cluster's history, and pg_rewind cannot be used: it waits for a new copy."""
+        """True if the member's WAL has diverged and pg_rewind cannot be used, so it waits for a new base backup."""
         return "diverged" in self.data and is_true(self.data["diverged"])
 
     @property
     def collation_mismatch(self) -> bool:
-        """Whether its machine lacks a database's locale, or has another version of it."""
+        """True if the member's machine lacks a database's locale, or has a different version of it."""
         return "collation_mismatch" in self.data and is_true(self.data["collation_mismatch"])
 
     @property
     def trouble(self) -> Mapping[str, Any]:
-        """The known or suspected fault of its server, or an empty string. See `rules.reporting.member_key`."""
+        """The known or suspected fault of its server; empty if there is none. See `rules.reporting.member_key`."""
         value = self.data.get("unable") or self.data.get("doubtful")
         return value if isinstance(value, dict) else EMPTY
 
     @property
     def remarks(self) -> tuple[str, ...]:
-        """What its daemon has refused or failed to do."""
+        """The messages about what its daemon has refused or failed to do."""
         value = self.data.get("remarks")
         return tuple(map(str, value)) if isinstance(value, list) else ()
 
     @property
     def upgrade(self) -> str | None:
-        """What it does about an upgrade to another major version that it does not have yet; see `rules.upgrade`."""
+        """What the member is doing about a major upgrade that it has not completed yet; see `rules.upgrade`."""
         return self._text("upgrade")
 
     @property
     def paused(self) -> bool:
-        """Whether the member has seen maintenance mode."""
+        """True if the member has seen that the cluster is paused."""
         return is_true(self.data.get("pause"))

@@ -1,6 +1,7 @@
-"""The local server as the rest of the program sees it: states, roles, and one frozen snapshot of everything known.
+"""The local server as the rest of the program sees it: its states, its roles, and an immutable snapshot.
 
-`postgresql` fills these in, `rules` decides by them, `ha` publishes them. Nothing here does I/O.
+`postgresql` creates these values, `rules` bases its decisions on them, and `ha` publishes them. This module does no
+I/O.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from .python310 import StrEnum
 
 
 class PgState(StrEnum):
-    """State of the local server; the texts and their order (the metric's value) are public and never change."""
+    """The state of the local server. The strings, and their order as the metric's value, are public and never
+    change."""
 
     INITDB = "initializing new cluster"
     INITDB_FAILED = "initdb failed"
@@ -40,7 +42,7 @@ class PgState(StrEnum):
 
 
 class Role(StrEnum):
-    """Role of the local server. `promoted`: promotion requested, end of recovery not yet seen."""
+    """The role of the local server. `promoted` means that promotion was requested and recovery has not ended yet."""
 
     PRIMARY = "primary"
     STANDBY_LEADER = "standby_leader"
@@ -63,7 +65,8 @@ class StopMode(StrEnum):
 
 
 class StartResult(Enum):
-    """Outcome of a start or restart. STARTING: alive but not accepting connections when the wait ended."""
+    """The outcome of a start or restart. STARTING means that the server did not accept connections before the
+    timeout."""
 
     UP = "up"
     STARTING = "starting"
@@ -71,7 +74,7 @@ class StartResult(Enum):
 
 
 class RecoveryChange(Enum):
-    """What it takes to make the running server follow as wanted."""
+    """The action that makes the running server follow the desired upstream."""
 
     NONE = "none"
     RELOAD = "reload"
@@ -79,13 +82,13 @@ class RecoveryChange(Enum):
 
 
 class ControlData(Struct, frozen=True):
-    """What pg_controldata tells, `labels` verbatim (without the `Current ` prefix). Empty when it could not be read."""
+    """The output of pg_controldata, by its labels without the prefix `Current `. Empty if it could not be read."""
 
     labels: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def state(self) -> str:
-        """`in production`, `shut down`, `shut down in recovery`, `in archive recovery`, ..., or ''."""
+        """The cluster state, such as `in production`, `shut down` or `in archive recovery`. Empty if unknown."""
         return self.labels.get("Database cluster state", "")
 
     @property
@@ -94,7 +97,7 @@ class ControlData(Struct, frozen=True):
 
 
 class SlotInfo(Struct, frozen=True):
-    """A replication slot as pg_replication_slots shows it; positions in bytes, None for null."""
+    """A row of pg_replication_slots. Positions are in bytes, and None stands for null."""
 
     name: str
     type: str
@@ -111,7 +114,7 @@ class SlotInfo(Struct, frozen=True):
 
 
 class WalSender(Struct, frozen=True):
-    """A row of pg_stat_replication. LSNs in bytes, None for null."""
+    """A row of pg_stat_replication. LSNs are in bytes, and None stands for null."""
 
     application_name: str
     state: str
@@ -128,14 +131,14 @@ class WalSender(Struct, frozen=True):
 
 
 class PendingChange(Struct, frozen=True):
-    """A parameter whose new value needs a restart; texts with units, '' for none, '?' when unknown."""
+    """A parameter change that needs a restart. The values include units; '' means none and '?' means unknown."""
 
     old_value: str
     new_value: str
 
 
 class Progress(Struct, frozen=True):
-    """How far a copy or a rewind has come. `what`: the tool and its source; bytes are 0 while they are not known."""
+    """The progress of a base backup or a rewind. `what` names the tool and its source. Byte counts are 0 if unknown."""
 
     what: str
     phase: str
@@ -144,18 +147,22 @@ class Progress(Struct, frozen=True):
 
     @property
     def percent(self) -> int | None:
-        """None while the total is not known; it is an estimate, so never more than 100."""
+        """The percentage done, or None if the total is unknown. It is capped at 100, because the total is an
+        estimate."""
         return min(100, self.done * 100 // self.total) if self.total else None
 
     def published(self) -> dict[str, Any]:
-        """As it stands in the member key and in the status JSON."""
+        """Return the JSON form for the member key and the status."""
         bytes_ = {"bytes_done": self.done, "bytes_total": self.total, "percent": self.percent} if self.total else {}
         return {"what": self.what, "phase": self.phase, **bytes_}
 
 
 class Unfinished(StrEnum):
-    """What an earlier daemon did not finish. With `KEY` only its empty initialize key may be left, and what the data
-    directory holds counts; else that is nothing but debris."""
+    """The work that an earlier daemon did not finish.
+
+    After `BOOTSTRAP` or `COPY`, the contents of the data directory are incomplete and worthless. After `KEY` they are
+    valid, and only an empty initialize key may be left in the DCS.
+    """
 
     BOOTSTRAP = "bootstrap"
     COPY = "copy"
@@ -167,83 +174,86 @@ class Unfinished(StrEnum):
 
 
 class ServerSnapshot(Struct, frozen=True):
-    """Everything known about the local server at one instant. LSNs are bytes from 0/0; 0: not known, or of no use."""
+    """Everything that is known about the local server at one instant.
+
+    LSNs are bytes from 0/0. An LSN of 0 is unknown or does not apply.
+    """
 
     state: PgState = PgState.STOPPED
     role: Role = Role.UNINITIALIZED
     state_since: float = 0.0
-    """Monotonic seconds."""
+    """When the state last changed, in monotonic seconds."""
     postmaster_alive: bool = False
     data_dir: DataDir = DataDir.EMPTY
-    """EMPTY also if it holds only half a copy or half a bootstrap."""
+    """An incomplete base backup or bootstrap counts as EMPTY."""
     data_dir_error: str = ""
-    """Why it cannot be read; '' if it can."""
+    """Why the data directory cannot be read. Empty if it can."""
     system_identifier: str = ""
-    """'' if not known."""
+    """Empty if unknown."""
     server_version: int = 0
-    """As `server_version_num`; 0: not known."""
+    """In the format of `server_version_num`; 0 if unknown."""
     postmaster_start_time: str | None = None
     in_recovery: bool | None = None
-    """None: the server could not be asked. It does not run, or `error` says why."""
+    """None if the server could not be queried. Either it is not running, or `error` has the reason."""
     timeline: int = 0
-    """0: not known."""
+    """0 if unknown."""
     flush_lsn: int = 0
-    """Primary: end of the WAL that is on disk."""
+    """On a primary, the end of the WAL that has been flushed to disk."""
     receive_lsn: int = 0
-    """Standby: end of the WAL that its walreceiver has written."""
+    """On a standby, the end of the WAL that the walreceiver has written."""
     replay_lsn: int = 0
-    """Standby: end of the WAL that it has replayed."""
+    """On a standby, the end of the WAL that has been replayed."""
     latest_end_lsn: int = 0
-    """Standby: end of its upstream's WAL, as last reported."""
+    """On a standby, the end of its upstream's WAL as last reported."""
     received_timeline: int = 0
-    """Timeline of the walreceiver."""
+    """The timeline of the walreceiver."""
     control_timeline: int = 0
-    """Timeline in pg_control."""
+    """The timeline in pg_control."""
     replay_paused: bool = False
     replaying: bool = False
-    """Standby: it still replays the WAL it had when it started, so it has more than `position` says."""
+    """The standby is still replaying the WAL that it had at its start, so it has more than `position` shows."""
     replayed_timestamp: str | None = None
-    """Time of the last replayed commit."""
+    """The time of the last replayed commit."""
     replication_state: str | None = None
     """`streaming` or `in archive recovery`."""
     receiving: bool = False
-    """The upstream has sent something over the present connection."""
+    """The upstream has sent data over the current connection."""
     receiver_slot: str | None = None
     synchronous_commit: str = ""
     synchronous_standby_names: str = ""
     deaf: bool = False
-    """The checkpointer reads no configuration before its checkpoint has ended. Until then commits do not wait for a
-    standby that was just required. False also if no checkpoint runs."""
+    """A checkpoint is running, and the checkpointer will not reload the configuration until it ends. Until then,
+    commits do not wait for a synchronous standby that was just configured."""
     standbys_required: bool = False
-    """The loop has set synchronous_standby_names; False: it is the user's own value."""
+    """True if the loop has set synchronous_standby_names, and False if the value is the user's own."""
     walsenders: tuple[WalSender, ...] = ()
     slots: Mapping[str, SlotInfo] = field(default_factory=dict)
-    """By name."""
+    """The replication slots by name."""
     pending_restart: Mapping[str, PendingChange] = field(default_factory=dict)
-    """By name of the parameter."""
+    """The changes that need a restart, by parameter name."""
     control: ControlData | None = None
-    """None: it was not read."""
+    """None if pg_control was not read."""
     error: str | None = None
-    """Why the monitoring statement failed."""
+    """Why the monitoring query failed."""
     progress: Progress | None = None
-    """Of a copy or a rewind; None: there is none."""
+    """The progress of a running base backup or rewind, if there is one."""
     unfinished: Unfinished | None = None
-    """What an earlier daemon did not finish; None: nothing."""
+    """The work that an earlier daemon did not finish, if any."""
     timeline_begun: int = 0
-    """Where its timeline began. 0 also on timeline 1."""
+    """Where the server's timeline began; 0 on timeline 1, or if unknown."""
     installed_version: int = 0
-    """Of the installed programs, like `server_version`; 0: not known."""
+    """The version of the installed binaries, in the format of `server_version`; 0 if unknown."""
     closing: bool = False
-    """Somebody has told it to stop when all sessions have ended (`kill PID`, `pg_ctl stop -m smart`). Until then it
-    refuses new ones, those of standbys, too."""
+    """A smart shutdown was requested (`kill PID`, `pg_ctl stop -m smart`). The server waits for its sessions to end,
+    and refuses new connections, including those of standbys."""
     collation_mismatch: bool = False
-    """This machine lacks a database's locale, or has another version of it than the indexes were built with."""
+    """This machine lacks a database's locale, or has a different version of it than the indexes were built with."""
     sender: tuple[str, int] | None = None
-    """Host and port that the walreceiver is connected to. PostgreSQL 10 does not report them."""
+    """The host and port that the walreceiver is connected to. PostgreSQL 10 does not report them."""
 
     @property
     def running(self) -> bool:
-        """Accepting connections, as far as known."""
+        """True if the server accepts connections, as far as is known."""
         return self.state is PgState.RUNNING
 
     @property
@@ -252,19 +262,21 @@ class ServerSnapshot(Struct, frozen=True):
 
     @property
     def primary(self) -> bool:
-        """Out of recovery; when the statement failed, a live postmaster counts that was primary or is becoming it."""
+        """True if the server is not in recovery. If the query failed, a live postmaster counts as a primary if it was
+        one or was being promoted."""
         if self.in_recovery is None:
             return self.postmaster_alive and self.role in (Role.PRIMARY, Role.PROMOTED)
         return not self.in_recovery
 
     @property
     def outdated(self) -> bool:
-        """The server runs another version than is installed: a restart would change it."""
+        """True if the running version differs from the installed one, so that a restart would change it."""
         return 0 < self.server_version != self.installed_version > 0
 
     @property
     def position(self) -> int:
-        """How much WAL this server has: primary: flushed; standby: the further of received and replayed."""
+        """The end of this server's WAL: what a primary has flushed, or the greater of what a standby has received and
+        replayed."""
         return self.flush_lsn if self.in_recovery is False else max(self.receive_lsn, self.replay_lsn)
 
 
@@ -273,9 +285,9 @@ class Upstream(Struct, frozen=True):
 
     name: str
     conn_kwargs: Mapping[str, Any]
-    """Host, port, dbname; never credentials. Empty: the server follows nobody."""
+    """The host, port and dbname, never with credentials. If it is empty, the standby has no upstream."""
     remote: bool = False
-    """The outside server that a standby cluster follows. Only then do the next five come from `standby_cluster`."""
+    """This is the remote server of a standby cluster. Only then do the next five fields come from `standby_cluster`."""
     slot_name: str | None = None
     restore_command: str | None = None
     archive_cleanup_command: str | None = None
@@ -283,17 +295,17 @@ class Upstream(Struct, frozen=True):
     create_replica_methods: tuple[str, ...] | None = None
     api_url: str | None = None
     checkpoint_after_promote: bool | None = None
-    """None: the member does not publish it."""
+    """None if the member does not publish it."""
     position: int = 0
-    """In bytes, as last published; 0: not known."""
+    """The last published position in bytes; 0 if unknown."""
     slotless: bool = False
-    """A member that may have no slot for this one."""
+    """The upstream may have no replication slot for this member."""
     kept_timeline: int = 0
     """A timeline with commits that the upstream may lack. A standby that cannot start otherwise stays on it."""
 
 
 class HistoryLine(Struct, frozen=True):
-    """One line of a timeline history: `timeline` ended at `lsn` (bytes)."""
+    """One line of a timeline history. It states that `timeline` ended at `lsn`, which is in bytes."""
 
     timeline: int
     lsn: int
@@ -306,76 +318,79 @@ class LocalPosition(Struct, frozen=True):
 
     timeline: int
     lsn: int
-    """Of a former primary: the start of its last (shutdown) checkpoint."""
+    """For a former primary, this is the start of its shutdown checkpoint."""
     was_primary: bool = False
-    """The data directory is a former primary's."""
+    """The data directory belongs to a former primary."""
     checkpoint_end: int = 0
-    """The first byte after that checkpoint record; 0: not known."""
+    """The first byte after that checkpoint record; 0 if unknown."""
     history: tuple[HistoryLine, ...] = ()
-    """How the timeline came about, from the local history file. Empty on timeline 1, or if the file is missing."""
+    """The lines of the local history file. Empty on timeline 1, or if the file is missing."""
     damaged: bool = False
-    """A pg_rewind was interrupted. The files fit no server, and nothing else here counts."""
+    """A pg_rewind was interrupted. The files are inconsistent, and the other fields are meaningless."""
     unreplayed: bool = False
-    """A standby that may have WAL beyond `lsn`. It replays that before it asks an upstream for more."""
+    """The standby may have WAL beyond `lsn`, which it will replay before it asks an upstream for more."""
     crashed: bool = False
-    """A primary that has not stopped in order. `lsn` is its last record, and not known to be a checkpoint."""
+    """The primary did not stop cleanly. `lsn` is its last record, which need not be a checkpoint."""
 
 
 class RemotePosition(Struct, frozen=True):
-    """The leader's timeline and how it came about."""
+    """The leader's timeline and its history."""
 
     timeline: int
     in_recovery: bool
-    """True: the leader is not a primary yet, so nothing follows from the rest, except in a standby cluster."""
+    """If True, the leader is not a primary yet. The other fields then allow no conclusion, except in a standby
+    cluster."""
     history: tuple[HistoryLine, ...] = ()
     system_identifier: str = ""
-    """'' if not known."""
+    """Empty if unknown."""
     position: int = 0
-    """How far it has written or received WAL, in bytes; 0: not known."""
+    """The end of the WAL that the leader has written or received, in bytes; 0 if unknown."""
 
 
 class ShutdownLsns(Struct, frozen=True):
-    """Positions of a cleanly stopped primary: its shutdown checkpoint, and the end of data before it (bytes).
+    """The shutdown checkpoint of a cleanly stopped primary, and the end of the data before it, in bytes.
 
-    They differ when archiving made the server switch segments first.
+    The two differ if the server first switched to a new segment for archiving.
     """
 
     checkpoint: int
     data_end: int
     timeline: int = 0
-    """0: not known."""
+    """0 if unknown."""
     commit_end: int = 0
-    """No commit follows this position. 0: not known, so `data_end` applies."""
+    """No commit follows this position. If it is 0, it is unknown and `data_end` applies."""
 
 
 class SlotPlan(Struct, frozen=True):
-    """Which replication slots this server should have. All others are dropped, unless `keep_all`."""
+    """The replication slots that this server should have. All others are dropped unless `keep_all` is set."""
 
     physical: Mapping[str, int | None]
-    """By name: the position to advance the slot to; None: leave it."""
+    """Maps each slot to the position that it should be advanced to, or to None if it should not be advanced."""
     active: frozenset[str] = frozenset()
-    """Slots that a standby should be using."""
+    """The slots that a standby should be using."""
     retained: frozenset[str] = frozenset()
-    """Slots that stay as they are."""
+    """The slots that are left unchanged."""
     logical: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
-    """By name: {"database", "plugin", "lsn"}. A standby keeps them in step with those of `leader`."""
+    """Maps each slot to its "database", "plugin" and "lsn". A standby synchronizes them with those of `leader`."""
     ignored: tuple[Mapping[str, Any], ...] = ()
-    """Patterns of slots that are left alone."""
+    """Slots that match one of these patterns are not managed."""
     keep_all: bool = False
     may_drop_xmin: bool = False
     """An unused slot that holds back vacuum may be dropped."""
     feedback: bool = False
-    """The leader must know what this standby's slots need (hot_standby_feedback)."""
+    """hot_standby_feedback must be on, so that the leader keeps the rows that this standby's slots need."""
     leader: Upstream | None = None
     tether: str | None = None
-    """This standby's slot on the leader, through which it tells that."""
+    """This standby's slot on the leader, which carries that feedback."""
     drop_former_primary: bool = False
     """Drop the unmanaged logical slots that were created while this standby was the primary."""
 
 
 class RewindSupport(Struct, frozen=True):
-    """Whether pg_rewind can be used here, and if not, why (for the operator). `known` false: it could not be told yet,
-    which is no reason to give a data directory up."""
+    """Whether pg_rewind can be used here, with a `reason` for the operator if it cannot.
+
+    If `known` is False, this could not be determined yet, which does not justify replacing a data directory.
+    """
 
     usable: bool
     reason: str = ""
@@ -383,7 +398,7 @@ class RewindSupport(Struct, frozen=True):
 
 
 class RewindResult(Enum):
-    """Outcome of pg_rewind. RETRY: the source could not be reached, or the copy was interrupted: it can be repeated."""
+    """The outcome of pg_rewind. RETRY means that the source was unreachable or that copying was interrupted."""
 
     OK = "ok"
     RETRY = "retry"
@@ -391,49 +406,51 @@ class RewindResult(Enum):
 
 
 class PeerAnswer(Struct, frozen=True):
-    """What another member's GET /patroni said."""
+    """Another member's answer to GET /patroni."""
 
     name: str
     error: str | None = None
-    """Why it gave no WAL position; of the rest only `uninitialized` counts then."""
+    """Why the member reported no WAL position. If it is set, the fields that describe its WAL are meaningless."""
     in_recovery: bool = True
     position: int = 0
-    """Bytes."""
+    """The end of its WAL in bytes."""
     timeline: int = 0
-    """0: not known."""
+    """0 if unknown."""
     watchdog_failed: bool = False
-    """It needs a watchdog and has none that works."""
+    """The member requires a watchdog and has none that works."""
     replaying: bool = False
-    """It has at least `position`, and perhaps more."""
+    """The member has WAL up to `position`, and perhaps more."""
     uninitialized: bool = False
-    """It has no data."""
+    """The member has no data directory."""
     streaming: bool | None = None
-    """Whether the standby receives WAL by streaming; None: unknown, or a primary."""
+    """Whether the standby is streaming. None for a primary, or if unknown."""
     starting: bool = False
-    """Its server is starting: it will have a position soon."""
+    """Its server is starting, so it will report a position soon."""
     start_failed: bool = False
-    """Its server could not be started, so it will not lead soon."""
+    """Its server failed to start, so it will not be promoted soon."""
     begun: int = 0
-    """Where its timeline began, in bytes. 0: not known."""
+    """Where its timeline began, in bytes; 0 if unknown."""
     able: bool | None = None
-    """Whether its probes say that it can serve. None: it does not tell, or is in doubt."""
+    """Whether its probes show that it is healthy. None if it does not report this, or is in doubt."""
     trouble: str = ""
-    """Why it cannot serve, or may not be able to."""
+    """The known or suspected fault of its server."""
     no_room: bool = False
-    """That is because its disk is full: it could lead, if nobody else can."""
+    """The fault is a full disk, so the member could still be promoted if no other one can."""
     rooms: Mapping[str, Room] = field(default_factory=dict)
-    """Free space and size of its `data` and `wal`; empty: it does not tell."""
+    """The disk space of its `data` and `wal`. Empty if it does not report them."""
     system_identifier: str = ""
-    """'' if it does not tell."""
+    """Empty if the member does not report it."""
     replayed: int = 0
-    """How much of its WAL a standby has replayed, in bytes. 0: it does not tell."""
+    """The end of the WAL that a standby has replayed, in bytes; 0 if it does not report this."""
     detached: bool = False
     """The answer is a vote: the standby has left the former primary, so `position` is final."""
 
 
 class FailsafePing(Struct, frozen=True):
-    """The request of a primary that has lost the store, to be let lead for `ttl` seconds more. `slots`: positions of
-    its slots, its own position under its own slot name."""
+    """The request of a primary that cannot reach the DCS to remain the leader for another `ttl` seconds.
+
+    `slots` holds the positions of its slots, and its own position under its own slot name.
+    """
 
     name: str
     conn_url: str
@@ -441,11 +458,12 @@ class FailsafePing(Struct, frozen=True):
     slots: Mapping[str, int]
     ttl: int
     checkpointed: bool = True
-    """False: its pg_control still shows the timeline from before its promotion, so no member can be rewound to it."""
+    """False while its pg_control shows the timeline from before its promotion. No member can be rewound to it then."""
 
 
 class Consent(Struct, frozen=True):
-    """What a member said to such a request. `error` None: accepted. `position`: how much WAL it has, 0 if unknown."""
+    """A member's answer to a `FailsafePing`. It has agreed if `error` is None. `position` is the end of its WAL, or 0
+    if unknown."""
 
     name: str
     error: str | None = None
@@ -453,7 +471,7 @@ class Consent(Struct, frozen=True):
 
 
 class ServerOptions(Struct, frozen=True):
-    """Settings of the local server (section `postgresql`, merged) that decisions depend on."""
+    """The merged settings of the section `postgresql` that decisions depend on."""
 
     use_slots: bool = True
     use_pg_rewind: bool = False
@@ -462,8 +480,8 @@ class ServerOptions(Struct, frozen=True):
     can_create_replica_without_leader: bool = False
     has_bootstrap_section: bool = False
     prepares_archive: bool = False
-    """A command prepares the archive for another major version."""
+    """A command is configured that prepares the archive for a new major version."""
     keep_days: int = 0
-    """How long replaced data are kept; 0: without a limit."""
+    """How long a replaced data directory is kept; 0 means indefinitely."""
     standby_bootstrap: bool = False
     """`bootstrap.dcs` has a section `standby_cluster`."""

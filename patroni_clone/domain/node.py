@@ -1,4 +1,4 @@
-"""What the loop publishes about this node, and what others may ask of it. Values only; `ha` and `api` share them."""
+"""The status that the loop publishes about this member, and the requests that it accepts from the REST API."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from .upgrading import Examination
 
 
 class ScheduledRestart(Struct, frozen=True):
-    """A restart to come. `filters` as posted (role, postgres_version, restart_pending, timeout)."""
+    """A scheduled restart. `filters` holds the posted role, postgres_version, restart_pending and timeout."""
 
     at: datetime
     postmaster_start_time: str | None
     filters: Mapping[str, Any] = field(default_factory=dict)
 
     def published(self, *, with_start_time: bool) -> dict[str, Any]:
-        """As it stands in the member key (with the postmaster's start time) and in the status JSON (without)."""
+        """Return the JSON form. The member key includes the postmaster's start time, and the status does not."""
         content: dict[str, Any] = {"schedule": self.at.isoformat(), **self.filters}
         if with_start_time:
             content["postmaster_start_time"] = self.postmaster_start_time
@@ -34,11 +34,11 @@ class ScheduledRestart(Struct, frozen=True):
 
 
 class NodeStatus(Struct, frozen=True):
-    """Published by the loop after every cycle and whenever something changed; never modified.
+    """An immutable status, which the loop publishes after every cycle and after every change.
 
-    Times ending in `_at` or `_until` are seconds of the monotonic clock; `dcs_last_seen` is the epoch second of the
-    last successful read. `cluster` is the last view, valid for ttl seconds after `cluster_at`; `store_silent`: the last
-    cycle got no answer. `optime_since`: when the leader's position in the store was last seen to move.
+    Fields that end in `_at` or `_until` are monotonic seconds. `dcs_last_seen` is the Unix time of the last successful
+    read. `cluster` is the last view, and is valid for ttl seconds after `cluster_at`. `store_silent` means that the DCS
+    did not answer in the last cycle. `optime_since` is when the leader's position in the DCS was last seen to advance.
     """
 
     name: str
@@ -66,56 +66,57 @@ class NodeStatus(Struct, frozen=True):
     gave_way: Mapping[str, int] = field(default_factory=dict)
 
     def is_leader(self, now: float) -> bool:
-        """Whether this node's own lease on the lock is unexpired."""
+        """Return True while this member's lease on the leader lock has not expired."""
         return now < self.lease_until
 
     def view(self, now: float) -> Cluster | None:
-        """The cached view while it is valid."""
+        """Return the cached view, or None if it has expired."""
         return self.cluster if self.cluster and now < self.cluster_at + self.dynamic.timing.ttl else None
 
 
 class Answer(Struct, frozen=True):
-    """Result of a request: an HTTP status and a text (or a JSON value)."""
+    """The result of a request: an HTTP status, and a message or a JSON value."""
 
     status: int
     body: Any = ""
 
 
 class Request(Struct, frozen=True):
-    """Something that changes the node or the cluster. The loop answers it; see `Node.submit`."""
+    """A request to change this member or the cluster. The loop answers it; see `Node.submit`."""
 
 
 class Reload(Request, frozen=True):
-    """Re-read the local configuration. 202."""
+    """Reload the local configuration. The answer is 202."""
 
 
 class Restart(Request, frozen=True):
-    """Restart PostgreSQL now if the filters match; answered when it is done."""
+    """Restart PostgreSQL now if the filters match. The answer is sent when the restart has finished."""
 
     filters: Mapping[str, Any] = field(default_factory=dict)
     timeout: float | None = None
 
 
 class ScheduleRestart(Request, frozen=True):
-    """202, or 409 when one is scheduled already."""
+    """Schedule a restart. The answer is 202, or 409 if one is already scheduled."""
 
     at: datetime
     filters: Mapping[str, Any] = field(default_factory=dict)
 
 
 class CancelRestart(Request, frozen=True):
-    """200, or 404 when none is scheduled."""
+    """Cancel the scheduled restart. The answer is 200, or 404 if there is none."""
 
 
 class Reinitialize(Request, frozen=True):
-    """200 when it has begun, 503 with the reason."""
+    """Replace the data directory. The answer is 200 once that has begun, or 503 with the reason."""
 
     force: bool = False
     from_leader: bool = False
 
 
 class ChangeConfig(Request, frozen=True):
-    """Merge (`patch`) or replace the dynamic configuration. 200 with the new one, 409, 502, 503 as rest-api says."""
+    """Patch or replace the dynamic configuration. The answer is 200 with the new configuration; docs/rest-api.md
+    describes 409, 502 and 503."""
 
     content: Mapping[str, Any]
     patch: bool = True
@@ -124,7 +125,7 @@ class ChangeConfig(Request, frozen=True):
 
 
 class WriteFailover(Request, frozen=True):
-    """Write the failover key. 200, or 503 when the store refused or did not answer."""
+    """Write the failover key. The answer is 200, or 503 if the DCS refused or did not answer."""
 
     leader: str | None
     candidate: str | None
@@ -132,10 +133,12 @@ class WriteFailover(Request, frozen=True):
 
 
 class StartUpgrade(Request, frozen=True):
-    """Another major version (180000), on the leader: 202 when it has begun, 409 or 412 with the reason. `keep`: a
-    replica keeps the old data, if there are others; `last`: also if there are none; `way`: `clone` or `copy`, if it
-    must be this one. `timeout`: seconds in which a replica must have received all WAL of the old server, else this one
-    starts again."""
+    """Ask the leader to upgrade to the major version `to`, such as 180000.
+
+    The answer is 202 once the upgrade has begun, or 409 or 412 with the reason. With `keep`, one standby keeps the old
+    data if other standbys remain; with `last`, it does so even if none remain. `way` can require `clone` or `copy`. If
+    no standby has received all WAL of the old server within `timeout` seconds, the old server is started again.
+    """
 
     to: int
     bin_dir: str | None = None
@@ -146,55 +149,61 @@ class StartUpgrade(Request, frozen=True):
 
 
 class CancelUpgrade(Request, frozen=True):
-    """On the leader, before the new version is the cluster's: 202, 404 (none is in progress) or 409 (too late)."""
+    """Ask the leader to cancel an upgrade that is not committed yet. The answer is 202, 404 if none is in progress, or
+    409 if it is too late."""
 
 
 class RevertUpgrade(Request, frozen=True):
-    """On a member that has kept the old data: 202 when it is about to lead with them, 404 (it has none), 409."""
+    """Ask a member that has kept the old data to roll the upgrade back. The answer is 202 when it is about to become
+    the leader, 404 if it has no old data, or 409."""
 
 
 class FinishUpgrade(Request, frozen=True):
-    """The way back is not needed any more: 202, 404 (there is none), 409 (lost a race)."""
+    """Give up the option of a rollback. The answer is 202, 404 if there is no such option, or 409 after a concurrent
+    change."""
 
 
 class CancelSwitchover(Request, frozen=True):
-    """200, 404 (none scheduled) or 409 (lost a race)."""
+    """Cancel the scheduled switchover. The answer is 200, 404 if there is none, or 409 after a concurrent change."""
 
 
 class Node(Protocol):
-    """This node, as the REST API sees it. Implemented by `ha.HaLoop`; every method may be called from any thread."""
+    """This member as the REST API sees it. `ha.HaLoop` implements it, and any thread may call any method."""
 
     def status(self) -> NodeStatus:
-        """The last published status; never blocks."""
+        """Return the last published status without blocking."""
         ...
 
     def live_status(self) -> ServerSnapshot:
-        """The server's state by a statement of its own, for GET /patroni."""
+        """Query the server for its current state, for GET /patroni."""
         ...
 
     def parameters(self) -> Catalogue:
-        """The parameters that the local server knows; empty if it does not answer."""
+        """Return the parameters of the local server, or an empty catalogue if it does not answer."""
         ...
 
     def connections(self) -> tuple[int, int]:
-        """Connections of clients to the local server, and how many there may be; zeros if it does not answer."""
+        """Return the current and the maximum number of client connections, or zeros if the server does not answer."""
         ...
 
     def examine_upgrade(self, to: int, bin_dir: str | None) -> Examination:
-        """Long: what keeps the local server from this major version (180000; 0: that of `bin_dir`); see
-        `upgrade_port.Upgrader`."""
+        """Check what prevents an upgrade to the major version `to`, such as 180000. This may take long.
+
+        If `to` is 0, the version is that of `bin_dir`. See `upgrade_port.Upgrader`.
+        """
         ...
 
     def fresh_cluster(self) -> Cluster:
-        """A view read for this call. Raises DcsError."""
+        """Read a new view from the DCS. Raises DcsError."""
         ...
 
     def ask_members(self, members: list[Member], *, quiet: bool = False) -> dict[str, PeerAnswer]:
-        """GET /patroni of each, in parallel. `quiet`: their answers are no news for the log."""
+        """Send GET /patroni to the members in parallel. With `quiet`, their answers are not logged."""
         ...
 
     def accept_failsafe(self, ping: FailsafePing) -> Consent:
-        """A primary that has lost the store asks to be let lead. Never waits for the store or for the loop."""
+        """Answer a primary that cannot reach the DCS and asks to remain the leader. Does not wait for the DCS or the
+        loop."""
         ...
 
     def request_vote(self, candidate: str) -> PeerAnswer | None:
@@ -203,9 +212,9 @@ class Node(Protocol):
         ...
 
     def submit(self, request: Request) -> Future[Answer]:
-        """Hand a request to the loop and wake it."""
+        """Pass a request to the loop and wake the loop up."""
         ...
 
     def wait_for_change(self, serial: int, timeout: float) -> NodeStatus:
-        """Wait until something newer than `serial` is published, at most `timeout` seconds."""
+        """Wait at most `timeout` seconds for a status that is newer than `serial`."""
         ...

@@ -1,4 +1,4 @@
-"""What a server says of its parameters: the catalogue that configurations are judged by."""
+"""The catalogue of a server's parameters, against which configurations are validated."""
 
 from __future__ import annotations
 
@@ -22,4 +22,4 @@ class Parameter(Struct, frozen=True, array_like=True):
 
 
 Catalogue = Mapping[str, Parameter]
-"""The parameters of one server by their lower-case names. Empty: no server could be asked."""
+"""The parameters of one server by their lower-case names. It is empty if no server could be queried."""

@@ -1,4 +1,4 @@
-"""What newer Pythons have in their own library, for Python 3.10."""
+"""Replacements for parts of the standard library that Python 3.10 lacks."""
 
 import sys
 from datetime import datetime
@@ -15,13 +15,13 @@ else:
     UTC = timezone.utc
 
     class StrEnum(str, Enum):
-        """Members are texts, and shown as such."""
+        """An enum whose members are strings and are printed as their values."""
 
         __str__ = str.__str__
 
 
 def from_iso(text: str) -> datetime:
-    """`datetime.fromisoformat`, which takes fewer forms in Python 3.10. Raises ValueError."""
+    """Like `datetime.fromisoformat`, which accepts fewer formats in Python 3.10. Raises ValueError."""
     return datetime.fromisoformat(text) if sys.version_info >= (3, 11) else isoparse(text)
 
 

@@ -1,4 +1,4 @@
-"""Times of planned operations, as people write them. A text with two readings is refused, with both."""
+"""Parses the times of scheduled operations. An ambiguous time is rejected with a message that shows both readings."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from .python310 import UTC
 from .values import in_units_of_postgres, parse_int
 
 _DATE = re.compile(r"(?<![\d:./+-])(\d{1,2})([./-])(\d{1,2})(?:\2(\d{4}|\d{2}))?\.?(?![\d:./-])")
-"""Day and month in either order, the year last or missing. Dates that begin with the year need no care."""
+"""Matches day and month in either order, with an optional year last. A date that begins with the year is
+unambiguous."""
 _FROM_NOW = re.compile(r"\s*in\s+(\d.*)", re.IGNORECASE)
 _CLOCK = re.compile(r"\d:\d\d|\d\s*[ap]\.?m\b|\dh\d|\dT\d{2}", re.IGNORECASE)
 _WEEKDAY = re.compile(r"\b(mon|tue|wed|thu|fri|sat|sun)", re.IGNORECASE)
@@ -40,29 +41,31 @@ _MANY_PLACES = {
 
 
 class TwoReadings(ValueError):
-    """The text can mean two moments; `str()` names both."""
+    """The string is ambiguous. The message names both readings."""
 
     def __init__(self, first: object, second: object) -> None:
         super().__init__(f"it can mean {first} or {second}")
 
 
 def read_moment(text: str, local: tzinfo | None = None) -> datetime:
-    """The moment that the text names. Without a zone it is in `local`, and without that it has none.
+    """Return the time that the string specifies. If it has no time zone, `local` is used, which may be None.
 
-    Dates with dots have the day first. A time alone is today's. A weekday is the next one, today's only until its time
-    has passed. `in 2 hours` counts from now. Raises ValueError with the reason, and its kind `TwoReadings`.
+    A date with dots has the day first. A time without a date refers to today. A weekday refers to the next such day,
+    which is today only if the time has not passed. `in 2 hours` counts from now.
+
+    Raises ValueError with the reason, or its subclass `TwoReadings`.
     """
     try:
-        moment = _moment(text, local, date.today())
+        moment = _parse(text, local, date.today())
         if _WEEKDAY.search(text) and moment.tzinfo is not None and moment < datetime.now(UTC):
-            return _moment(text, local, date.today() + timedelta(days=7))  # the same if the text has a date, too
+            return _parse(text, local, date.today() + timedelta(days=7))  # no change if there is a date, too
         return moment
     except (OverflowError, TypeError) as error:  # beyond the year 9999, or an offset of more than a day
         raise ValueError(str(error)) from error
 
 
-def _moment(text: str, local: tzinfo | None, today: date) -> datetime:
-    from dateutil import parser  # takes a while, and few need it
+def _parse(text: str, local: tzinfo | None, today: date) -> datetime:
+    from dateutil import parser  # slow to import, and rarely needed
 
     if match := _FROM_NOW.fullmatch(text):
         seconds = parse_int(in_units_of_postgres(match[1], "s"), "s")
@@ -71,17 +74,21 @@ def _moment(text: str, local: tzinfo | None, today: date) -> datetime:
     rest, zone = _split_zone(" ".join(text.split()))
     rest = _DATE.sub(_with_year_first, rest, count=1)
     moment = parser.parse(rest, default=datetime.combine(today, datetime.min.time()))
-    moment.utcoffset()  # +99:99 is read, and fails only when it is used
+    moment.utcoffset()  # the parser accepts +99:99, which fails only when it is used
     _check_complete(rest, [parser.parse(rest, default=day) for day in (datetime(2000, 1, 1), datetime(2001, 2, 2))])
     if moment.tzinfo is not None:
         return moment
     if isinstance(zone, str):
         return _in_named_zone(moment, zone)
-    return _on_the_wall(moment, zone or local)
+    return _localize(moment, zone or local)
 
 
 def _check_complete(text: str, read: list[datetime]) -> None:
-    """`read`: the text, completed from two days that have nothing in common. What they fill in is not in the text."""
+    """Raise ValueError unless the string has a complete date, a weekday or a time of day.
+
+    `read` holds the results of parsing it with two different default dates. Any part in which they differ is missing
+    from the string.
+    """
     first, second = read
     if first.date() == second.date() or _WEEKDAY.search(text):
         return
@@ -116,14 +123,14 @@ def _dates(orders: list[tuple[int, int, int]]) -> Iterator[date]:
 
 
 def _split_zone(text: str) -> tuple[str, tzinfo | str | None]:
-    """The text without the name of a zone at its end, and that zone: an abbreviation of one place stays a text."""
+    """Split off a trailing time zone. An unambiguous abbreviation is returned as a string, other zones as tzinfo."""
     from dateutil import tz
 
     if match := _OFFSET.search(text):
         hours = f"{int(match[3]):02}:{match[4] or '00'}"
         if int(match[3]) == 0:
             return text[: match.start()], tz.UTC
-        # people write UTC+2 for +02:00; POSIX, and the zone Etc/GMT+2, mean -02:00
+        # People write UTC+2 for +02:00, but in POSIX and in the zone Etc/GMT+2 it means -02:00.
         raise TwoReadings(*(f"{sign}{hours}" for sign in (match[2], "-+"["+-".index(match[2])])))
     match = _NAME.search(text)
     if match is None or match[1] in ("UTC", "GMT"):
@@ -142,20 +149,20 @@ def _split_zone(text: str) -> tuple[str, tzinfo | str | None]:
 
 
 def _in_named_zone(moment: datetime, name: str) -> datetime:
-    """CET in summer is said by people who mean the time on their wall, which is CEST then."""
+    """Apply an abbreviation. One that is out of season is ambiguous, because people say CET when they mean CEST."""
     from dateutil import tz
 
     here = moment.replace(tzinfo=tz.gettz(_ONE_PLACE[name]))
     if here.tzname() == name:
-        return _fixed(here)
-    other = _fixed(here)
+        return _with_fixed_offset(here)
+    other = _with_fixed_offset(here)
     summer = (name.endswith("ST") and name not in ("NZST", "JST")) or name == "NZDT"
     strict = other.replace(tzinfo=timezone((other.utcoffset() or timedelta()) + timedelta(hours=1 if summer else -1)))
     raise TwoReadings(strict.isoformat(), other.isoformat())
 
 
-def _on_the_wall(moment: datetime, zone: tzinfo | None) -> datetime:
-    """The moment when clocks of the zone show this, which happens twice or never when they are changed."""
+def _localize(moment: datetime, zone: tzinfo | None) -> datetime:
+    """Interpret a local time in `zone`. Reject one that occurs twice or never because of daylight saving time."""
     from dateutil import tz
 
     if zone is None:
@@ -164,9 +171,9 @@ def _on_the_wall(moment: datetime, zone: tzinfo | None) -> datetime:
     if not tz.datetime_exists(there):
         raise ValueError("clocks are put forward over this time: it does not exist")
     if tz.datetime_ambiguous(there):
-        raise TwoReadings(*(_fixed(tz.enfold(there, fold)).isoformat() for fold in (0, 1)))
+        raise TwoReadings(*(_with_fixed_offset(tz.enfold(there, fold)).isoformat() for fold in (0, 1)))
     return there
 
 
-def _fixed(moment: datetime) -> datetime:
+def _with_fixed_offset(moment: datetime) -> datetime:
     return moment.replace(tzinfo=timezone(moment.utcoffset() or timedelta()))

@@ -1,6 +1,6 @@
-"""The text of synchronous_standby_names: writing it so that PostgreSQL reads what was meant, and reading a live one.
+"""Formats and parses the value of synchronous_standby_names.
 
-A badly quoted name silently disables synchronous replication, so the rule of quoting is on the safe side.
+A badly quoted name silently disables synchronous replication, so a name is quoted whenever there is any doubt.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from zlib import crc32
 from msgspec import Struct
 
 ALTERED = "~"
-"""Stands in the names of `standby_name` that are not the member's own."""
+"""The character that marks a result of `standby_name` which differs from the member's name."""
 
 _LONGEST = 63  # bytes of a name in PostgreSQL (NAMEDATALEN - 1)
 _PLAIN = re.compile(r"[A-Za-z_][A-Za-z_0-9$]*")
-# letters beyond ASCII as "not ASCII": Python takes 20 ms to compile a range of them
+# Non-ASCII letters are matched by a negated class, because Python takes 20 ms to compile a range of them.
 _TOKEN = re.compile(
     r"\s+|(?P<quoted>\"(?:[^\"]|\"\")*\")|(?P<number>\d+)(?![\w$]|[^\x00-\x7f])"
     r"|(?P<name>(?![\d$])(?:[\w$]|[^\x00-\x7f])+)|(?P<star>\*)|(?P<mark>[(),])",
@@ -29,7 +29,8 @@ SyncType = Literal["off", "priority", "quorum"]
 
 
 class SyncNames(Struct, frozen=True):
-    """A live value. `off`: synchronous replication is off. `star`: `*` stands among the names (any standby counts)."""
+    """A parsed value. `type` is `off` without synchronous replication. `star` means that the list has `*`, so any
+    standby counts."""
 
     type: SyncType = "off"
     count: int = 0
@@ -39,8 +40,10 @@ class SyncNames(Struct, frozen=True):
 
 @lru_cache(maxsize=1024)
 def standby_name(member: str) -> str:
-    """The application_name of a member's replication connection, which PostgreSQL compares with the required names: the
-    member's name, unless PostgreSQL would cut or alter it. Then it would never match."""
+    """Return the application_name of a member's replication connection, which synchronous_standby_names must match.
+
+    It is the member's name unless PostgreSQL would truncate or alter that name, in which case it would never match.
+    """
     if len(member) <= _LONGEST and member.isascii() and member.isprintable():
         return member
     plain = "".join(letter if letter.isascii() and letter.isprintable() else "_" for letter in member)
@@ -49,7 +52,7 @@ def standby_name(member: str) -> str:
 
 @lru_cache(maxsize=1024)
 def quoted(name: str) -> str:
-    """A standby's name, in double quotes unless it surely needs none."""
+    """Return a standby's name in double quotes, unless it certainly needs none."""
     if _PLAIN.fullmatch(name) and name.lower() not in ("first", "any"):
         return name
     return '"' + name.replace('"', '""') + '"'
@@ -58,9 +61,9 @@ def quoted(name: str) -> str:
 def standby_names(
     names: Iterable[str], *, count: int | None = None, quorum: bool = False, major: int = 0
 ) -> str | None:
-    """The value for these standbys, `count` of which must acknowledge (default: all); None when there are none.
+    """Return the value that requires `count` of these standbys, by default all. Return None if there are none.
 
-    `quorum` gives `ANY n (a,b)`, which needs PostgreSQL 10; before that `n (a,b)` is the nearest there is.
+    With `quorum` the result is `ANY n (a,b)`. That needs PostgreSQL 10, so older versions get `n (a,b)`.
     """
     members = [name if name == "*" else quoted(name) for name in sorted(set(names))]
     if not members:
@@ -74,7 +77,7 @@ def standby_names(
 
 
 def _tokens(value: str) -> list[tuple[str, str]] | None:
-    """(kind, text) of each token; None if something does not belong there."""
+    """Return the kind and the text of each token, or None if there is an invalid character."""
     found, position = [], 0
     while position < len(value):
         match = _TOKEN.match(value, position)
@@ -91,7 +94,7 @@ def _tokens(value: str) -> list[tuple[str, str]] | None:
 
 
 def _name_list(tokens: list[tuple[str, str]]) -> tuple[tuple[str, ...], bool] | None:
-    """The names of a comma separated list and whether `*` is one of them; None if it is no such list."""
+    """Return the names in a comma-separated list and whether it has `*`, or None if it is not such a list."""
     names, star = [], False
     for index, (kind, text) in enumerate(tokens):
         if index % 2:
@@ -108,7 +111,7 @@ def _name_list(tokens: list[tuple[str, str]]) -> tuple[tuple[str, ...], bool] | 
 
 @lru_cache(maxsize=64)
 def parse_standby_names(value: str) -> SyncNames | None:
-    """A live synchronous_standby_names; None when it cannot be understood (then nothing may be relied on)."""
+    """Parse a value of synchronous_standby_names. Return None if it is invalid; the caller must then assume nothing."""
     tokens = _tokens(value)
     if tokens is None:
         return None

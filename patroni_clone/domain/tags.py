@@ -1,4 +1,4 @@
-"""What the tags of a member mean."""
+"""The tags of a member and their meaning."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ _FLAGS: Mapping[str, str] = {
     "nofailover": "failover_priority",
     "nosync": "sync_priority",
 }
-"""Predefined boolean tags -> the priority that says the same in degrees."""
+"""Maps each predefined boolean tag to the priority tag that expresses the same on a scale, if there is one."""
 
 
 NAMES = (*_FLAGS, *filter(None, _FLAGS.values()), "replicatefrom")
-"""Tags that mean something to the cluster."""
+"""The tags that affect the behaviour of the cluster."""
 
 
 def mistyped_tag(name: str) -> str | None:
-    """The tag that is probably meant by a name that the cluster does not know; None for a tag of the user's own."""
+    """Return the predefined tag that `name` is probably a misspelling of, or None."""
     if name in NAMES:
         return None
     plain = {known.replace("_", ""): known for known in NAMES}
@@ -34,7 +34,7 @@ def mistyped_tag(name: str) -> str | None:
 
 
 class Tags(Struct, frozen=True, dict=True):
-    """What the tags of a member mean. Priorities of 0 or less count as the matching no-tag, unless that is set."""
+    """The tags of a member. A priority of 0 or less implies `nofailover` or `nosync`, unless that tag is set."""
 
     raw: Mapping[str, Any] = field(default_factory=dict)
 
@@ -52,48 +52,48 @@ class Tags(Struct, frozen=True, dict=True):
 
     @computed_once
     def nofailover(self) -> bool:
-        """Never races for the lock and is never promoted."""
+        """The member never races for the leader lock and is never promoted."""
         return self._excluded("nofailover", "failover_priority")
 
     @computed_once
     def failover_priority(self) -> int:
-        """Preference among candidates with equal LSN; 0 with `nofailover`."""
+        """The preference among candidates with the same LSN; 0 with `nofailover`."""
         return self._priority("nofailover", "failover_priority")
 
     @computed_once
     def nosync(self) -> bool:
-        """Never a synchronous standby."""
+        """The member is never chosen as a synchronous standby."""
         return self._excluded("nosync", "sync_priority")
 
     @computed_once
     def sync_priority(self) -> int:
-        """Preference among synchronous candidates; 0 with `nosync`."""
+        """The preference among candidates for synchronous standby; 0 with `nosync`."""
         return self._priority("nosync", "sync_priority")
 
     @computed_once
     def clonefrom(self) -> bool:
-        """Preferred source of base backups."""
+        """The member is a preferred source of base backups."""
         return is_true(self.raw.get("clonefrom"))
 
     @computed_once
     def noloadbalance(self) -> bool:
-        """Replica health checks answer 503."""
+        """The member's replica health checks return 503."""
         return is_true(self.raw.get("noloadbalance"))
 
     @computed_once
     def nostream(self) -> bool:
-        """Follows the archive only: no streaming, no slot."""
+        """The member recovers from the archive only, without streaming and without a slot."""
         return is_true(self.raw.get("nostream"))
 
     @computed_once
     def replicatefrom(self) -> str | None:
-        """Name of the member to stream from instead of the leader."""
+        """The member to stream from instead of the leader."""
         value = self.raw.get("replicatefrom")
         return str(value) if value else None
 
     @computed_once
     def conflicts(self) -> list[str]:
-        """Contradictions between a no-tag and its priority, one sentence each."""
+        """One message for each boolean tag that contradicts its priority tag."""
         found = []
         for flag, priority in (("nofailover", "failover_priority"), ("nosync", "sync_priority")):
             value = parse_int(self.raw.get(priority)) if priority in self.raw else None
@@ -105,7 +105,7 @@ class Tags(Struct, frozen=True, dict=True):
         return found
 
     def published(self) -> dict[str, Any]:
-        """The tags as they stand in the member key: predefined ones only while they say something."""
+        """Return the tags for the member key. A predefined tag is included only if it has an effect."""
         result: dict[str, Any] = {}
         for name, value in self.raw.items():
             if value is None or (name == "replicatefrom" and not value):

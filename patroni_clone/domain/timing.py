@@ -1,4 +1,4 @@
-"""Time budgets: the three timers of the cluster, the rule that ties them, and deadlines."""
+"""The three timers of the cluster, the rule that relates them, and deadlines."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from .values import parse_amount, parse_bool
 
 TTL, LOOP_WAIT, RETRY_TIMEOUT = 30, 10, 10
 NOTHING_SET: Mapping[str, int] = {"ttl": TTL}
-"""The dynamic configuration without any setting. The leader takes an empty one for lost, and restores what it knows."""
+"""A dynamic configuration with only defaults. It cannot be empty, because the leader would consider it lost and restore
+the previous one."""
 MINIMA: Mapping[str, int] = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
 FAST_MINIMA: Mapping[str, int] = {"ttl": 5, "loop_wait": 1, "retry_timeout": 2}
-"""With `fast_failover`: a faster takeover, and less tolerance for a slow store."""
+"""The minima with `fast_failover`, which fails over sooner but is less tolerant of a slow DCS."""
 LONGEST = 86400
-"""Most seconds of a timer. No store keeps a session for much longer."""
+"""The maximum of each timer, in seconds. No DCS keeps a session for much longer."""
 KEYS = (
     Key("ttl", "integer", TTL, "time after which the leader lock expires unless it is renewed; at least "
         "`loop_wait` + 2 * `retry_timeout`", "dynamic", minimum=FAST_MINIMA["ttl"], unit="s"),
@@ -34,8 +35,11 @@ KEYS = (
 
 
 class Timing(Struct, frozen=True):
-    """Seconds. `ttl`: life of the leader key; `loop_wait`: period of the loop; `retry_timeout`: budget of one
-    operation on the store including all retries and endpoints. Always loop_wait + 2 * retry_timeout <= ttl."""
+    """The timers in seconds. They always satisfy loop_wait + 2 * retry_timeout <= ttl.
+
+    `ttl` is the lifetime of the leader lock, and `loop_wait` is the period of the loop. `retry_timeout` limits one DCS
+    operation, including all retries on all endpoints.
+    """
 
     ttl: int = TTL
     loop_wait: int = LOOP_WAIT
@@ -43,14 +47,14 @@ class Timing(Struct, frozen=True):
 
 
 def minima(dynamic: Mapping[str, Any]) -> Mapping[str, int]:
-    """The least seconds of each timer under a dynamic configuration."""
+    """Return the minimum of each timer, in seconds, for a dynamic configuration."""
     return FAST_MINIMA if parse_bool(dynamic.get("fast_failover")) else MINIMA
 
 
 def adjusted(dynamic: Mapping[str, Any]) -> tuple[Timing, list[str]]:
-    """The timers to use for a dynamic configuration, with a warning for each adjustment.
+    """Return the timers to use for a dynamic configuration, and a warning for each adjustment.
 
-    Raises ValueError when a timer is present and no integer: then the whole dynamic configuration is refused.
+    Raises ValueError if a timer is not an integer, in which case the whole dynamic configuration is rejected.
     """
     warnings: list[str] = []
     values, least = {}, minima(dynamic)
@@ -84,7 +88,7 @@ def adjusted(dynamic: Mapping[str, Any]) -> tuple[Timing, list[str]]:
 
 
 def milliseconds(seconds: float) -> float:
-    """For `poll`, which cannot wait for more than 24 days: it returns then, as if nothing had happened."""
+    """Convert a timeout for `poll`. It is capped at about 24 days, so a longer wait returns early."""
     return min(max(0.0, seconds) * 1000, 2**31 - 1)
 
 
@@ -99,7 +103,7 @@ class Deadline:
         self.at = clock() + seconds
 
     def remaining(self) -> float:
-        """Seconds left, never negative."""
+        """Return the seconds that are left, or 0 if the deadline has passed."""
         return max(0.0, self.at - self._clock())
 
     @property

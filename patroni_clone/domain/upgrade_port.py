@@ -1,4 +1,4 @@
-"""The port through which the loop upgrades the local server to another major version; see `ports`."""
+"""The port through which the loop upgrades the local server to a new major version; see `ports`."""
 
 from __future__ import annotations
 
@@ -9,102 +9,116 @@ from .upgrading import Examination, Finding, Upgrade
 
 
 class Upgrader(Protocol):
-    """Prepares the local server for another major version of PostgreSQL."""
+    """Upgrades the local server to a new major version of PostgreSQL."""
 
     def examine(self, to: int, bin_dir: str | None) -> Examination:
-        """Long, for any thread but the loop's: what is in the way of this version (180000). Changes nothing. `bin_dir`:
-        where its programs are, if not where the configuration says; they tell the version if `to` is 0."""
+        """Check what prevents an upgrade to version `to`, such as 180000, without changing anything.
+
+        This may take long, so the loop's thread must not call it. `bin_dir` overrides the configured location of the
+        new binaries. If `to` is 0, their version is used.
+        """
         ...
 
     def examine_again(self, to: int, bin_dir: str | None) -> Examination:
-        """On the leader, just before writes end: what may have changed since `examine`."""
+        """Repeat the checks whose results may have changed. The leader does this just before it stops writes."""
         ...
 
-    # the rest is for a long action; a method that fails raises UpgradeError, and leaves the old data whole or `undo`
-    # makes them so
+    # The remaining methods are for long actions. If one fails, it raises UpgradeError. The old data are then either
+    # intact, or `undo` restores them.
 
     def prepare(self, to: int, bin_dir: str | None) -> Examination:
-        """Examine, and make an empty cluster of the new version beside the data, like the running one."""
+        """Run the checks, and create an empty cluster of the new version that matches the running one, next to it."""
         ...
 
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
-        """Run the user's script for this moment, if there is one: `before` or `after` the time without writes, or
-        `archive`. After a cancelled upgrade its last argument is the old version. Gives whether it has succeeded.
-        Without a script only the archive is not ready."""
+        """Run the user's script for `moment`, which is `before` or `after` the write outage, or `archive`.
+
+        Return True on success. If no script is configured, only `archive` counts as failed. After a cancelled upgrade,
+        the script's last argument is the old version.
+        """
         ...
 
     def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
-        """What follows from this for a member with such data: whether its WAL may go to the archive, and whether it
-        still needs the data from before. Quick, and for any thread."""
+        """Apply the upgrade key to a member whose data have this identifier.
+
+        The key determines whether its WAL may be archived, and whether it still needs the old data. This returns
+        quickly, and any thread may call it.
+        """
         ...
 
     def convert(self, upgrade: Upgrade) -> str:
-        """pg_upgrade, the server is stopped; the system identifier of the new data. If this member is one of `holders`,
-        the old ones stay whole when the new server starts, which needs file systems that can clone. Fails unless a copy
-        of the new data starts with its final configuration."""
+        """Run pg_upgrade on the stopped server, and return the new system identifier.
+
+        If this member is one of `holders`, the old data remain intact when the new server starts, which requires file
+        systems that can clone. The call fails unless a copy of the new data starts with its final configuration.
+        """
         ...
 
     def undo(self) -> None:
-        """End all that was begun. Afterwards the old data can be started."""
+        """Undo all steps so far, so that the old server can be started."""
         ...
 
     def take_over(self, upgrade: Upgrade) -> None:
-        """Use the new data and programs from now on. May be repeated after an error."""
+        """Switch to the new data directory and binaries. The call may be repeated after an error."""
         ...
 
     def analyze(self) -> str:
-        """Long: statistics for the planner, which pg_upgrade does not take along completely. Gives what has failed,
-        with the remedy; '' if nothing has."""
+        """Collect the planner statistics, which pg_upgrade does not transfer completely. This may take long.
+
+        Return a message with the remedy if something has failed, otherwise ''.
+        """
         ...
 
     def forget_old(self) -> None:
-        """The new server runs: remove the old data, which are links to the same files."""
+        """Remove the old data directory once the new server runs. Its files are hard links to the new ones."""
         ...
 
     def notice(self) -> None:
-        """Remember what the running server of this replica has set in files of its own: the new one gets it, too."""
+        """Save the settings in this running standby's own files, so that the new server gets them, too."""
         ...
 
     def catch_up(self, leader: Upstream) -> str:
-        """Get the WAL that the leader has kept from before the upgrade, for this replica, whose server is down. Gives
-        why there is none; empty if there is."""
+        """Fetch the old WAL that the leader has kept, while this standby is stopped. Return '' on success, or the
+        reason why there is no such WAL."""
         ...
 
     def awaits_wal(self) -> bool:
-        """Whether the server of this replica has replayed all WAL that it has. A query that is in the way can hold it
-        up as long as `max_standby_streaming_delay` allows."""
+        """Return True if this standby has replayed all WAL that it has. A conflicting query can delay that for up to
+        `max_standby_streaming_delay`."""
         ...
 
     def fetch(self, upgrade: Upgrade, leader: Upstream) -> str:
-        """Get the leader's seed, while the server of this replica still runs. Gives why it needs a new copy instead;
-        empty if it does not."""
+        """Fetch the leader's seed while this standby is still running. Return '' on success, or the reason why it needs
+        a new base backup."""
         ...
 
     def made_by(self, source: Upstream) -> Upgrade:
-        """The upgrade from which this server of another cluster has its data."""
+        """Return the upgrade that produced the data of `source`, a server of another cluster."""
         ...
 
     def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
-        """Make the new data of this replica from its own files and the seed; its server is stopped. Gives why it needs
-        a new copy instead; empty if it does not. `first`: other members are going to get the seed from this one, and
-        the data are used only with `take_over`."""
+        """Build this stopped standby's new data directory from its own files and the seed.
+
+        Return '' on success, or the reason why it needs a new base backup. With `first`, other members will fetch the
+        seed from this one, and the new data are not used until `take_over`.
+        """
         ...
 
     def use(self, upgrade: Upgrade) -> None:
-        """Use the new programs; there are no data yet."""
+        """Switch to the new binaries before there is a data directory."""
         ...
 
     def keeps(self, system_identifier: str) -> bool:
-        """Whether data of this cluster are beside the present ones, whole."""
+        """Return True if a complete data directory with this identifier is kept next to the current one."""
         ...
 
     def lacks(self, version: str) -> str:
-        """Which programs this member needs to run that major version, and does not have; '' if it has them all."""
+        """Return the binaries of this major version that the member lacks, or '' if it has all of them."""
         ...
 
     def bring_back(self, upgrade: Upgrade, *, aside: bool) -> None:
-        """Use these again, without their logical slots; the server is stopped. `aside`: the present ones are not
-        removed."""
+        """Switch the stopped server back to the kept data, without their logical slots. With `aside`, the current data
+        directory is renamed instead of removed."""
         ...
 
     def logical_slots(self, system_identifier: str) -> list[str]:
@@ -121,11 +135,11 @@ class Upgrader(Protocol):
 
 
 class UpgradeError(Exception):
-    """The text says what is wrong, and what was done about it."""
+    """An upgrade step has failed. The message says what is wrong and what was done about it."""
 
 
 class NoUpgrades:
-    """`Upgrader` where no server can be upgraded."""
+    """The `Upgrader` for a member that cannot be upgraded."""
 
     def examine(self, to: int, bin_dir: str | None) -> Examination:
         return Examination((Finding("members", "error", "this member cannot be upgraded"),))

@@ -1,4 +1,4 @@
-"""What a member finds out before the cluster gets another major version of PostgreSQL."""
+"""The state of a major upgrade, and the findings of the checks that precede it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from .values import format_version
 
 Level = Literal["error", "accept", "warning"]
-"""`error` must be repaired, `accept` can be accepted by name, `warning` is only told."""
+"""An `error` must be fixed, an `accept` can be accepted by its name, and a `warning` is only reported."""
 CHECKSUMS = "Data page checksum version"
 """A key of `Examination.layout`. Its value is 0 without data checksums."""
 DAEMON_RESTARTED = "the daemon of the leader was restarted"
@@ -20,7 +20,7 @@ _TOO_OLD = "its daemon is too old for it"
 
 
 class Finding(Struct, frozen=True):
-    """One thing that a check has found. `fix` says what to do."""
+    """One result of a check. `fix` tells the operator what to do."""
 
     check: str
     level: Level
@@ -32,42 +32,44 @@ class Finding(Struct, frozen=True):
 
 
 class Upgrade(Struct, frozen=True):
-    """The key `/upgrade`: another major version, in progress or reached. The leader writes it, all others read it.
+    """The key `/upgrade`, which describes a running or finished major upgrade. Only the leader writes it.
 
-    A way back is an upgrade in the other direction, whose data are there already: the phase `back`."""
+    A rollback is an upgrade in the opposite direction whose data already exist. It has the phase `back`.
+    """
 
     id: str
     from_version: str = field(name="from")
     to_version: str = field(name="to")
     leader: str
-    """The member that has the first data of `to`."""
+    """The member that is the first to have data of the new version."""
     phase: str
-    """`prepare`, `stop`, `convert`: the old version is the cluster's. `follow`, `done`, `back`: the new one is, and the
-    other members get it. `given up`: nothing has changed."""
+    """In `prepare`, `stop` and `convert`, the cluster still has the old version. In `follow`, `done` and `back`, it has
+    the new one, and the other members adopt it. `given up` means that nothing has changed."""
     old: str = ""
-    """System identifier before."""
+    """The system identifier before the upgrade."""
     new: str = ""
-    """System identifier since the phase `follow`."""
+    """The system identifier from the phase `follow` on."""
     earlier: tuple[str, ...] = ()
-    """Identifiers from before that: of members that missed more than one upgrade."""
+    """Older system identifiers, by which members that have missed more than one upgrade are recognized."""
     mark: int = 0
-    """Where the shutdown checkpoint of the old leader is, in bytes: a member that has replayed it links its own
+    """The position of the old primary's shutdown checkpoint, in bytes. A standby that has replayed it can link its own
     files."""
     timeline: int = 0
-    """Of the mark."""
+    """The timeline of `mark`."""
     reserve: str = ""
-    """The member that keeps the old data as the way back; '': none."""
+    """The member that keeps the old data for a rollback. Empty if there is none."""
     holders: tuple[str, ...] = ()
-    """Members that have the old data beside the new ones, as the way back."""
+    """The members that keep the old data next to the new data for a rollback."""
     led: tuple[str, ...] = ()
-    """Of a way back: members that have led since the upgrade. Their data are kept: no other may have all of them."""
+    """In a rollback, the members that have been the primary since the upgrade. Their data are kept, because no other
+    member may have all of it."""
     stopped: float = 0.0
-    """Unix time since which nobody could write."""
+    """The Unix time at which writes stopped."""
     opened: float = 0.0
-    """Unix time at which writes went on, also after a cancelled upgrade; 0: not yet."""
+    """The Unix time at which writes resumed, even if the upgrade was cancelled; 0 until then."""
     bin_dir: str | None = None
     archive: str = ""
-    """The version whose WAL is in the archive, if the commands are the same for both; '': it does not matter."""
+    """The version whose WAL is in the archive, if both versions use the same commands. Otherwise it is empty."""
     why: str = ""
     revision: int = 0
     members: tuple[str, ...] = ()
@@ -75,87 +77,88 @@ class Upgrade(Struct, frozen=True):
     subscriptions: tuple[str, ...] = ()
     """The cluster's own subscriptions at that time. After a rollback they miss what the new version has applied."""
     slots: tuple[str, ...] = ()
-    """Of a rollback: the logical slots that it drops, and that the daemon does not create again by itself."""
+    """In a rollback, the logical slots that are dropped and that the daemon does not create again by itself."""
     slots_dropped_by: str = ""
     """The member that has dropped them before it became the first primary."""
 
     @property
     def pending(self) -> bool:
-        """The old version still is the cluster's, and the leader is about to change that."""
+        """True if the cluster still has the old version, and the leader is about to change that."""
         return self.phase in ("prepare", "stop", "convert")
 
     @property
     def committed(self) -> bool:
-        """Data of the identifier `new` are the cluster's; members that have others get them."""
+        """True if the cluster's data have the identifier `new`. Members with other data must replace them."""
         return self.phase in ("follow", "done", "back")
 
     @property
     def kept_by(self) -> str:
-        """The member that is down as the way back; '' if there is none."""
+        """The member that stays down for a rollback. Empty if there is none."""
         return self.reserve if self.phase in ("follow", "done") else ""
 
     @property
     def identifier(self) -> str:
-        """Of the data that are the cluster's now."""
+        """The cluster's current system identifier."""
         return self.new if self.committed else self.old
 
     @property
     def version(self) -> str:
-        """The cluster's major version now."""
+        """The cluster's current major version."""
         return self.to_version if self.committed else self.from_version
 
     @property
     def unannounced(self) -> bool:
-        """It was cancelled after writes had ended, and nobody was told yet that they go on."""
+        """True if the upgrade was cancelled after writes had stopped, and their resumption has not been announced
+        yet."""
         return self.phase == "given up" and self.stopped > 0 and not self.opened
 
     def wal_waits(self, system_identifier: str) -> bool:
-        """Whether a server with such data must not use the archive yet, unless each version has its own."""
+        """Return True if a server with this identifier must not use the archive yet, because both versions share it."""
         version = self.from_version if self.outdated(system_identifier) else self.version
         return self.archive not in ("", version)
 
     def outdated(self, system_identifier: str) -> bool:
-        """Whether such data are from before an upgrade."""
+        """Return True if data with this identifier predate an upgrade."""
         gone = (*self.earlier, self.old) if self.committed else self.earlier
         return bool(system_identifier) and system_identifier != self.identifier and system_identifier in gone
 
 
 def reverse(key: Upgrade) -> Upgrade:
-    """The way back from an upgrade, and back again."""
+    """Return the key with the old and the new version exchanged, as for a rollback."""
     return replace(key, from_version=key.to_version, to_version=key.from_version, old=key.new, new=key.old)
 
 
 class Examination(Struct, frozen=True):
-    """The findings of a member, and what its server has."""
+    """A member's findings, and the facts about its server that the upgrade depends on."""
 
     findings: tuple[Finding, ...] = ()
     installed: int = 0
-    """Version of the new programs, like `server_version_num`; 0: there are none."""
+    """The version of the new binaries, in the format of `server_version_num`; 0 if they are not installed."""
     relations: int = 0
-    """Tables, indexes and the like of all databases: their number decides how long pg_upgrade takes."""
+    """The number of relations in all databases, which determines how long pg_upgrade takes."""
     databases: int = 0
     collation: str = ""
-    """By which version of the collations the new programs sort; '': it is not known, or does not matter."""
+    """The collation version that the new binaries use. Empty if it is unknown or irrelevant."""
     clones: bool = False
-    """Its file systems let files share blocks, so that the old data can stay as they are."""
+    """Its file systems can clone files, so the old data can remain intact."""
     size: int = 0
-    """Bytes of its data, if it has room for them once more."""
+    """The size of its data in bytes, if it has enough disk space for a second copy."""
     member: str = ""
     layout: Mapping[str, str] = field(default_factory=dict)
-    """What the format of its table files and new catalogs depends on, by the labels of pg_controldata."""
+    """The pg_controldata values that determine the format of its table files and new catalogs, by label."""
     collations: Mapping[str, str] = field(default_factory=dict)
-    """For each collation in use, the version by which the new programs sort."""
+    """For each collation in use, the version that the new binaries have."""
     subscriptions: tuple[str, ...] = ()
     """Reported by the primary only."""
 
     @property
     def errors(self) -> list[str]:
-        """What must be repaired first, with the remedy."""
+        """The problems that must be fixed before the upgrade, each with its remedy."""
         return [". ".join(filter(None, (f.text, f.fix))) for f in self.findings if f.level == "error"]
 
 
 def differences(examined: Collection[Examination]) -> Iterator[Finding]:
-    """What only the comparison of all members shows."""
+    """Yield the findings that result from comparing all members."""
     installed = sorted({format_version(one.installed) for one in examined if one.installed})
     if len(installed) > 1:
         text = f"the members have different minor versions: {', '.join(installed)}"
@@ -190,14 +193,14 @@ def _disagreements(members: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
 
 
 def unexamined(member: str, why: str) -> Examination:
-    """Of a member that does not check itself."""
+    """Return the examination for a member that did not run the checks."""
     text = f"gave no answer to the check: {why}"
     fix = "Upgrade its daemon first" if why == _TOO_OLD else "Make sure that its daemon runs and is reachable"
     return Examination((Finding("members", "error", text, fix, member),))
 
 
 def read_examination(member: str, status: int, text: str) -> Examination:
-    """What a member has answered to the request to check itself, whoever has asked."""
+    """Parse a member's answer to the request to run the checks."""
     if status != 200:
         return unexamined(member, _TOO_OLD if status in (404, 501) else f"{status} {text}")
     try:

@@ -1,6 +1,6 @@
-"""How scalars that people write are read: booleans, numbers with units, addresses, LSNs, member names.
+"""Parses and formats the values that people write: booleans, numbers with units, addresses, LSNs and member names.
 
-Everything here is pure and knows nothing of the rest of the program.
+All functions are pure, and none depends on the rest of the program.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ T = TypeVar("T")
 
 
 class computed_once(Generic[T]):
-    """`functools.cached_property` without its lock, which costs more than most of these computations. Two threads may
-    compute the same value at the same time."""
+    """Like `functools.cached_property`, but without its lock, which costs more than most of these computations. Two
+    threads may compute the same value concurrently."""
 
     def __init__(self, function: Callable[[Any], T]) -> None:
         self._function, self._name, self.__doc__ = function, function.__name__, function.__doc__
@@ -30,9 +30,9 @@ class computed_once(Generic[T]):
 
 
 MAX_DEPTH = 64
-"""Levels of a configuration. People nest 5; every member walks through it with one call a level."""
-# Further words, such as `enabled`, would begin to count in clusters that hold them without effect, and members of two
-# versions would differ about synchronous mode.
+"""The maximum nesting of a configuration, which every member traverses recursively. Real ones have about 5 levels."""
+# Do not add words such as `enabled`. They would take effect in clusters where they have none today, and members of
+# different versions would disagree about synchronous mode.
 _TRUE = frozenset(("on", "true", "yes", "1"))
 _FALSE = frozenset(("off", "false", "no", "0"))
 
@@ -50,12 +50,12 @@ _COMPACT = json.JSONEncoder(separators=(",", ":"))
 
 
 def compact_json(value: object) -> str:
-    """JSON as it is written to the store: no blanks after ``,`` and ``:``."""
+    """Return JSON as it is written to the DCS, without spaces after ``,`` and ``:``."""
     return _COMPACT.encode(value)
 
 
 def parse_bool(value: object) -> bool | None:
-    """A boolean in any of the spellings that PostgreSQL and YAML users write; None if it is none of them."""
+    """Parse a boolean in any spelling that PostgreSQL and YAML users write. Return None for anything else."""
     if isinstance(value, bool):
         return value
     text = str(value).strip().lower()
@@ -67,12 +67,12 @@ def parse_bool(value: object) -> bool | None:
 
 
 def is_true(value: object) -> bool:
-    """Whether a value stands for true; everything unreadable counts as false."""
+    """Return True if the value is a spelling of true. An invalid value counts as false."""
     return parse_bool(value) is True
 
 
 def _unit_factor(unit: str, base_unit: str | None) -> float | None:
-    """How many base units one ``unit`` is; None if the two cannot be converted."""
+    """Return the number of base units in one ``unit``, or None if the units are incompatible."""
     if not base_unit:
         return None
     match = _BASE_UNIT.match(base_unit)
@@ -86,7 +86,7 @@ def _unit_factor(unit: str, base_unit: str | None) -> float | None:
 
 
 def _smaller_unit(unit: str) -> tuple[str, float] | None:
-    """The next smaller unit and how many of them make one ``unit``."""
+    """Return the next smaller unit, and how many of those make one ``unit``."""
     for table in (_MEMORY_UNITS, _TIME_UNITS):
         names = list(table)
         if unit in table and names.index(unit) > 0:
@@ -96,9 +96,10 @@ def _smaller_unit(unit: str) -> tuple[str, float] | None:
 
 
 def parse_real(value: object, base_unit: str | None = None) -> float | None:
-    """A number with an optional unit (``kB MB GB TB B``, ``us ms s min h d``) in ``base_unit``; None if unreadable.
+    """Convert a number with an optional unit to ``base_unit``. Return None if it is invalid.
 
-    ``base_unit`` may carry a factor (``8kB``, ``16MB``), as in pg_settings.unit.
+    The units are ``B kB MB GB TB`` and ``us ms s min h d``. As in pg_settings.unit, ``base_unit`` may include a factor,
+    such as ``8kB``.
     """
     if isinstance(value, (bool, Mapping, list)):
         return None
@@ -116,7 +117,7 @@ def _finite(number: float | None) -> float | None:
 
 
 def _in_base_unit(number: str, unit: str, base_unit: str | None) -> float | None:
-    """A number and its unit as texts, in the base unit. Raises ValueError or OverflowError."""
+    """Convert a number and its unit, both strings, to the base unit. Raises ValueError or OverflowError."""
     if number.lower().lstrip("+-").startswith("0x"):
         amount = float(int(number, 16))
     elif re.fullmatch(r"[+-]?0[0-7]+", number):
@@ -130,7 +131,7 @@ def _in_base_unit(number: str, unit: str, base_unit: str | None) -> float | None
         return None
     below = _smaller_unit(unit)
     if below and amount != int(amount):
-        # PostgreSQL rounds a fraction of a big unit to the next smaller unit before it converts
+        # PostgreSQL rounds a fractional value to the next smaller unit before it converts it.
         below_factor = _unit_factor(below[0], base_unit)
         if below_factor is not None:
             return round(amount * below[1]) * below_factor
@@ -138,11 +139,11 @@ def _in_base_unit(number: str, unit: str, base_unit: str | None) -> float | None
 
 
 def parse_int(value: object, base_unit: str | None = None) -> int | None:
-    """Like `parse_real`, rounded half to even as PostgreSQL does; None if unreadable."""
+    """Like `parse_real`, but round half to even, as PostgreSQL does."""
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     if isinstance(value, str) and _PLAIN_INTEGER.fullmatch(value):
-        return int(value.strip())  # exactly: a position in the WAL may need more digits than a float has
+        return int(value.strip())  # an LSN may have more digits than a float can hold
     number = parse_real(value, base_unit)
     return None if number is None else round(number)
 
@@ -160,15 +161,16 @@ _SPELLINGS = {
     "h": "h hr hrs hour hours",
     "d": "d day days",
 }
-"""PostgreSQL's name of a unit: how people write it."""
+"""Maps PostgreSQL's name of each unit to the spellings that people use."""
 _SIZES = {word: unit for unit, words in _SPELLINGS.items() if unit in _MEMORY_UNITS for word in words.split()}
 _TIMES = {word: unit for unit, words in _SPELLINGS.items() if unit in _TIME_UNITS for word in words.split()}
 
 
 def in_units_of_postgres(value: object, base_unit: str | None) -> str | None:
-    """A size or a time as PostgreSQL writes it: ``10M`` is ``10MB``, ``5 minutes`` is ``5min``; None if it is neither.
+    """Rewrite a size or a time in PostgreSQL's units, or return None if the value is neither.
 
-    ``M`` alone is no time: it could be minutes or months.
+    ``10M`` becomes ``10MB``, and ``5 minutes`` becomes ``5min``. ``M`` is not accepted as a time, because it could mean
+    minutes or months.
     """
     match = _NUMBER.match(value) if isinstance(value, str) and len(value) < 100 else None
     if match is None or not match[2] or not base_unit:
@@ -179,16 +181,16 @@ def in_units_of_postgres(value: object, base_unit: str | None) -> str | None:
 
 
 def parse_amount(value: object, base_unit: str | None = None) -> int | None:
-    """Like `parse_int`, for what PostgreSQL never reads: units may be written in other ways, too (``10M``, ``30 sec``).
+    """Like `parse_int`, but also accept other spellings of units, such as ``10M`` and ``30 sec``.
 
-    PostgreSQL's own parameters know no such spellings: use `parse_int` for them.
+    PostgreSQL rejects these spellings, so use `parse_int` for its parameters.
     """
     number = parse_int(value, base_unit)
     return parse_int(in_units_of_postgres(value, base_unit), base_unit) if number is None else number
 
 
 class AddressError(ValueError):
-    """A text that is no address with a port. `reason`: what to correct, without the text."""
+    """A string is not a valid address with a port. `reason` says what to correct, without quoting the string."""
 
     def __init__(self, address: str, reason: str, form: str = "HOST:PORT") -> None:
         super().__init__(f"{address!r} is not {form}: {reason}")
@@ -196,9 +198,9 @@ class AddressError(ValueError):
 
 
 def split_host_port(address: str, default_port: int | None = None) -> tuple[str, int]:
-    """``host:port`` in two, the host possibly a comma separated list, IPv6 with or without brackets.
+    """Split ``host:port``. The host may be a comma-separated list, and an IPv6 address may have brackets or not.
 
-    Raises AddressError when there is no port and no default, or it is not a number.
+    Raises AddressError if the port is invalid, or if it is missing and there is no default.
     """
     text = str(address).strip()
     if "://" in text:
@@ -206,7 +208,7 @@ def split_host_port(address: str, default_port: int | None = None) -> tuple[str,
     if re.fullmatch("[0-9]{2,5}", text):
         raise AddressError(address, "the host is missing")
     host, separator, port = text.rpartition(":")
-    if not separator or text.endswith("]") or (text.count(":") > 1 and is_ipv6(text) and not _port_behind(host, port)):
+    if not separator or text.endswith("]") or (text.count(":") > 1 and is_ipv6(text) and not _ends_in_port(host, port)):
         host, port = text, ""
     if not port.strip():
         if default_port is None:
@@ -227,31 +229,31 @@ def split_host_port(address: str, default_port: int | None = None) -> tuple[str,
 
 
 def is_ipv6(text: str) -> bool:
-    """Whether a text is an address of IPv6, without brackets."""
+    """Return True if the string is an IPv6 address without brackets."""
     try:
         return ip_address(text).version == 6
     except ValueError:
         return False
 
 
-def _port_behind(host: str, port: str) -> bool:
-    """Whether the end of an IPv6 address without brackets is meant as a port: `fd00::1:5433`, but not `fd00::1:15`."""
+def _ends_in_port(host: str, port: str) -> bool:
+    """Return True if an IPv6 address without brackets seems to end in a port: `fd00::1:5433`, but not `fd00::1:15`."""
     return re.fullmatch("[1-9][0-9]{3,4}", port) is not None and is_ipv6(host)
 
 
 def join_host_port(host: str, port: int) -> str:
-    """``host:port``, IPv6 in brackets."""
+    """Return ``host:port``, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host and not host.startswith("[") else f"{host}:{port}"
 
 
 def sockets_inside(directories: str) -> bool:
-    """Whether unix_socket_directories names a place inside of the data directory, to which it is relative."""
+    """Return True if unix_socket_directories has a relative path that leads into the data directory."""
     names = [name.strip().strip('"') for name in directories.split(",") if name.strip()]
     return any(not name.startswith(("/", "@")) and not posixpath.normpath(name).startswith("..") for name in names)
 
 
 def parse_lsn(text: str) -> int:
-    """``X/X`` as the position in bytes from 0/0. Raises ValueError."""
+    """Convert ``X/X`` to the position in bytes from 0/0. Raises ValueError."""
     match = _LSN.fullmatch(text)
     if match is None:
         raise ValueError(f"{text[:40]!r} is not a position in the WAL")
@@ -259,26 +261,26 @@ def parse_lsn(text: str) -> int:
 
 
 def format_lsn(lsn: int) -> str:
-    """A position in bytes as PostgreSQL prints it: ``X/X``, upper case, unpadded."""
+    """Format a position in bytes as PostgreSQL does: ``X/X``, in upper case and without padding."""
     return f"{lsn >> 32:X}/{lsn & 0xFFFFFFFF:X}"
 
 
 @lru_cache(maxsize=1024)
 def format_version(number: int) -> str:
-    """PostgreSQL's integer version as people write it: 150018 is ``15.18``, 90624 is ``9.6.24``."""
+    """Format an integer version of PostgreSQL. 150018 becomes ``15.18``, and 90624 becomes ``9.6.24``."""
     major, minor, patch = number // 10000, number // 100 % 100, number % 100
     return f"{major}.{number % 10000}" if major >= 10 else f"{major}.{minor}.{patch}"
 
 
 def format_major(number: int) -> str:
-    """The same for the major version alone, as it also stands in paths: ``15``, ``9.6``."""
+    """Format only the major version, as it appears in paths, such as ``15`` or ``9.6``."""
     major, minor = number // 10000, number // 100 % 100
     return f"{major}.{minor}" if 0 < major < 10 else str(major)
 
 
-@lru_cache(maxsize=1024)  # each cycle asks for every member, several times
+@lru_cache(maxsize=1024)  # called several times for each member in every cycle
 def slot_name(member_name: str) -> str:
-    """Name of a member's physical replication slot: `Node-1.a` -> `node_1_a`."""
+    """Return the name of a member's physical replication slot. `Node-1.a` becomes `node_1_a`."""
 
     def mangle(character: str) -> str:
         if character in "-.":
@@ -289,15 +291,15 @@ def slot_name(member_name: str) -> str:
 
 
 def similar(word: str, known: Iterable[str], cutoff: float = 0.6) -> str | None:
-    """The known word that was probably meant. `cutoff`: how alike they must be, up to 1."""
-    import difflib  # most daemons need no such help
+    """Return the known word that was probably meant, or None. `cutoff` is the required similarity, from 0 to 1."""
+    import difflib  # rarely needed
 
     found = difflib.get_close_matches(word, known, 1, cutoff)
     return found[0] if found else None
 
 
 def nested_deeper(value: object, limit: int) -> bool:
-    """Whether mappings and lists stand in each other more than `limit` deep."""
+    """Return True if mappings and lists are nested more than `limit` levels deep."""
     level = [value]
     for _ in range(limit + 1):
         containers = [item for item in level if isinstance(item, (Mapping, list))]
@@ -308,7 +310,7 @@ def nested_deeper(value: object, limit: int) -> bool:
 
 
 def same_values(one: object, other: object) -> bool:
-    """Whether two configuration values are equal when scalars are compared as text, so that 30 equals "30"."""
+    """Compare two configuration values. Scalars are compared as strings, so 30 equals "30"."""
     if isinstance(one, Mapping) and isinstance(other, Mapping):
         return one.keys() == other.keys() and all(same_values(one[k], other[k]) for k in one)
     if isinstance(one, Mapping) or isinstance(other, Mapping):
@@ -319,7 +321,7 @@ def same_values(one: object, other: object) -> bool:
 
 
 def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, Any]:
-    """The patch that makes `after` of `before`."""
+    """Return the patch that turns `before` into `after`."""
     result: dict[str, Any] = {name: None for name in before if name not in after}
     for name, value in after.items():
         old = before.get(name)
@@ -332,9 +334,10 @@ def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str,
 
 
 def patched(base: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
-    """``base`` with ``patch`` merged in: nested mappings merge, null deletes, everything else replaces.
+    """Return ``base`` with ``patch`` applied. Neither argument is modified.
 
-    A scalar that is equal as text keeps its old spelling. Neither argument is changed.
+    Nested mappings are merged, null deletes a key, and any other value replaces the old one. A scalar that is equal as
+    a string keeps its old spelling.
     """
     result = dict(base)
     for key, value in patch.items():

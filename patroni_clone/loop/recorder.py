@@ -1,7 +1,7 @@
-"""The flight recorder and the journal of one member: what was seen and decided, on disk, bounded, without secrets.
+"""Writes a member's flight recording and decision log. Both are bounded in size and contain no secrets.
 
-The loop hands every decision over and goes on at once. What is worth keeping is written by a thread of its own, so
-that a disk that hangs or is full disturbs nobody.
+The loop passes on every decision without waiting. A separate thread writes those that are worth keeping, so a full or
+hanging disk does not delay the loop.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ logger = logging.getLogger(__name__)
 
 FLIGHT_BYTES, FLIGHT_FILES = 4 << 20, 2
 JOURNAL_BYTES, JOURNAL_FILES = 1 << 20, 4
-REMEMBERED = 40  # decisions before the one that is worth keeping
-SAVE_SECONDS = 60.0  # so old may a decision be that a killed daemon takes along
-_BACKLOG = 50  # batches that wait for the disk; what does not fit is dropped
-_KEPT_LINES = 200  # of the journal, while the disk is full: that is when they are wanted most
+REMEMBERED = 40  # the number of preceding decisions that are recorded with an important one
+SAVE_SECONDS = 60.0  # a daemon that is killed loses the decisions of at most this period
+_BACKLOG = 50  # batches that may wait for the disk; further ones are dropped
+_KEPT_LINES = 200  # decision log lines that stay in memory while the disk is full, when they matter most
 _CLOSE_SECONDS = 2.0
-_SILENT_SECONDS = 0.5  # between two looks whether the disk answers again
+_SILENT_SECONDS = 0.5  # the interval between checks of a disk that hangs
 
 ROUTINE = (
     *(s.Renew, s.AskPeers, s.CheckDivergence, s.CheckRecovery, s.ReloadView, s.Remember, s.TouchMember, s.Log),
     *(s.UpdateHistory, s.ActivateWatchdog, s.WatchdogOff, s.WriteInitialize, s.SetRole, s.SetState),
     *(s.FindTimeline, s.ReadHistory, s.AskConsent, s.LeadByConsent, s.Note, s.RequestVotes),
 )
-"""Steps that by themselves are no change."""
+"""The steps that do not count as a change."""
 
 _NO_TIME = datetime.fromtimestamp(0, UTC)
 _PAUSED = s.done("paused", reasons=(s.Reason("pause", "pause is on in the dynamic configuration"),))
@@ -56,16 +56,16 @@ _RESUMED = s.done("resumed", reasons=(s.Reason("pause", "pause is off in the dyn
 
 
 class Lines:
-    """A file of lines that is set aside when it is full: `path`, `path.1`, ... at most `files`. 0600."""
+    """A file of lines with mode 0600. When it is full, it is rotated to `path.1` and so on, up to `files` files."""
 
     def __init__(self, path: Path, size: int, files: int) -> None:
         self.path, self._size, self._files = path, size, files
 
     def append(self, lines: Iterable[str]) -> None:
-        """Raises OSError."""
+        """Append the lines, and rotate the file first if they do not fit. Raises OSError."""
         lines = list(lines)
         size = self.path.stat().st_size if self.path.exists() else 0
-        # an empty one is left by a full disk: to set it aside at each try would push out the older ones
+        # A full disk leaves an empty file. Rotating that at every attempt would push out the older files.
         if size and size + sum(len(line) + 1 for line in lines) > self._size:
             for index in range(self._files - 1, 0, -1):
                 older = self.path if index == 1 else self.path.with_name(f"{self.path.name}.{index - 1}")
@@ -75,11 +75,11 @@ class Lines:
 
 
 def _append(path: Path, lines: Iterable[str]) -> None:
-    """All of them or none."""
+    """Append either all lines or none."""
     file = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         size = os.fstat(file).st_size
-        # by a power cut: what follows must not become part of that line
+        # A power failure may have left an incomplete line, which the new lines must not continue.
         torn = size > 0 and os.pread(file, 1, size - 1) != b"\n"
         rest = memoryview(("\n" * torn + "".join(f"{line}\n" for line in lines)).encode())
         try:
@@ -93,7 +93,7 @@ def _append(path: Path, lines: Iterable[str]) -> None:
 
 
 class _Entry(Struct, frozen=True):
-    """A line of the journal: a whole cycle, or what was done apart from the cycles."""
+    """A line of the decision log. It describes a whole cycle, or an action outside the cycles."""
 
     time: datetime
     member: str
@@ -101,7 +101,7 @@ class _Entry(Struct, frozen=True):
     decision: s.Decision
 
     def document(self) -> dict[str, Any]:
-        """As JSON."""
+        """Return the entry as a JSON object."""
         return {
             "time": self.time.isoformat(),
             "member": self.member,
@@ -119,7 +119,8 @@ def _reason(reason: s.Reason) -> dict[str, Any]:
 
 
 class Recorder:
-    """`decided` is for the loop's thread, `noted` for any. They never wait and never raise."""
+    """Records decisions. Only the loop's thread may call `decided`, and any thread `noted`. Neither blocks or
+    raises."""
 
     def __init__(
         self,
@@ -128,22 +129,25 @@ class Recorder:
         silent: Callable[[], bool] = lambda: False,
         scope: str = "",
     ) -> None:
-        """`name` begins the names of the files; see `paths`. While the disk is `silent` nothing is written: a thread
-        that waits for it would keep the daemon from ending. `scope`: see `_first_part`."""
+        """The file names begin with `name`, and perhaps with `scope`; see `_choose_prefix`.
+
+        Nothing is written while `silent` returns True, because a thread that waits for a hanging disk would keep the
+        daemon from exiting.
+        """
         self._silent, self._member = silent, name
         self._claim: Claim | None = None
         if scope:
-            name = self._first_part(Path(directory), name, re.sub(r"[^\w.-]", "_", scope))
+            name = self._choose_prefix(Path(directory), name, re.sub(r"[^\w.-]", "_", scope))
         self._flight = Lines(Path(directory) / f"{name}.flight.jsonl", FLIGHT_BYTES, FLIGHT_FILES)
         self._journal = Lines(Path(directory) / f"{name}.journal.jsonl", JOURNAL_BYTES, JOURNAL_FILES)
         self._idle = Path(directory) / f"{name}.idle.jsonl"
-        self._room = 0  # lines that may still be added to that file
+        self._room = 0  # the number of lines that may still be appended to the idle file
         self._unwritten: deque[str] = deque(maxlen=_KEPT_LINES)
         self._recent: deque[tuple[m.Observation, s.Decision]] = deque(maxlen=REMEMBERED)
         self._reasons: tuple[s.Reason, ...] = ()
         self._steps: tuple[s.Step, ...] = ()
-        self._resting: tuple[m.Observation, s.Decision] | None = None  # of the last cycle that changed nothing
-        self._repeated = False  # the cycle before it was the same
+        self._resting: tuple[m.Observation, s.Decision] | None = None  # the last idle cycle
+        self._repeated = False  # whether the last two idle cycles were equal
         self._leader: str | None = None
         self._paused = False
         self._written: tuple[str | None, tuple[str, ...]] | None = None
@@ -151,22 +155,25 @@ class Recorder:
         self._thread = Thread(target=self._work, name="recorder")
         self._thread.start()
 
-    def _first_part(self, directory: Path, name: str, scope: str) -> str:
-        """Two clusters on one machine often name their members after the machine, and have their data side by side. The
-        one whose daemon finds the files in use gets files of its own, and keeps them."""
+    def _choose_prefix(self, directory: Path, name: str, scope: str) -> str:
+        """Return the prefix of the file names.
+
+        Two clusters on one machine often name their members after the machine and keep their data side by side. The
+        daemon that finds the files in use adds its scope to the prefix, and keeps using that prefix.
+        """
         apart = f"{scope}.{name}"
         if (directory / f"{apart}.journal.jsonl").exists():
             return apart
-        self._claim = Claim(str(directory / f"{name}.journal.jsonl"))  # a data directory may have the name alone
+        self._claim = Claim(str(directory / f"{name}.journal.jsonl"))  # `name` alone could be a data directory
         return name if self._claim.holder is None else apart
 
     @property
     def paths(self) -> tuple[Path, Path]:
-        """The flight recording and the journal."""
+        """The paths of the flight recording and of the decision log."""
         return self._flight.path, self._journal.path
 
     def decided(self, obs: m.Observation, decision: s.Decision) -> None:
-        """What the rules saw and what they answered."""
+        """Record an observation and the decision that the rules made for it."""
         self._recent.append((obs, decision))
         self._member, self._leader = obs.name, obs.cluster.leader_name
         if obs.pause is not self._paused:
@@ -181,18 +188,21 @@ class Recorder:
         waiting = obs.action is not None and not cycle.reasons
         if (waiting or decision.idle) and not cycle.steps:
             self._written = None
-            self._shorten()
+            self._drop_redundant()
         else:
             self._resting = None
-            if self._news(cycle):
-                self._hand_over(_Entry(obs.wall, obs.name, obs.cluster.leader_name, cycle))
+            if self._is_new(cycle):
+                self._enqueue(_Entry(obs.wall, obs.name, obs.cluster.leader_name, cycle))
                 return
         if obs.now - self._recent[0][0].now >= SAVE_SECONDS:
-            self._hand_over(None)
+            self._enqueue(None)
 
-    def _shorten(self) -> None:
-        """Keep the last decision of a cycle that changed nothing: its observation has all that was answered before. Of
-        cycles between which only time has passed, keep the first and the last: a cluster at rest writes nothing."""
+    def _drop_redundant(self) -> None:
+        """Drop the redundant decisions of a cycle that changed nothing.
+
+        Only its last decision is kept, because that observation contains all earlier answers. Of a series of cycles
+        that differ only in time, the first and the last are kept, so an idle cluster writes nothing.
+        """
         last = self._recent.pop()
         while self._recent and self._recent[-1][1].message is None:
             self._recent.pop()
@@ -206,22 +216,22 @@ class Recorder:
         self._recent.append(last)
 
     def noted(self, decision: s.Decision) -> None:
-        """What was done or refused apart from the cycles. It stands in the journal alone: the rules had no part in it,
-        and could not repeat it."""
-        if self._news(decision):
+        """Record an action or a refusal outside the cycles. It appears only in the decision log, because the rules did
+        not produce it and could not replay it."""
+        if self._is_new(decision):
             entry = _Entry(datetime.now(UTC), self._member, self._leader, decision)
             with suppress(queue.Full):
                 self._waiting.put_nowait(([], entry))
 
-    def _news(self, decision: s.Decision) -> bool:
-        """Whether it changes something, or is not what the journal ends with."""
+    def _is_new(self, decision: s.Decision) -> bool:
+        """Return True if the decision changes something or differs from the last entry of the decision log."""
         last, self._written = self._written, (decision.message, tuple(f"{r.test} {r.about}" for r in decision.reasons))
         return bool(decision.steps) or last != self._written
 
     def close(self) -> None:
-        """Write what is left; gives up on a disk that hangs."""
+        """Write the remaining decisions. Give up after a timeout if the disk hangs."""
         if self._recent:
-            self._hand_over(None)
+            self._enqueue(None)
         try:
             self._waiting.put_nowait(None)
         except queue.Full:
@@ -229,12 +239,12 @@ class Recorder:
         self._thread.join(_CLOSE_SECONDS)
         self._claim = None
 
-    def _hand_over(self, entry: _Entry | None) -> None:
-        with suppress(queue.Full):  # the disk does not keep up: what comes next is of more use than what came before
+    def _enqueue(self, entry: _Entry | None) -> None:
+        with suppress(queue.Full):  # if the disk is too slow, newer decisions push these out of `_recent`
             self._waiting.put_nowait((list(self._recent), entry))
             self._recent.clear()
 
-    # ---------------------------------------------------------------- the thread that writes
+    # ---------------------------------------------------------------- the writer thread
 
     def _work(self) -> None:
         complained = False
@@ -250,8 +260,12 @@ class Recorder:
                 complained = True
 
     def _write(self, seen: list[tuple[m.Observation, s.Decision]], entry: _Entry | None) -> None:
-        """What has an entry goes into the flight recording, together with what was saved before it, also by a daemon
-        that was killed. What has none is saved apart: in there it would push out what is worth keeping."""
+        """Write a batch of decisions.
+
+        A batch with an entry goes into the flight recording, after the idle decisions that this daemon or an earlier
+        one has saved. A batch without an entry goes into the idle file, so that it does not push out important
+        decisions.
+        """
         known: dict[int, Any] = {}
         lines = [line(obs, decision, known) for obs, decision in seen]
         if entry is not None:
@@ -260,31 +274,33 @@ class Recorder:
             self._journal.append(self._unwritten)
             self._unwritten.clear()
         if entry is None:
-            self._save(lines)
+            self._save_idle(lines)
             return
-        self._flight.append([*self._saved(), *lines])
+        self._flight.append([*self._read_idle(), *lines])
         self._idle.unlink(missing_ok=True)
 
-    def _saved(self) -> list[str]:
-        """The last decisions that changed nothing."""
+    def _read_idle(self) -> list[str]:
+        """Return the last saved idle decisions."""
         saved = self._idle.read_text(errors="replace").splitlines() if self._idle.exists() else []
-        return [text for text in saved if text.endswith("}")][-REMEMBERED:]  # a power cut may have damaged the rest
+        return [text for text in saved if text.endswith("}")][-REMEMBERED:]  # skip lines torn by a power failure
 
-    def _save(self, lines: list[str]) -> None:
-        """Add to them. Their file grows to twice its size before it is written anew, as that costs the most."""
+    def _save_idle(self, lines: list[str]) -> None:
+        """Append to the idle file. It may grow to twice its size before it is rewritten, because rewriting is
+        expensive."""
         self._room -= len(lines)
         if self._room >= 0 and self._idle.exists():
             _append(self._idle, lines)
             return
         new = self._idle.with_suffix(".new")
         new.unlink(missing_ok=True)
-        _append(new, [*self._saved(), *lines][-REMEMBERED:])
+        _append(new, [*self._read_idle(), *lines][-REMEMBERED:])
         new.replace(self._idle)
         self._room = REMEMBERED
 
 
 def _without_times(obs: m.Observation) -> m.Observation:
-    """The observation without what changes while nothing happens. Trouble in `vitals` shows in the memory, too."""
+    """Return the observation without the fields that change in an idle cluster. `vitals` can be dropped, because a
+    fault also appears in the memory."""
     senders = tuple(replace(sender, reply_age_seconds=None) for sender in obs.server.walsenders)
     return replace(
         obs,
@@ -300,7 +316,7 @@ def _without_times(obs: m.Observation) -> m.Observation:
 
 
 def line(obs: m.Observation, decision: s.Decision, known: dict[int, Any] | None = None) -> str:
-    """One decision of a flight recording. `known`: see `encode`."""
+    """Return one line of a flight recording. For `known`, see `encode`."""
     content = {
         "version": __version__,
         "recorded": datetime.now(UTC).isoformat(),
