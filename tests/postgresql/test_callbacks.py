@@ -137,7 +137,7 @@ def test_nobody_waits_for_a_script_on_a_disk_that_hangs(tmp_path: Path, monkeypa
     callbacks.fire("on_start", Role.PRIMARY)
 
     def stopped() -> None:
-        eventually(lambda: callbacks._lane._next is None, what="the first script is being started")
+        eventually(lambda: callbacks._runner._next is None, what="the first script is being started")
         callbacks.fire("on_role_change", Role.DEMOTED)
         callbacks.fire("on_stop", Role.DEMOTED)
 

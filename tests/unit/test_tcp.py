@@ -41,12 +41,12 @@ def test_the_kernel_knows_a_connection_that_was_found(family: socket.AddressFami
     with connected(family, address) as ends:
         for end in ends:
             end.sendall(b"x")
-        found = tcp._found(os.getpid())
+        found = tcp._scan_connections(os.getpid())
         assert {os.fstat(end.fileno()).st_ino for end in ends} <= {connection.inode for connection in found}
-        assert [tcp._asked(connection).retransmissions for connection in found] == [0] * len(found)
+        assert [tcp._query_kernel(connection).retransmissions for connection in found] == [0] * len(found)
         other = next(iter(found))._replace(inode=1)
         with pytest.raises(OSError, match="another connection"):
-            tcp._asked(other)
+            tcp._query_kernel(other)
 
 
 def test_the_table_of_all_connections_is_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -54,7 +54,7 @@ def test_the_table_of_all_connections_is_read_once(monkeypatch: pytest.MonkeyPat
     with connected(*LISTENERS[0]):
         assert tcp.unacknowledged(os.getpid()) == 0
         with monkeypatch.context() as patched:
-            patched.setattr(tcp, "_found", None)
+            patched.setattr(tcp, "_scan_connections", None)
             assert tcp.unacknowledged(os.getpid()) == 0
     assert tcp.unacknowledged(os.getpid()) == 0  # they are gone, and looked for again
 
