@@ -298,9 +298,9 @@ class HaLoop:
 
     def _count(self, succeeded: bool, began: float) -> None:
         if succeeded:
-            self._failed_cycles.none()
+            self._failed_cycles.record_success()
         else:
-            self._failed_cycles.one(began)
+            self._failed_cycles.record_failure(began)
 
     def _answer_by(self) -> float:
         """When the loop of a primary must have the answer of the store: later it has to demote."""

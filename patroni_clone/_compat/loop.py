@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from typing import Any
 
 from ..domain.cluster import Cluster
 from ..loop import known_peers
+from ..loop.executor import HANDLERS
 from ..loop.state import LoopState
 from ..rules.failover import unlisted_primary
 from ..rules.model import Observation
+from ..rules.steps import Step
 
 
 class Fellows(known_peers.KnownPeers):
@@ -38,3 +41,8 @@ def led_elsewhere(fellows: Fellows | None, obs: Observation) -> bool:
 
 def observed(state: LoopState, *, anew: bool = True) -> Observation | None:
     return state.latest_observation(reload=anew)
+
+
+def instead(step: Step) -> Mapping[str, Any] | None:
+    handler = HANDLERS.get(type(step))
+    return handler.on_error(step) if handler is not None and callable(handler.on_error) else None

@@ -66,6 +66,11 @@ NAMES: dict[str, dict[str, str]] = {
         "Key.fits": "domain.key:Key.is_valid",
     },
     # ------------------------------------------------------------------------------------ loop
+    "loop.error_policy": {
+        "FailedCycles.none": "loop.error_policy:FailedCycles.record_success",
+        "FailedCycles.one": "loop.error_policy:FailedCycles.record_failure",
+        "instead": "_compat.loop:instead",
+    },
     "loop.executor": {"Actor": "loop.executor:Executor"},
     "loop.handover": {
         "demote_cluster": "loop.demotion:demote_cluster",

@@ -1,0 +1,95 @@
+"""The steps that begin, finish or abandon the creation of a cluster."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...dcs import DcsError
+from ...domain.model import StopMode, Unfinished
+from ...rules import model as m
+from ...rules import steps as s
+from ..log import logger
+from .handlers import IGNORE, Context, Handlers, answered
+
+HANDLERS = Handlers()
+
+
+@HANDLERS.add(s.WriteInitialize, on_error=IGNORE)
+def _write_initialize(loop: Context, step: s.WriteInitialize, obs: m.Observation) -> m.Observation:
+    written = loop.parts.dcs.initialize(obs.server.system_identifier, create=step.create, empty=step.empty)
+    if written and obs.server.unfinished is Unfinished.KEY:
+        loop.parts.server.initialize_key_settled()
+    return obs
+
+
+@HANDLERS.add(s.WinInitialize)
+def _win_initialize(loop: Context, _: s.WinInitialize, obs: m.Observation) -> m.Observation:
+    # If the response is lost and this daemon is killed, the next one must know that the empty key is its own.
+    earlier = obs.server.unfinished in (Unfinished.BOOTSTRAP, Unfinished.KEY)
+    loop.parts.server.initialize_key_wanted()
+    try:
+        won = loop.parts.dcs.win_initialization()
+    except DcsError as error:
+        return loop.unavailable(obs, error)
+    if not won and not earlier:
+        loop.parts.server.initialize_key_settled()
+    return answered(obs, acquired=won)
+
+
+@HANDLERS.add(s.DropInitialize, on_error=IGNORE)
+def _drop_initialize(loop: Context, step: s.DropInitialize, obs: m.Observation) -> m.Observation:
+    # The note beside the data directory stays, because a lost request may still create another empty key.
+    loop.parts.dcs.cancel_initialization(step.revision)
+    return obs
+
+
+@HANDLERS.add(s.FinishBootstrap, needs_dcs=True)
+def _finish_bootstrap(loop: Context, _: s.FinishBootstrap, obs: m.Observation) -> m.Observation:
+    dcs = loop.parts.dcs
+    try:
+        mine = loop.state.lease.acquire_after_bootstrap(obs.cluster.leader if obs.owner else None)
+        if mine:
+            # From now on clients connect to this leader, even if the next request to the DCS fails.
+            created = s.remember(bootstrapping=False, post_bootstrap=m.PostBootstrap.NOT_BEGUN, identified=True)
+            loop.state.remember(**created.values, founded=True)
+            if dcs.initialize(obs.server.system_identifier, create=False):
+                loop.parts.server.initialize_key_settled()
+            dcs.set_config_value(loop.parts.config.dynamic)
+        view = dcs.get_cluster()
+    except DcsError as error:
+        return loop.unavailable(replace(obs, memory=loop.state.memory), error)
+    loop.state.view = view
+    return answered(replace(obs, cluster=view), acquired=mine)
+
+
+@HANDLERS.add(s.FailBootstrap)
+def _fail_bootstrap(loop: Context, _: s.FailBootstrap, obs: m.Observation) -> m.Observation:
+    if _move_new_data_aside(loop):
+        loop.state.remember(bootstrapping=False)
+    if loop.parts.dcs.cancel_initialization():
+        loop.parts.server.initialize_key_settled()
+    return _exit_daemon(loop, replace(obs, memory=loop.state.memory))
+
+
+@HANDLERS.add(s.AbandonBootstrap)
+def _abandon_bootstrap(loop: Context, _: s.AbandonBootstrap, obs: m.Observation) -> m.Observation:
+    if not _move_new_data_aside(loop):
+        return _exit_daemon(loop, obs)
+    if obs.cluster.initialized:
+        loop.parts.server.initialize_key_settled()
+    loop.state.disarm()
+    return loop.remember(obs, bootstrapping=False, post_bootstrap=m.PostBootstrap.NOT_BEGUN)
+
+
+def _move_new_data_aside(loop: Context) -> bool:
+    timeout = loop.parts.config.timing.retry_timeout
+    if loop.parts.server.stop(StopMode.IMMEDIATE, timeout=timeout, quiet=True):
+        loop.parts.server.move_data_directory_aside()
+        return True
+    logger.error("The new server could not be stopped: its data directory stays where it is")
+    return False
+
+
+def _exit_daemon(loop: Context, obs: m.Observation) -> m.Observation:
+    loop.state.fatal, loop.state.leave_server = "Failed to bootstrap cluster", False
+    return obs

@@ -1,0 +1,90 @@
+"""The steps that ask other members, or that answer their request for a vote."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Status
+from ...domain.model import Consent, FailsafePing, PeerAnswer
+from ...rules import model as m
+from ...rules import steps as s
+from ...rules.upgrade import comparable, newest
+from ..log import logger
+from .handlers import AS_OUTAGE, Context, Handlers, answered, assume
+
+_NOT_ASKED = "it could not be asked, see the log of this member"
+
+HANDLERS = Handlers()
+
+
+def _no_answers(step: s.AskPeers) -> Mapping[str, object]:
+    return {"peers": {member.name: PeerAnswer(member.name, _NOT_ASKED) for member in step.members}}
+
+
+def _no_consent(step: s.AskConsent) -> Mapping[str, object]:
+    refusals = {member.name: Consent(member.name, _NOT_ASKED) for member in step.members}
+    return {"consent": m.ConsentRound(0.0, 0.0, refusals)}
+
+
+@HANDLERS.add(s.AskPeers, on_error=_no_answers)
+def _ask_peers(loop: Context, step: s.AskPeers, obs: m.Observation) -> m.Observation:
+    known = _comparable(loop.parts.peers.ask(step.members), obs)
+    return answered(obs, peers={**obs.answers.peers, **known})
+
+
+@HANDLERS.add(s.AskUnlistedPeers, on_error=AS_OUTAGE)
+def _ask_unlisted_peers(loop: Context, step: s.AskUnlistedPeers, obs: m.Observation) -> m.Observation:
+    assert loop.parts.fellows is not None
+    return answered(obs, unlisted=loop.parts.fellows.ask(step.members))
+
+
+@HANDLERS.add(s.RequestVotes, on_error=assume(votes={}))
+def _request_votes(loop: Context, step: s.RequestVotes, obs: m.Observation) -> m.Observation:
+    answers = loop.parts.peers.request_votes(step.members, obs.name, step.needed)
+    return answered(obs, votes=_comparable(answers, obs))
+
+
+@HANDLERS.add(s.AskConsent, on_error=_no_consent)
+def _ask_consent(loop: Context, step: s.AskConsent, obs: m.Observation) -> m.Observation:
+    parts, since = loop.parts, loop.parts.runtime.monotonic()
+    me = parts.identity()
+    checkpointed = obs.server.control_timeline >= obs.server.timeline
+    ping = FailsafePing(parts.name, me.conn_url, me.api_url, step.slots, parts.config.timing.ttl, checkpointed)
+    answers = parts.peers.request_consent(step.members, ping, seconds=step.seconds, others=step.others)
+    return answered(obs, consent=m.ConsentRound(since, parts.runtime.monotonic(), answers))
+
+
+@HANDLERS.add(s.Detach, on_error=assume(detached=False))
+def _detach(loop: Context, step: s.Detach, obs: m.Observation) -> m.Observation:
+    final = loop.parts.server.detach(step.upstream, may_stop=step.may_stop)
+    detached = final is not None and bool(final.in_recovery) and not final.replaying
+    if final is not None and detached:
+        logger.info("Detached from the former primary to vote for %s", step.candidate)
+        answer = PeerAnswer(
+            obs.name,
+            position=final.position,
+            timeline=final.timeline or obs.server.timeline,
+            begun=final.timeline_begun,
+            system_identifier=obs.server.system_identifier,
+            detached=True,
+        )
+        until = 0.0 if obs.dcs_error is None else loop.parts.runtime.monotonic() + obs.dynamic.timing.ttl
+        obs = loop.remember(obs, vote=m.Vote(step.candidate, answer, until))
+        loop.state.publish()
+    return answered(replace(obs, server=loop.parts.server.observe()), detached=detached)
+
+
+def _comparable(answers: Mapping[str, PeerAnswer], obs: m.Observation) -> dict[str, PeerAnswer]:
+    """Return the answers with positions that can be compared with this member's."""
+    known = comparable(answers, newest(obs.cluster, obs.memory.upgrade))
+    return {name: _shared(answer, obs.cluster.status) for name, answer in known.items()}
+
+
+def _shared(answer: PeerAnswer, status: Status) -> PeerAnswer:
+    """Return the answer without the WAL that lies past the cluster's divergence point."""
+    if answer.error or not answer.in_recovery:
+        return answer
+    timeline, position, begun = status.shared(answer.timeline, answer.position, answer.begun)
+    return replace(answer, timeline=timeline, position=position, begun=begun)
