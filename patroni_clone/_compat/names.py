@@ -160,13 +160,23 @@ NAMES: dict[str, dict[str, str]] = {
         "race": "_compat.rules:race",
     },
     "rules.failover.failsafe": {"barred": "_compat.rules:barred"},
+    "rules.failover.manual": {
+        "awaited": "rules.failover.manual:schedule_messages",
+        "cleared": "rules.failover.manual:reject",
+        "restart_matches": "rules.failover.manual:unmet_restart_condition",
+    },
     "rules.failover.missing_peers": {"awaited": "rules.failover.missing_peers:wait_reason"},
     "rules.failover.precedence": {"judge": "rules.failover.precedence:compare"},
+    "rules.failover.quorum_barrier": {"awaited": "rules.failover.quorum_barrier:wait_for_promises"},
     "rules.failover.still_writing": {
         "may_write": "_compat.rules:may_write",
         "promoted_before": "_compat.rules:promoted_before",
         "still_primary": "_compat.rules:still_primary",
     },
+    "rules.health.step_down": {"noticed": "rules.health.step_down:note_health"},
+    "rules.replication.sync_standbys": {"noticed": "rules.replication.sync_standbys:update_memory"},
+    "rules.startup.bootstrap": {"awaited": "rules.startup.bootstrap:wait_for_creator"},
+    "rules.startup.divergence": {"armed": "rules.startup.divergence:request_check"},
     # ------------------------------------------------------------------------------------ simulate
     # ------------------------------------------------------------------------------------ system and watchdog
     "system.log": {"FILE": "system.log_file:FILE"},

@@ -168,7 +168,7 @@ class RequestQueue:
         snapshot = self._parts.server.observe()
         if self._state.memory.rewind is Rewind.FOREIGN and not snapshot.postmaster_alive:
             return pending.answer(503, f"restart failed: {divergence.WAITS}")
-        if manual.restart_matches(request.filters, snapshot):
+        if manual.unmet_restart_condition(request.filters, snapshot):
             return pending.answer(503, "restart conditions are not satisfied")
         result, standby_reason = [StartResult.FAILED], [""]
         procedure = RestartServer(request.timeout)

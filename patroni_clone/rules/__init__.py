@@ -1,1 +1,1 @@
-"""The decisions. Pure functions of frozen values: no I/O, no clock, no thread, no logging."""
+"""The daemon's decisions. They are pure functions of frozen values, and use no I/O, clock, thread or log."""

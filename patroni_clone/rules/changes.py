@@ -1,7 +1,7 @@
-"""Changes of the dynamic configuration that would leave a running cluster without its primary, or without its data.
+"""Detect changes of the dynamic configuration that would cost a running cluster its primary or its data.
 
-In a pause somebody may have replaced the data of the primary, as by pg_upgrade. After the pause its daemon would stop
-it, and a member with the former data would lead: whatever was written since would be missing.
+While the cluster is paused, an operator may have replaced the primary's data, for example with pg_upgrade. After the
+pause its daemon would stop it and a member with the old data would be promoted, which would lose all later writes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from ..domain.values import join_host_port, parse_int
 
 
 def own_source(cluster: Cluster, before: Mapping[str, object], after: Mapping[str, object]) -> str:
-    """Why the cluster cannot be the standby of the server that a change names; '' if it can, or was before."""
+    """Return an error message if the change makes the cluster a standby of one of its own members, or else ''."""
     section = Dynamic(after).standby_cluster
     if section is None or section == Dynamic(before).standby_cluster:
         return ""
@@ -30,9 +30,10 @@ def own_source(cluster: Cluster, before: Mapping[str, object], after: Mapping[st
 
 
 def lost_standby(before: Mapping[str, object], replacement: Mapping[str, object]) -> str:
-    """Why a whole new configuration may not end a standby cluster; '' if it does not, or says so with a null.
+    """Return an error message if a replacement configuration omits `standby_cluster`, or else ''.
 
-    An old file lacks the section, and a second primary would begin to take writes."""
+    An old file may lack the section, and a second primary would begin to accept writes. An explicit null is accepted.
+    """
     if Dynamic(before).standby_cluster is None or Dynamic(replacement).standby_cluster is not None:
         return ""
     if "standby_cluster" in replacement and replacement["standby_cluster"] is None:
@@ -45,32 +46,32 @@ def lost_standby(before: Mapping[str, object], replacement: Mapping[str, object]
 
 
 def lost_pause(before: Mapping[str, object], replacement: Mapping[str, object]) -> str:
-    """A remark if a whole new configuration ends a pause without a word of it; else ''."""
+    """Return a notice if a replacement configuration ends a pause by omitting `pause`, or else ''."""
     if "pause" in replacement or not ends_pause(before, replacement):
         return ""
     return "pause: the new configuration lacks it, so maintenance mode ends, and automatic failover is enabled"
 
 
 def ends_pause(before: Mapping[str, object], after: Mapping[str, object]) -> bool:
-    """Whether a change of the dynamic configuration ends a pause."""
+    """Return True if a change of the dynamic configuration ends a pause."""
     return Dynamic(before).pause and not Dynamic(after).pause
 
 
 def suspects(cluster: Cluster) -> list[Member]:
-    """Members to ask for the system identifier of their data: primaries without the lock."""
+    """Return the primaries without the leader lock. They must be asked for their system identifiers."""
     if not cluster.initialized:
         return []
     return [m for m in cluster.members if m.name != cluster.leader_name and primary_role(m.role or "")]
 
 
 def guarded(cluster: Cluster, after: Mapping[str, object]) -> Member | None:
-    """The leader that a change of the configuration leaves to be a primary, and that may need a watchdog for it."""
+    """Return the leader if it remains a primary after the change, and may therefore need a watchdog."""
     leads = cluster.leader_member is not None and primary_role(cluster.leader_member.role or "")
     return cluster.leader_member if leads and Dynamic(after).standby_cluster is None else None
 
 
 def without_watchdog(name: str) -> str:
-    """Why the pause must not end while this leader requires a watchdog that it cannot use."""
+    """Return the error message for ending a pause while the leader cannot use its required watchdog."""
     return (
         f"{name} leads, and its configuration requires a watchdog that cannot be used. After the pause its PostgreSQL "
         "would be stopped. Let the daemon write to the device, or set watchdog.mode to automatic in the file of that "
@@ -79,7 +80,8 @@ def without_watchdog(name: str) -> str:
 
 
 def refusal(scope: str, cluster: Cluster, identifiers: Mapping[str, str]) -> str:
-    """Why the pause must not end yet, and what to do; '' if it may. `identifiers`: what the suspects have said."""
+    """Return why the pause must not end yet and what to do, or else ''. `identifiers` has the answers of the
+    `suspects`."""
     for name, found in identifiers.items():
         if found and found != cluster.initialize:
             return (

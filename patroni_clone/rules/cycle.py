@@ -1,7 +1,7 @@
-"""One cycle of the loop as an ordered table: the first row that decides ends the search.
+"""One cycle of the HA loop, as an ordered table.
 
-Read `ROWS` from top to bottom: that is the whole program of the daemon. Each row is a function of the observation that
-gives a `Decision` or None ("not my case").
+`ROWS`, at the end of this module, is the daemon's whole program. Each row is a function of the observation that returns
+a `Decision`, or None if it does not apply. The first row that returns a decision ends the search.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ from .steps import (
     remember,
 )
 
-_REPLY_SECONDS = 2.0  # a standby that receives WAL reports each flush to its walsender
+_REPLY_SECONDS = 2.0  # A standby that receives WAL reports each flush to its walsender.
 
 
 @asks
 def decide(obs: Observation) -> Decision:
-    """The decision for what is known now."""
+    """Return the decision of the first row that applies."""
     obs = upgrade.remembered(obs)
     for row in ROWS:
         decision = row(obs)
@@ -61,7 +61,7 @@ def decide(obs: Observation) -> Decision:
 
 
 def prepare(obs: Observation) -> tuple[Step, ...]:
-    """What every cycle that could read the store does first; see `upkeep`."""
+    """Return the steps that precede the decision in every cycle that could read the DCS; see `upkeep`."""
     return tuple(step for task in upkeep.TASKS for step in task(obs))
 
 
@@ -69,36 +69,36 @@ def prepare(obs: Observation) -> tuple[Step, ...]:
 
 
 def _store_unavailable(obs: Observation) -> Decision | None:
-    """The store does not answer: a primary may not go on without knowing who leads."""
+    """Demote a primary that cannot reach the DCS, unless its lease or failsafe mode lets it continue."""
     if obs.dcs_error is None:
         return None
     if obs.memory.bootstrapping and obs.action is None and obs.now > obs.cluster_at + obs.dynamic.timing.ttl:
-        # the key of this member has expired, so others may create the cluster now
+        # This member's `/initialize` has expired, so another member may create the cluster now.
         return done("DCS is not accessible", StopNow())
     if obs.pause or obs.memory.bootstrapping:
         return done("DCS is not accessible")
     if not obs.primary_starts and not (obs.server.postmaster_alive and obs.server.primary):
         return done("DCS is not accessible", *((WatchdogOff(),) if upkeep.needless_watchdog(obs) else ()))
-    restarts = obs.action is not None and obs.action.kind in (RestartServer, StartPrimary)  # it may take long
+    restarts = obs.action is not None and obs.action.kind in (RestartServer, StartPrimary)  # A restart may take long.
     allowed = failsafe.keep_leading(obs) if restarts or not obs.primary_starts else ()
     if isinstance(allowed, Decision):
         return allowed
     if obs.now < obs.stop_at and not _commits_alone(obs):
         return done("DCS is not accessible, asking again while the leader lock is valid", reasons=allowed)
     if obs.primary_starts:
-        # between its stop and its start there is no server to demote yet, and soon there is one
+        # Between the stop and the start there is no server to demote, but soon there will be one.
         return done(
             "demoted self because DCS is not accessible and I was a leader",
             CancelAction(),
             AbortStart(),
-            divergence.armed(obs),
+            divergence.request_check(obs),
             Demote(offline=True),
         )
     text = "demoting self because DCS is not accessible and I was a leader"
     return done(
         "demoted self because DCS is not accessible and I was a leader",
         Log(text, "warning"),
-        divergence.armed(obs),
+        divergence.request_check(obs),
         Demote(offline=True),
         reasons=allowed,
     )
@@ -121,7 +121,7 @@ def _action_in_progress(obs: Observation) -> Decision | None:
 
 
 def _unable(obs: Observation) -> Decision | None:
-    """This member leads, and its server cannot serve."""
+    """Step down if this member holds the leader lock and its server cannot serve."""
     return step_down.decide(obs)
 
 
@@ -138,29 +138,31 @@ def _recovery_attempt_ended(obs: Observation) -> Decision | None:
 
 
 def _no_data(obs: Observation) -> Decision | None:
-    """There is no data directory, or this account may not read it. A server that runs goes on then, as it needs no path
-    to its files before the next checkpoint: somebody may have changed an owner or a mode on all machines at once."""
+    """Handle a data directory that is missing, or that this OS user cannot read.
+
+    A running server is left alone if the directory is only unreadable. It does not need the path before its next
+    checkpoint, and an operator may have changed the owner or the mode on all machines at once."""
     found = obs.server.data_dir
     serves = found is DataDir.UNREADABLE and obs.server.postmaster_alive
     return None if found is DataDir.PRESENT or serves else bootstrap.missing_data(obs)
 
 
-def _identity(obs: Observation) -> Decision | None:
-    """The data directory must belong to this cluster."""
+def _system_identifier(obs: Observation) -> Decision | None:
+    """Check that the data directory belongs to this cluster."""
     mine, theirs = obs.server.system_identifier, obs.cluster.initialize
     key = obs.cluster.upgrade
     if key is not None and key.committed and key.outdated(theirs or ""):
-        theirs = key.identifier  # the leader changes `/initialize` a moment after it
+        theirs = key.identifier  # The leader updates `/initialize` a moment after `/upgrade`.
     if obs.cluster.initialized and theirs == mine:
         return None
     if not valid_system_identifier(mine):
         if obs.server.primary:
-            return None  # whatever could not be read: it takes writes, so it renews the lock or is stopped
+            return None  # The server accepts writes, so a later row must renew the lock or stop it.
         text = "data dir for the cluster is not empty, but system ID is invalid; consider doing reinitialize"
         # The member key may share its lease with the lock, so a lock that is merely not renewed does not expire.
         return done(text, *((WatchdogOff(), SetRole(Role.DEMOTED), ReleaseLock(voluntary=True)) if obs.owner else ()))
     if obs.cluster.initialized:
-        return _foreign(obs, mine, str(theirs))
+        return _foreign_data(obs, mine, str(theirs))
     if not obs.cluster.unlocked or obs.pause or obs.memory.identified:
         return None
     return _restore_initialize(obs)
@@ -168,7 +170,7 @@ def _identity(obs: Observation) -> Decision | None:
 
 def _restore_initialize(obs: Observation) -> Decision:
     """Write `/initialize` for a data directory that exists although the DCS does not know the cluster."""
-    # what `/sync` says was written after the store had lost its keys: if it lists this member, nobody else may lead
+    # `/sync` was written after the DCS lost its keys. If it lists this member, no other may be promoted.
     known = bootstrap.founded_here(obs) or obs.cluster.sync.lists(obs.name, with_leader=True)
     if obs.server.running and obs.server.in_recovery and not known:
         return done(
@@ -177,14 +179,15 @@ def _restore_initialize(obs: Observation) -> Decision:
             Log("Please first start Patroni on the node running as primary", "error"),
             Fatal("No initialize key in DCS and PostgreSQL is running as replica, aborting start", leave_server=True),
         )
-    # the identifier is in the store before this member leads: if a slow store took it only later, and the leader were
-    # gone by then, no standby could take over after a restart of its daemon
+    # The identifier must be in the DCS before this member becomes the leader. If a slow DCS stored it later and the
+    # leader had failed by then, no standby could be promoted after a restart of its daemon.
     empty = (obs.cluster.initialize_revision or None) if obs.cluster.initialize == "" else None
     write = WriteInitialize(create=True, empty=empty)
-    return bootstrap.awaited(obs) or ask(remember(identified=True), write, ReloadView())
+    return bootstrap.wait_for_creator(obs) or ask(remember(identified=True), write, ReloadView())
 
 
-def _foreign(obs: Observation, mine: str, theirs: str) -> Decision:
+def _foreign_data(obs: Observation, mine: str, theirs: str) -> Decision:
+    """Exit because the data directory belongs to another cluster. While paused, only release the lock."""
     text = f"system ID mismatch, node {obs.name} belongs to a different cluster: {theirs} != {mine}"
     if not obs.pause:
         return done(text, Fatal(text))
@@ -199,12 +202,12 @@ def _foreign(obs: Observation, mine: str, theirs: str) -> Decision:
 
 
 def _server_down(obs: Observation) -> Decision | None:
-    """No postmaster."""
+    """Handle a server that has no postmaster."""
     if obs.server.postmaster_alive:
         return None
     if not obs.pause or (obs.memory.handing_over and (obs.owner or obs.cluster.unlocked)):
         return recovery.recover(obs)
-    returned = sync.never_led(obs)  # nobody starts it in pause, so another member has to lead
+    returned = sync.never_led(obs)  # The server is not started while paused, so another member must be promoted.
     if returned:
         return ask(*returned)
     steps: list[Step] = []
@@ -212,7 +215,7 @@ def _server_down(obs: Observation) -> Decision | None:
         steps.append(SetState(PgState.STOPPED))
     if obs.owner:
         return done("removed leader lock because postgres is not running", *steps, ReleaseLock())
-    # the server was stopped by hand: only a completed rewind is followed by a start
+    # An operator has stopped the server, so it is started only after a completed rewind.
     decision = recovery.recover(obs) if obs.memory.rewind is Rewind.SUCCESS else None
     if decision is None and divergence.pending(obs):
         decision = divergence.resolve(obs)
@@ -222,7 +225,7 @@ def _server_down(obs: Observation) -> Decision | None:
 
 
 def _unlocked(obs: Observation) -> Decision | None:
-    """Nobody holds the lock: race for it, or wait for the winner."""
+    """Race for the free leader lock, or wait for the winner."""
     if not obs.cluster.unlocked and obs.answers.acquired is None:
         return None
     if obs.answers.acquired is not None:
@@ -234,7 +237,7 @@ def _unlocked(obs: Observation) -> Decision | None:
     if verdict.ok:
         return Decision((Acquire(verdict.unproven),), reasons=verdict.reasons)
     if verdict.clear_failover and obs.cluster.failover and not obs.answers.request_stays:
-        # in pause, which may begin any moment, the others take over only while they know of the switchover
+        # A pause may begin at any moment, and the others are then promoted only if they know of the switchover.
         stopped = obs.cluster.failover.leader if switchover_under_way(obs) else None
         clear = ClearFailover(obs.cluster.failover.revision, keep_leader=stopped)
         return Decision((clear, ReloadView()) if stopped else (clear,), reasons=verdict.reasons)
@@ -253,13 +256,16 @@ def _unlocked(obs: Observation) -> Decision | None:
 
 
 def _after_race(obs: Observation, won: bool) -> Decision:
+    """Read the DCS again after the attempt to take the lock, and then promote this server or follow the winner."""
     if not obs.answers.reloaded:
         steps: list[Step] = []
         request, now = obs.cluster.failover, requested(obs.cluster)
-        stays = now is None and request is not None and request.leader == obs.name  # scheduled, and still possible
+        # It is scheduled and still possible.
+        stays = now is None and request is not None and request.leader == obs.name
         if won and request and not stays:
-            named = request.candidate if obs.server.primary else obs.name  # in pause only a named member is promoted
-            stop = obs.cluster.status.clean_stop  # also a failover has had the leader stop, if that handed over
+            # While paused, only a named member is promoted.
+            named = request.candidate if obs.server.primary else obs.name
+            stop = obs.cluster.status.clean_stop  # The leader also stops cleanly for a failover, if it can hand over.
             source = request.leader or (stop.members[0] if stop is not None and len(stop.members) > 1 else None)
             keep = named if now and obs.pause and source and not remote.configured(obs) else None
             leader = source if keep and not obs.server.primary else None
@@ -279,18 +285,19 @@ def _after_race(obs: Observation, won: bool) -> Decision:
 
 
 def backoff_left(obs: Observation) -> float | None:
-    """Seconds until a leader whose key vanished has had its time to come back; None: there is no waiting for it."""
+    """Return the remaining seconds of `primary_race_backoff`, or None if it does not apply."""
     limit, since, request = obs.dynamic.primary_race_backoff, obs.memory.unlocked_since, requested(obs.cluster)
     if limit <= 0 or since is None or not obs.cluster.unlocked:
         return None
     if obs.pause or remote.configured(obs) or (request and request.candidate) or clean_stop.last(obs) is not None:
-        return None  # somebody is named, or the leader has stopped in order and will not come back at once
+        return None  # A candidate is named, or the leader has stopped cleanly and will not return at once.
     return since + limit - obs.now
 
 
 def _backoff(obs: Observation) -> Decision | None:
-    """Give a leader whose key vanished a little time, while its WAL still arrives. The leader itself takes the lock at
-    once: without it, it would have to stop."""
+    """Delay the race while WAL still arrives from a primary whose lock has vanished.
+
+    That primary takes the lock again at once, because it would otherwise have to stop."""
     if obs.server.primary:
         return None
     left, limit, before = backoff_left(obs), obs.dynamic.primary_race_backoff, obs.memory.previous_position
@@ -304,8 +311,8 @@ def _backoff(obs: Observation) -> Decision | None:
     return None
 
 
-def _reopened(obs: Observation) -> Decision | None:
-    """The session of this daemon alone would keep a server that is closing from its end."""
+def _restart_after_smart_shutdown(obs: Observation) -> Decision | None:
+    """Restart a server in smart shutdown, because the daemon's own session would keep it from ever finishing."""
     if not obs.server.closing or obs.pause:
         return None
     text = "PostgreSQL refuses new sessions, as somebody has told it to stop when the present ones end: it is restarted"
@@ -313,14 +320,15 @@ def _reopened(obs: Observation) -> Decision | None:
 
 
 def _leader_known(obs: Observation) -> Decision | None:
+    """Act as the leader or as a standby. If there is nothing else to do, carry out a pending restart."""
     decision = leading.known_leader(obs)
     if not decision.idle:
         return decision
-    restart = _reopened(obs) or manual.scheduled_restart(obs)
+    restart = _restart_after_smart_shutdown(obs) or manual.scheduled_restart(obs)
     if restart is not None:
         return restart
     if obs.server.running and obs.server.in_recovery is None:
-        # it may just be busy, so the lock is kept; but this is not the message of a member that is well
+        # The server may just be busy, so the lock is kept. But the message must not suggest that all is well.
         return replace(decision, message="Error communicating with PostgreSQL. Will try again later", idle=False)
     return decision
 
@@ -335,7 +343,7 @@ ROWS = (
     _bootstrapping,
     _recovery_attempt_ended,
     _no_data,
-    _identity,
+    _system_identifier,
     _server_down,
     _unlocked,
     _leader_known,

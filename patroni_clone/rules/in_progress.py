@@ -1,4 +1,4 @@
-"""A long action is in progress, or the server is still starting: keep the lock fresh, watch the limits."""
+"""Renew the leader lock and enforce timeouts while a long action runs or the server is starting."""
 
 from __future__ import annotations
 
@@ -71,8 +71,7 @@ def _cancel(obs: Observation, message: str) -> Decision | None:
 
 
 def _overruled(obs: Observation, running: RunningAction) -> Decision | None:
-    """This leader replays its WAL after a crash, and a person requests a failover: who accepts what that may lose need
-    not wait for the end of the replay."""
+    """Abort this leader's crash recovery if the operator requests a failover, and thereby accepts a loss."""
     request = requested(obs.cluster)
     starts = obs.server.starting and running.kind in (StartPrimary, StartStandby)
     if obs.pause or request is None or request.leader or not (starts or running.is_crash_recovery):
@@ -94,7 +93,7 @@ def _crash_recovery_overdue(obs: Observation, running: RunningAction) -> Decisio
 
 
 def starting(obs: Observation) -> Decision | None:
-    """The server does not accept connections yet. None: go on with the other rules."""
+    """Decide while the server does not accept connections yet. Return None to continue with the other rules."""
     if obs.pause or not obs.owner:
         return None
     if obs.answers.renewed is None:

@@ -1,4 +1,4 @@
-"""What the holder of the lock does: renew, obey requests, be a primary."""
+"""The duties of the member that holds the leader lock: renew it, carry out requests, and run a primary."""
 
 from __future__ import annotations
 
@@ -41,16 +41,16 @@ NO_ROOM = "not promoted: the disk has no room for a primary"
 
 
 def renewal(obs: Observation) -> Renew:
-    """The renewal of the lock, with the status to publish after it."""
+    """Return the step that renews the leader lock and publishes the status."""
     return Renew(status.publishable(obs), failsafe.topology(obs))
 
 
 def known_leader(obs: Observation) -> Decision:
-    """Somebody holds the lock, and the server runs."""
-    return _owner(obs) if obs.owner else _other(obs)
+    """Decide for a running server while some member holds the leader lock."""
+    return _act_as_leader(obs) if obs.owner else _follow_leader(obs)
 
 
-def _other(obs: Observation) -> Decision:
+def _follow_leader(obs: Observation) -> Decision:
     leader = obs.cluster.leader_name
     if remote.configured(obs):
         return follow(
@@ -74,7 +74,7 @@ def _paused_standby_with_lock(obs: Observation) -> Decision:
     named = request is not None and request.candidate == obs.name
     begun = obs.server.role is Role.PROMOTED or postponed or obs.memory.pre_promote_failed
     if begun or named or obs.memory.handing_over:
-        return _enforce_named(obs)
+        return _promote_while_paused(obs)
     if obs.server.role is Role.STANDBY_LEADER:  # The operator has promoted this cluster.
         if obs.answers.renewed is None:
             return ask(renewal(obs))
@@ -82,7 +82,7 @@ def _paused_standby_with_lock(obs: Observation) -> Decision:
     return done("removed leader lock because postgres is not running as primary", ReleaseLock())
 
 
-def _owner(obs: Observation) -> Decision:
+def _act_as_leader(obs: Observation) -> Decision:
     if obs.pause and not obs.server.primary and not remote.configured(obs):
         return _paused_standby_with_lock(obs)
     if obs.answers.renewed is None:
@@ -91,7 +91,7 @@ def _owner(obs: Observation) -> Decision:
         return lost(obs)
     unguarded = obs.server.primary and not obs.watchdog_running and obs.answers.watchdog is None
     if unguarded and not obs.pause and not remote.configured(obs):
-        return ask(ActivateWatchdog())  # before a request, which may need a slow store for long
+        return ask(ActivateWatchdog())  # This comes before a request, which may wait long for a slow DCS.
     decision = manual.process(obs)
     if decision is not None:
         return decision
@@ -105,8 +105,8 @@ def _owner(obs: Observation) -> Decision:
     )
 
 
-def _enforce_named(obs: Observation) -> Decision:
-    """In pause the named candidate that won the lock is promoted; the lock is renewed until it is."""
+def _promote_while_paused(obs: Observation) -> Decision:
+    """Promote the requested candidate although the cluster is paused, and renew its lock until that is done."""
     if obs.answers.renewed is None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
@@ -115,7 +115,7 @@ def _enforce_named(obs: Observation) -> Decision:
 
 
 def lost(obs: Observation) -> Decision:
-    """The store said that the lock is not mine."""
+    """Decide after the DCS has refused the renewal because this member does not hold the lock."""
     log = Log("failed to update leader lock", "error")
     if not obs.server.primary:
         return done("not promoting because failed to update leader lock in DCS", log)
@@ -133,11 +133,11 @@ def enforce_primary(obs: Observation, message: str, promote_message: str, *, idl
         return obstacle
     if server.primary:
         kept = sync.keep(obs)
-        return kept if isinstance(kept, Decision) else done(message, *kept, *_as_primary(obs), idle=idle)
+        return kept if isinstance(kept, Decision) else done(message, *kept, *_primary_upkeep(obs), idle=idle)
     if server.role is Role.PROMOTED:
         return done(message, idle=idle)  # Recovery is ending.
     if server.role is Role.PRIMARY:  # The server is shutting down, or an operator has made it a standby by hand.
-        return _postponed(obs, done(message, idle=idle))
+        return _postpone(obs, done(message, idle=idle))
     return _promote(obs, promote_message)
 
 
@@ -160,7 +160,7 @@ def _pre_promote_failed(obs: Observation) -> Decision | None:
     return done(
         "Promotion cancelled because the pre-promote script failed",
         remember(pre_promote_failed=False, pre_promote_released_at=obs.now),
-        *_free_others(obs),
+        *_withdraw_as_candidate(obs),
         *((Demote(release=True),) if promoted else (*sync.give_back(obs), ReleaseLock(voluntary=True))),
     )
 
@@ -178,22 +178,23 @@ def _missed_promotion(obs: Observation) -> Decision | None:
 def _promote(obs: Observation, promote_message: str) -> Decision:
     """Prepare the promotion of this standby, and begin it once every precondition holds."""
     if assessment.first_look(obs):
-        return _postponed(obs, done("Postponing promotion because the disk was not looked at yet"))
+        return _postpone(obs, done("Postponing promotion because the disk was not looked at yet"))
     if not assessment.promotable(obs.vitals):
-        return _postponed(obs, done(NO_ROOM))  # the next cycle knows this server as unable, if it may act on that
+        # The next cycle finds this server unable to serve, if the mode allows acting on that.
+        return _postpone(obs, done(NO_ROOM))
     if obs.answers.request_stays:
-        # a failover may cost commits: it would be carried out again when this leader is gone
-        return _postponed(obs, done("Postponing promotion because the request for it could not be removed from DCS"))
+        # The failover would be repeated when this leader fails, and it may lose commits.
+        return _postpone(obs, done("Postponing promotion because the request for it could not be removed from DCS"))
     if obs.memory.lock_found:
-        return _examined(obs)
-    prepared = quorum_barrier.awaited(obs) or sync.before_promotion(obs)
+        return _verify_found_lock(obs)
+    prepared = quorum_barrier.wait_for_promises(obs) or sync.before_promotion(obs)
     if prepared is not None:
-        return _postponed(obs, prepared)
+        return _postpone(obs, prepared)
     if obs.answers.announced is None:
         return ask(AnnouncePromotion(history.next_timeline(obs)))
     if not obs.answers.announced:
         text = "Postponing promotion because the new timeline could not be announced in DCS"
-        return _postponed(obs, done(text))
+        return _postpone(obs, done(text))
     return done(
         promote_message,
         remember(checkpoint=Checkpoint.UNKNOWN, postponed_since=None),
@@ -201,11 +202,14 @@ def _promote(obs: Observation, promote_message: str) -> Decision:
     )
 
 
-def _examined(obs: Observation) -> Decision:
-    """The lock was found, not won. Mostly a leader has restarted, and nobody has more WAL. But a store that was
-    restored from a backup names the leader of that time, which may lag or have been away since: promoted, it would lose
-    commits. A server that was restarted shows how much WAL it has only when it has replayed that. It gets ttl seconds,
-    and is promoted then, as it mostly is the one that has most."""
+def _verify_found_lock(obs: Observation) -> Decision:
+    """Compare WAL with the other members before a promotion if the daemon found the lock instead of winning it.
+
+    Usually the leader has restarted, and no member has more WAL. But a DCS that was restored from a backup names the
+    leader of that time, which may lag or have been down since. Promoting it would lose commits.
+
+    A restarted server shows how much WAL it has only after replaying it. It gets `ttl` seconds for that and is then
+    promoted, because it usually has the most."""
     ahead = positions.check_lock_holder(obs)
     since = obs.now if obs.memory.postponed_since is None else obs.memory.postponed_since
     replays = ahead is not None and ahead.test == "position" and obs.server.replaying
@@ -217,8 +221,9 @@ def _examined(obs: Observation) -> Decision:
     return done(text, *sync.give_back(obs), sync.released(obs), reasons=(ahead,))
 
 
-def _postponed(obs: Observation, decision: Decision) -> Decision:
-    """Postpone the promotion, for ttl seconds at most. Then release the lock, so that another member can lead."""
+def _postpone(obs: Observation, decision: Decision) -> Decision:
+    """Postpone the promotion for at most `ttl` seconds. Then release the lock, so that another member can be
+    promoted."""
     since, ttl = obs.memory.postponed_since, obs.dynamic.timing.ttl
     if decision.message is None:
         return decision
@@ -230,34 +235,36 @@ def _postponed(obs: Observation, decision: Decision) -> Decision:
     return done(
         decision.message,
         remember(postponed_since=None, stood_back_at=obs.now),
-        *_free_others(obs),
+        *_withdraw_as_candidate(obs),
         *sync.give_back(obs),
         ReleaseLock(voluntary=True),
         reasons=(*decision.reasons, Reason("promotion", text, value=round(obs.now - since), limit=ttl, warning=True)),
     )
 
 
-def _free_others(obs: Observation) -> tuple[Step, ...]:
-    """In pause the request stays until its candidate is a primary. If that cannot be promoted, the others, who wait for
-    it, are to complete the switchover, for which the leader has stopped."""
+def _withdraw_as_candidate(obs: Observation) -> tuple[Step, ...]:
+    """Remove this member as the candidate of a switchover that it cannot complete while the cluster is paused.
+
+    The request stays until its candidate is a primary, and the other members wait for that. The leader has already
+    stopped, so one of them must complete the switchover."""
     request = requested(obs.cluster)
     if not obs.pause or request is None or not request.leader or request.candidate != obs.name:
         return ()
     return (ClearFailover(request.revision, keep_leader=request.leader),)
 
 
-def _as_primary(obs: Observation) -> list[Step]:
-    """What a primary keeps in order: its role, the history key, the checkpoint that rewinding standbys wait for."""
+def _primary_upkeep(obs: Observation) -> list[Step]:
+    """Return a primary's routine steps for its role, `/history`, and the checkpoint that pg_rewind needs."""
     steps: list[Step] = []
     server = obs.server
     if server.role is not Role.PRIMARY:
         steps.append(SetRole(Role.PRIMARY))
     if obs.memory.crash_recovery_done:
-        steps.append(remember(crash_recovery_done=False))  # of an outage that is over, whoever has started the server
+        steps.append(remember(crash_recovery_done=False))  # The outage is over, however the server was started.
     if obs.memory.lock_found:
         steps.append(remember(lock_found=False))
     if obs.memory.postponed_since is not None:
-        steps.append(remember(postponed_since=None))  # somebody has promoted it by hand meanwhile
+        steps.append(remember(postponed_since=None))  # An operator has promoted the server by hand.
     if obs.memory.promoting_timeline and server.in_recovery is False:
         steps.append(remember(promoting_timeline=0))
     if history.outdated(obs):
@@ -272,7 +279,7 @@ def _as_primary(obs: Observation) -> list[Step]:
 
 @asks
 def start_timed_out(obs: Observation, timeout: float) -> Decision:
-    """The server I lead with has not come up within its limit."""
+    """Fail over, if possible, because the leader's server has not started within `timeout`."""
     possible = check_candidates(obs)
     if possible.ok:
         return done("stopped PostgreSQL because of startup timeout", Demote(release=True), reasons=possible.reasons)

@@ -1,7 +1,8 @@
-"""What the rules answer: a `Decision` of steps, each with what it does and which answer it brings. All frozen.
+"""The output of the rules: a `Decision` and its steps. All of these values are frozen.
 
-The loop makes an `Observation`, asks `cycle.decide`, carries out the `steps` of the `Decision` in order, and asks again
-with the answers filled in until a decision has a `message`: that ends the cycle.
+The loop builds an `Observation`, calls `cycle.decide`, and carries out the steps of the decision in order. It stores
+their results in `Observation.answers` and calls the rules again, until a decision has a `message`, which ends the
+cycle. "Sets `x`" below means that the step stores its result in `Answers.x`.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ from ..domain.upgrading import Upgrade
 
 
 class Reason(Struct, frozen=True):
-    """One test that led to a decision: which, about whom, the value, the limit, how many seconds old the value was
-    where that matters. `text` is the sentence for the log."""
+    """One test that contributed to a decision.
+
+    `test` names the test, `text` is the sentence for the log, and `about` is the member concerned. `value` was compared
+    with `limit`. Where it matters, `age` is the age of the value in seconds."""
 
     test: str
     text: str
@@ -35,47 +38,50 @@ class Reason(Struct, frozen=True):
 
 
 class Step(Struct, frozen=True):
-    """One thing for the loop to do."""
+    """One operation for the loop to carry out."""
 
 
 class Renew(Step, frozen=True):
-    """Renew the lock, publish `status` and `failsafe`; answers `renewed`."""
+    """Renew the leader lock, and publish `status` and `failsafe`. Sets `renewed`."""
 
     status: Status | None
     failsafe: Mapping[str, str] | None = None
 
 
 class Acquire(Step, frozen=True):
-    """Create the lock; answers `acquired`. `unproven`: the person who requested it accepts the loss of acknowledged
-    commits that this member may lack."""
+    """Create the leader lock. Sets `acquired`.
+
+    `unproven` means that the operator accepts the loss of acknowledged commits that this member may lack."""
 
     unproven: bool = False
 
 
 class AskUnlistedPeers(Step, frozen=True):
-    """Send GET /patroni to known members that the DCS does not list; answers `unlisted`."""
+    """Send GET /patroni to known members that the DCS does not list. Sets `unlisted`."""
 
     members: tuple[Member, ...]
 
 
 class DeclineLock(Step, frozen=True):
-    """Leave the free lock alone, because the unlisted member `primary` is the primary; answers `acquired`."""
+    """Leave the free lock alone, because the unlisted member `primary` is the primary. Sets `acquired`."""
 
     primary: str
 
 
 class ReloadView(Step, frozen=True):
-    """Read the store again; answers `reloaded`."""
+    """Read the DCS again. Sets `reloaded`."""
 
 
 class AskPeers(Step, frozen=True):
-    """GET /patroni of these members; adds to `peers`."""
+    """Send GET /patroni to these members. Adds to `peers`."""
 
     members: tuple[Member, ...]
 
 
 class AskConsent(Step, frozen=True):
-    """POST /failsafe to these members, `seconds` for each of two tries; answers `consent`. `others` need not agree."""
+    """Send POST /failsafe to these members, allowing `seconds` for each of two tries. Sets `consent`.
+
+    The members in `others` are asked too, but need not agree."""
 
     members: tuple[Member, ...]
     slots: Mapping[str, int]
@@ -84,15 +90,16 @@ class AskConsent(Step, frozen=True):
 
 
 class RequestVotes(Step, frozen=True):
-    """POST /vote to these members, of which `needed` must answer; answers `votes`."""
+    """Send POST /vote to these members, and wait for `needed` answers. Sets `votes`."""
 
     members: tuple[Member, ...]
     needed: int
 
 
 class Detach(Step, frozen=True):
-    """Vote for `candidate`: stream only from `upstream`, and remember the final position; answers `detached`.
-    `may_stop` permits stopping the server if a reload cannot end the former connection."""
+    """Vote for `candidate`: stream only from `upstream`, and remember the final position. Sets `detached`.
+
+    `may_stop` permits stopping the server if a reload cannot close the former connection."""
 
     candidate: str
     upstream: Upstream | None
@@ -100,51 +107,52 @@ class Detach(Step, frozen=True):
 
 
 class LeadByConsent(Step, frozen=True):
-    """All members have agreed to a request that began at `since`: that is as good as a renewal."""
+    """Extend the lease as a renewal would, because all members have agreed to a request sent at `since`."""
 
     since: float
 
 
 class CheckDivergence(Step, frozen=True):
-    """Ask both servers where their timelines end; answers `divergence`."""
+    """Ask this server and `source` where their timelines end. Sets `divergence`."""
 
     source: Upstream
 
 
 class CheckRecovery(Step, frozen=True):
-    """What following `upstream` in `role` would take; answers `recovery_change`."""
+    """Find out whether following `upstream` in `role` needs a reload or a restart. Sets `recovery_change`."""
 
     upstream: Upstream | None
     role: Role = Role.REPLICA
 
 
 class FindTimeline(Step, frozen=True):
-    """Look for the local history file of `timeline`, which a standby receives when its upstream has left the one
-    before; answers `timeline_ended`."""
+    """Look for the local history file of `timeline`. Sets `timeline_ended`.
+
+    A standby receives that file when its upstream server has left the preceding timeline."""
 
     timeline: int
 
 
 class ReadHistory(Step, frozen=True):
-    """Where the timelines before the server's own have ended, by its own files; answers `history`."""
+    """Read from the server's history files where its earlier timelines ended. Sets `history`."""
 
 
 class ActivateWatchdog(Step, frozen=True):
-    """Answers `watchdog`."""
+    """Arm the watchdog. Sets `watchdog`."""
 
 
 class AnnouncePromotion(Step, frozen=True):
-    """Tell in `/status` which timeline is about to begin; answers `announced`."""
+    """Write the timeline that is about to begin to `/status`. Sets `announced`."""
 
     timeline: int
 
 
 class CancelAction(Step, frozen=True):
-    """Prevent the critical step of the long action; answers `cancelled`."""
+    """Cancel the long action unless it has passed its point of no return. Sets `cancelled`."""
 
 
 class Remember(Step, frozen=True):
-    """Change the memory: field names and values."""
+    """Assign these values to the fields of `Memory` that they name."""
 
     values: Mapping[str, object]
 
@@ -162,25 +170,25 @@ class SetState(Step, frozen=True):
 
 
 class ReleaseLock(Step, frozen=True):
-    """Delete the lock if it is mine. `voluntary`: the member key is written right after."""
+    """Delete the leader lock if this member holds it. If `voluntary`, write the member key right afterwards."""
 
     voluntary: bool = False
 
 
 class TouchMember(Step, frozen=True):
-    pass
+    """Write this member's key."""
 
 
 class WriteInitialize(Step, frozen=True):
-    """Write the system identifier; `create`: only if the key is absent."""
+    """Write the system identifier to `/initialize`. With `create`, write it only if the key is absent."""
 
     create: bool = False
     empty: int | None = None
-    """The revision of the empty key that gets the value."""
+    """The revision of an empty key that may be overwritten."""
 
 
 class WinInitialize(Step, frozen=True):
-    """Create an empty `/initialize`; answers `acquired`."""
+    """Create an empty `/initialize`. Sets `acquired`."""
 
 
 class WriteConfig(Step, frozen=True):
@@ -188,11 +196,13 @@ class WriteConfig(Step, frozen=True):
 
 
 class UpdateHistory(Step, frozen=True):
-    """Bring `/history` up to the local timeline."""
+    """Bring `/history` up to date with the local timeline."""
 
 
 class ClearFailover(Step, frozen=True):
-    """Write `{}`, or a request for now with what is kept. `revision`: only if the key still has it."""
+    """Replace `/failover` with `{}`, or with an immediate request that has the kept candidate and leader.
+
+    If `revision` is given, the key is written only if it still has that revision."""
 
     revision: int | None = None
     keep_candidate: str | None = None
@@ -201,7 +211,7 @@ class ClearFailover(Step, frozen=True):
 
 
 class WriteSync(Step, frozen=True):
-    """Compare-and-set `/sync`; when it was not written, answers `sync_done`."""
+    """Write `/sync` if it still has `revision`. Sets `sync_done` if the write fails."""
 
     leader: str
     voters: tuple[str, ...]
@@ -210,56 +220,59 @@ class WriteSync(Step, frozen=True):
 
 
 class DeleteSync(Step, frozen=True):
-    """Synchronous mode is off, as in a standby cluster: remove `/sync`, then the server's requirement; answers
-    `sync_done`."""
+    """Remove `/sync` and then synchronous_standby_names. Sets `sync_done`.
+
+    This is done when synchronous mode is off, as it is in a standby cluster."""
 
     revision: int | None
 
 
 class SetSyncNames(Step, frozen=True):
-    """Write synchronous_standby_names (None: remove it), reload, look at the server again; answers `sync_set`, and on
-    a primary `sync_done`: the new value needs a moment."""
+    """Write synchronous_standby_names, or remove it if `value` is None. Then reload and observe the server again.
+
+    Sets `sync_set`. On a primary it also sets `sync_done`, because the new value needs a moment to take effect."""
 
     value: str | None
 
 
 class PrepareWatchdog(Step, frozen=True):
-    """Do what takes time and arms nothing, before it may be needed; or it is not `wanted` any more."""
+    """Do the slow part of activating the watchdog without arming it, or undo that if it is no longer `wanted`."""
 
     wanted: bool
 
 
 class WatchdogOff(Step, frozen=True):
-    pass
+    """Disarm the watchdog."""
 
 
 class FinishBootstrap(Step, frozen=True):
-    """Take the free lock, then write `/initialize` and `/config`; answers `acquired`."""
+    """Take the free leader lock, and then write `/initialize` and `/config`. Sets `acquired`."""
 
 
 class AbandonBootstrap(Step, frozen=True):
-    """Stop the new server and move its data aside. The keys belong to another member, and stay."""
+    """Stop the new server and rename its data directory. The DCS keys stay, because another member owns them."""
 
 
 class FailBootstrap(Step, frozen=True):
-    """Remove `/initialize`, stop, move the data aside, end the daemon."""
+    """Remove `/initialize`, stop the server, rename its data directory, and exit the daemon."""
 
 
 class DropInitialize(Step, frozen=True):
-    """Remove the empty `/initialize` if it still is the one of this `revision`."""
+    """Remove the empty `/initialize` if it still has this `revision`."""
 
     revision: int
 
 
 class StopNow(Step, frozen=True):
-    """Stop the server immediately, on the loop (the data directory is gone); answers `stopped`."""
+    """Stop the server in immediate mode on the loop's thread, as when its data directory is gone. Sets `stopped`."""
 
 
 class Demote(Step, frozen=True):
-    """Stop the server on the loop, then start it as a standby.
+    """Stop the server on the loop's thread, and then start it as a standby. The default is an immediate stop.
 
-    `offline`: fast stop, read-only afterwards, lock untouched (the store is away). Else immediate stop; `release`: give
-    the lock up once no server is left. `examine`: its WAL is compared with the leader's before it is started.
+    * `release`: release the leader lock once no server process is left.
+    * `offline`: the DCS is unreachable. Use a fast stop, start read-only, and do not touch the lock.
+    * `examine`: compare the server's WAL with the leader's before the start.
     """
 
     release: bool = False
@@ -268,22 +281,22 @@ class Demote(Step, frozen=True):
 
 
 class AbortStart(Step, frozen=True):
-    """End a server that is being started."""
+    """Stop a server that is being started."""
 
 
 class FollowInPlace(Step, frozen=True):
-    """Point a running standby at `upstream` by a reload."""
+    """Point a running standby at `upstream` with a reload."""
 
     upstream: Upstream | None
     role: Role
 
 
 class ResumeReplay(Step, frozen=True):
-    pass
+    """Resume WAL replay on a standby where it is paused."""
 
 
 class StartCheckpoint(Step, frozen=True):
-    """CHECKPOINT on a thread of its own; wakes the loop when done."""
+    """Run CHECKPOINT on a separate thread, and wake the loop when it has finished."""
 
 
 class Begin(Step, frozen=True):
@@ -294,66 +307,67 @@ class Begin(Step, frozen=True):
 
 
 class RunScheduledRestart(Step, frozen=True):
-    """The scheduled restart is due. The loop ignores `wait`, which exists for compatibility."""
+    """Begin the scheduled restart. The loop ignores `wait`, which exists for compatibility."""
 
     wait: float = 0.0
 
 
 class DropScheduledRestart(Step, frozen=True):
-    pass
+    """Discard the scheduled restart."""
 
 
 class Log(Step, frozen=True):
-    """A line for the operator."""
+    """Write a line to the daemon's log."""
 
     text: str
     level: str = "info"
 
 
 class Note(Step, frozen=True):
-    """An entry of the journal apart from the cycle's own, and its reasons in the log."""
+    """Add an entry to the decision log besides the cycle's own, and log its reasons."""
 
     message: str
     reasons: tuple[Reason, ...]
 
 
 class GiveUpUpgrade(Step, frozen=True):
-    """Mark the upgrade in `/upgrade` as given up, unless the key has changed since it was read; answers
+    """Mark the upgrade in `/upgrade` as abandoned, unless the key has changed since it was read. Sets
     `upgrade_settled`."""
 
     why: str
 
 
 class BeginAnew(Step, frozen=True):
-    """Give the keys of the store the identifier and the timeline of the upgraded cluster; answers `upgrade_settled`."""
+    """Write the system identifier and the timeline of the upgraded cluster to the DCS. Sets `upgrade_settled`."""
 
 
 class ForgoWayBack(Step, frozen=True):
-    """No member keeps the data from before the upgrade any more; answers `upgrade_settled`."""
+    """Record that no member keeps the data from before the upgrade any more. Sets `upgrade_settled`."""
 
 
 class RestoreUpgrade(Step, frozen=True):
-    """Create `/upgrade`, which the store has lost; answers `upgrade_settled`."""
+    """Create `/upgrade` again after the DCS has lost it. Sets `upgrade_settled`."""
 
     upgrade: Upgrade
 
 
 class TidyUpgrade(Step, frozen=True):
-    """Begin, unless it is in progress, what can wait until clients are served again; answers `upgrade_settled`."""
+    """Begin the part of an upgrade that can wait until clients are served again, unless it is already running. Sets
+    `upgrade_settled`."""
 
 
 class Fence(Step, frozen=True):
-    """The long action in progress waits for a server that hangs: fence that beside it, and have the action end."""
+    """Kill the hung server that the current long action waits for, and make that action end."""
 
     procedure: GiveWay
 
 
 class ResumeServer(Step, frozen=True):
-    """SIGCONT to the processes of a server that somebody has stopped by a signal."""
+    """Send SIGCONT to the processes of a server that was stopped by a signal."""
 
 
 class Fatal(Step, frozen=True):
-    """End the daemon with exit code 1; `leave_server`: without touching PostgreSQL."""
+    """Exit the daemon with code 1. With `leave_server`, PostgreSQL is not touched."""
 
     text: str
     leave_server: bool = False
@@ -363,30 +377,33 @@ class Fatal(Step, frozen=True):
 
 
 class Procedure(Struct, frozen=True):
-    """What a long action does; carried out by `procedures`."""
+    """The work of a long action, which the loop runs on a separate thread."""
 
 
 class Bootstrap(Procedure, frozen=True):
-    pass
+    """Create the data directory of a new cluster."""
 
 
 class BootstrapStandbyLeader(Procedure, frozen=True):
-    """Create the data directory of the first member of a standby cluster from the remote server, and follow that."""
+    """Clone the first member of a standby cluster from the remote server, and follow that server."""
 
     source: Upstream
 
 
 class DemoteCluster(Procedure, frozen=True):
-    """Stop a primary cleanly, because its cluster became a standby cluster, and follow the remote server. The lock is
-    kept unless a standby with all WAL can take over during the stop."""
+    """Stop a primary cleanly because its cluster has become a standby cluster, and follow the remote server.
+
+    The leader lock is kept, unless a standby with all WAL can take it during the stop."""
 
 
 class AfterBootstrap(Procedure, frozen=True):
-    pass
+    """Run the setup that follows the first start of a new cluster."""
 
 
 class Clone(Procedure, frozen=True):
-    """Create the data directory from `source` (None: by methods that need no leader), then follow the leader."""
+    """Create the data directory from `source`, and then follow the leader.
+
+    If `source` is None, only the methods that need no leader are used."""
 
     source: Upstream | None
     label: str
@@ -394,11 +411,13 @@ class Clone(Procedure, frozen=True):
 
 
 class StartPrimary(Procedure, frozen=True):
+    """Start the server as the primary again after a crash."""
+
     timeout: float
 
 
 class StartStandby(Procedure, frozen=True):
-    """Start (or restart) as a standby of `upstream`."""
+    """Start or restart the server as a standby of `upstream`."""
 
     upstream: Upstream | None
     role: Role
@@ -406,31 +425,35 @@ class StartStandby(Procedure, frozen=True):
 
 
 class RecoverCrash(Procedure, frozen=True):
-    pass
+    """Run crash recovery in single-user mode."""
 
 
 class RewindFrom(Procedure, frozen=True):
+    """Run pg_rewind against `source`."""
+
     source: Upstream
 
 
 class Reclone(Procedure, frozen=True):
-    """The data have diverged for good: replace them by a copy of `source`."""
+    """Replace data that have diverged beyond repair with a clone of `source`."""
 
     source: Upstream
 
 
 class Promote(Procedure, frozen=True):
-    """`taken`: timelines whose numbers exist elsewhere already."""
+    """Promote the server. `taken` lists the timelines whose numbers are already in use elsewhere."""
 
     wait_seconds: float
     taken: tuple[HistoryLine, ...] = ()
 
 
 class GracefulDemote(Procedure, frozen=True):
-    """Fast stop after a checkpoint, hand over the lock as soon as a candidate has all WAL, follow the new leader.
+    """Stop in fast mode after a checkpoint, release the lock once a candidate has all WAL, and follow the new leader.
 
-    `may_lose`: also if no candidate has all WAL, as a failover may. Without it the server goes on as the primary then.
-    `for_good`: a server that has crashed on its way down is not started again."""
+    * `may_lose`: release the lock even if no candidate has all WAL, as a failover may. Otherwise the server is started
+      as the primary again in that case.
+    * `for_good`: do not start the server again if it crashes during the shutdown.
+    """
 
     candidate: str | None
     may_lose: bool = False
@@ -438,12 +461,18 @@ class GracefulDemote(Procedure, frozen=True):
 
 
 class GiveWay(Procedure, frozen=True):
-    """This leader cannot serve, and hands over to a member that can.
+    """Step down because this primary cannot serve and another member can.
 
-    `way`: `clean`: stop in order; `read-only`: the server is down and cannot start as a primary: a standby without
-    upstream lets the others receive the rest of the WAL; `fence`: stand still, let a candidate receive what was
-    flushed, kill. `may_lag`: a candidate within maximum_lag_on_failover will do. `still`: while the trouble lasts no
-    WAL can be flushed: if it is, the trouble is over."""
+    `way` is one of:
+
+    * `clean`: stop the server cleanly.
+    * `read-only`: the server is down and cannot start as a primary. Start it as a standby without an upstream server,
+      so that the others can receive the rest of its WAL.
+    * `fence`: freeze the server, let a candidate receive the WAL that was flushed, and kill the server.
+
+    `may_lag` accepts a candidate within `maximum_lag_on_failover`. `still` means that the fault prevents any WAL flush,
+    so a flush shows that the fault is over.
+    """
 
     way: str
     why: str
@@ -453,15 +482,20 @@ class GiveWay(Procedure, frozen=True):
 
 
 class StartAfterDemotion(Procedure, frozen=True):
-    """Start as a standby of the present leader; `alone`: of nobody, as the store does not answer who leads."""
+    """Start the server as a standby of the current leader. With `alone`, the DCS is unreachable and it follows no
+    server."""
 
     alone: bool = False
 
 
 class UpgradeServer(Procedure, frozen=True):
-    """Another major version, on the leader. `to`: 180000 for 18; `keep`: whether a replica keeps the old data;
-    `last`: also the only one; `way`: `clone` or `copy`, if it must be this one. `timeout`: seconds for a replica to
-    receive what the old server has written last."""
+    """Upgrade the leader to another major version.
+
+    * `to`: the version, such as 180000 for 18.
+    * `keep`: a standby keeps the old data for a rollback. With `last`, it does so even if it is the only standby.
+    * `timeout`: the seconds that a standby may take to receive the old server's last WAL.
+    * `way`: `clone` or `copy`, if the operator requires that mode.
+    """
 
     to: int
     bin_dir: str | None = None
@@ -472,28 +506,30 @@ class UpgradeServer(Procedure, frozen=True):
 
 
 class FollowUpgrade(Procedure, frozen=True):
-    """The version that the primary cluster has by now, on the leader of a standby cluster; see `UpgradeServer`."""
+    """Upgrade the leader of a standby cluster to the version that the primary cluster now has; see `UpgradeServer`."""
 
     to: int
     bin_dir: str | None = None
 
 
 class GoBack(Procedure, frozen=True):
-    """The first leader of a way back: use the data from before the upgrade, which are beside the present ones."""
+    """Begin a rollback by switching to the data from before the upgrade, which are stored beside the current data."""
 
 
 class ComeAlong(Procedure, frozen=True):
-    """The leader has another major version: get it, too."""
+    """Bring this standby to the leader's major version."""
 
     leader: Upstream
 
 
 class RestartServer(Procedure, frozen=True):
+    """Restart the server in its current role."""
+
     timeout: float | None
 
 
 class CopySlots(Procedure, frozen=True):
-    """Get these logical slots from the leader `source`; names with {"database", "plugin"}."""
+    """Copy logical slots from the leader `source`. `wanted` maps each name to its `database` and `plugin`."""
 
     source: Upstream
     wanted: Mapping[str, Mapping[str, Any]]
@@ -503,8 +539,10 @@ class CopySlots(Procedure, frozen=True):
 
 
 class Decision(Struct, frozen=True):
-    """Steps to carry out in order. With `message` the cycle ends, else the rules are asked again. `idle`: the message
-    says that this member is well and has nothing to do."""
+    """Steps to carry out in order.
+
+    A `message` ends the cycle. Without one, the rules are evaluated again. `idle` marks a message that only says that
+    this member is healthy and has nothing to do."""
 
     steps: tuple[Step, ...] = ()
     message: str | None = None
@@ -513,10 +551,10 @@ class Decision(Struct, frozen=True):
 
 
 def done(message: str, *steps: Step, reasons: tuple[Reason, ...] = (), idle: bool = False) -> Decision:
-    """A decision that ends the cycle."""
+    """Return a decision that ends the cycle."""
     return Decision(steps, message, reasons, idle)
 
 
 def ask(*steps: Step) -> Decision:
-    """Carry out, then decide again."""
+    """Return a decision after whose steps the rules are evaluated again."""
     return Decision(steps)

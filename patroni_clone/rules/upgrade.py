@@ -1,12 +1,13 @@
-"""Another major version of PostgreSQL: what each member does about the key `/upgrade`.
+"""Decide what each member does about a major-version upgrade, which the key `/upgrade` describes.
 
-Before the commit (phase `follow`) the old version is the cluster's. A member that holds the lock and is not upgrading
-cancels the upgrade before it does anything else, a promotion included: the former leader can then not commit any more.
+Until the upgrade is committed (phase `follow`), the cluster has the old version. A member that holds the lock and is
+not upgrading cancels the upgrade before it does anything else, even before its promotion, so that the former leader can
+no longer commit it.
 
-After the commit only data with the new identifier count. A member with older ones never leads, and gets the new version
-from the leader; the replicas one after the other, so that clients can read meanwhile.
+After the commit, only data with the new system identifier count. A member with older data is never promoted, and gets
+the new version from the leader. The standbys do that one at a time, so that clients can keep reading.
 
-A way back is the same in the other direction. The member that has kept the old data is the first leader.
+A rollback works the same way in the other direction. The member that has kept the old data is its first leader.
 """
 
 from __future__ import annotations
@@ -46,11 +47,13 @@ from .steps import (
 )
 
 RETRY_SECONDS = 60.0
-"""A replica that has failed to get the new version serves readers for so long before it tries again."""
+"""A standby that has failed to get the new version serves readers for this long before it tries again."""
 TURN_SECONDS = 60.0
-"""A replica waits so long for each one that goes before it, and has not begun."""
+"""A standby waits this long for each standby that goes before it and has not begun."""
 STUCK_SECONDS = 600.0
-"""So long it waits for one that is at work, and shows no progress: a copy of all data shows it, other steps do not."""
+"""A standby waits this long for one that is being upgraded and shows no progress. Only a full clone reports
+progress.
+"""
 _DAY = 86400
 _START_SECONDS = 300
 _STANDBY_STATES = ("shut down in recovery", "in archive recovery")
@@ -59,7 +62,7 @@ WAITING, IN_PROGRESS, FAILED, KEPT = "waiting", "in progress", "failed, trying a
 
 
 def decide(obs: Observation) -> Decision | None:
-    """None: no upgrade concerns this member now."""
+    """Return the decision that an upgrade requires of this member, or None if none concerns it now."""
     upgrade, mine = obs.cluster.upgrade, obs.server.system_identifier
     if upgrade is None:
         return _lost(obs)
@@ -78,28 +81,28 @@ def decide(obs: Observation) -> Decision | None:
 
 
 def _superseded(obs: Observation, upgrade: Upgrade) -> bool:
-    """Whether the cluster has got other data since, without a word in `/upgrade`: by hand, or with Patroni."""
+    """Return True if the cluster's data were since replaced by hand or under Patroni, which `/upgrade` does
+    not show."""
     now = obs.cluster.initialize
     return obs.cluster.initialized and now != upgrade.new and not upgrade.outdated(now or "")
 
 
 def step(obs: Observation) -> str:
-    """What this member publishes; '' if it has the cluster's version."""
+    """Return the upgrade state that this member publishes, or '' if it has the cluster's version."""
     upgrade, since = newest(obs.cluster, obs.memory.upgrade), obs.memory.outdated_since
     if upgrade is None:
         return ""
     if upgrade.committed and upgrade.reserve == obs.name and obs.server.system_identifier != upgrade.new:
         return KEPT
     if obs.action is not None and obs.action.kind in (ComeAlong, GoBack):
-        return IN_PROGRESS  # the data may be gone by now, and come anew from the leader
+        return IN_PROGRESS  # The data may already have been removed, to be cloned from the leader.
     if not upgrade.outdated(obs.server.system_identifier):
         return ""
     return FAILED if since is not None and obs.now < since else WAITING
 
 
 def comparable(answers: Mapping[str, PeerAnswer], upgrade: Upgrade | None) -> dict[str, PeerAnswer]:
-    """The answers of members with data of the cluster's version. WAL positions and timelines of others are of another
-    cluster."""
+    """Replace the answers of members with data of another version by errors, because their WAL is another cluster's."""
     return {
         name: PeerAnswer(name, "it has data from before the upgrade")
         if upgrade is not None and upgrade.outdated(answer.system_identifier)
@@ -109,8 +112,8 @@ def comparable(answers: Mapping[str, PeerAnswer], upgrade: Upgrade | None) -> di
 
 
 def only_by_basebackup(obs: Observation) -> bool:
-    """Whether members still get the cluster's version: what other methods than pg_basebackup would restore now is from
-    before."""
+    """Return True while members still get the cluster's version. Methods other than pg_basebackup would restore old
+    data."""
     upgrade = obs.cluster.upgrade
     if upgrade is None or not upgrade.committed:
         return False
@@ -118,8 +121,10 @@ def only_by_basebackup(obs: Observation) -> bool:
 
 
 def stored(cluster: Cluster, last: Upgrade | None) -> Upgrade | None:
-    """The key `/upgrade`. It counts as missing if all keys are from a backup that was made before the last upgrade, or
-    way back, that this member knows of (`last`)."""
+    """Return the key `/upgrade`.
+
+    It counts as missing if the DCS was restored from a backup that predates `last`, the last upgrade or rollback that
+    this member knows of."""
     found = cluster.upgrade
     if found is None or last is None or not last.committed or not last.outdated(cluster.initialize or ""):
         return found
@@ -129,13 +134,14 @@ def stored(cluster: Cluster, last: Upgrade | None) -> Upgrade | None:
 
 
 def newest(cluster: Cluster, last: Upgrade | None) -> Upgrade | None:
-    """What the store says; while it lacks that, what this member remembers (`last`)."""
+    """Return the upgrade in the DCS, or else `last`, the one that this member remembers."""
     return stored(cluster, last) or last
 
 
 def remembered(obs: Observation) -> Observation:
-    """What the rules go by where keys of the store are from before the upgrade. The member that wins the lock writes
-    the right ones."""
+    """Return the observation with corrections for DCS keys that predate the upgrade.
+
+    The member that wins the lock writes the correct keys."""
     found = stored(obs.cluster, obs.memory.upgrade)
     if found is not obs.cluster.upgrade:
         obs = replace(obs, cluster=replace(obs.cluster, upgrade=found))
@@ -143,7 +149,7 @@ def remembered(obs: Observation) -> Observation:
 
 
 def _committed(obs: Observation, upgrade: Upgrade) -> Observation:
-    """The leader was lost between the commit and its other writes: those keys are about the old data."""
+    """Ignore the keys that describe the old data, because the leader failed between the commit and its other writes."""
     counts = upgrade.phase in ("follow", "done") and obs.server.system_identifier == upgrade.new
     if not counts or not upgrade.outdated(obs.cluster.initialize or ""):
         return obs
@@ -151,8 +157,7 @@ def _committed(obs: Observation, upgrade: Upgrade) -> Observation:
 
 
 def _restored(obs: Observation) -> Observation:
-    """The store has been restored from a backup that was made before the upgrade: this member goes by what it knows of
-    the cluster."""
+    """Use this member's memory of the cluster if the DCS was restored from a backup that predates the upgrade."""
     last, cluster, former = obs.memory.upgrade, obs.cluster, obs.memory.former
     if last is None or not _before(obs, last) or obs.server.system_identifier != last.new:
         return obs
@@ -163,12 +168,12 @@ def _restored(obs: Observation) -> Observation:
 
 
 def _before(obs: Observation, last: Upgrade) -> bool:
-    """Whether the keys in the store are older than this upgrade."""
+    """Return True if the keys in the DCS predate this upgrade."""
     return obs.cluster.upgrade is None and last.committed and last.outdated(obs.cluster.initialize or "")
 
 
 def _lost(obs: Observation) -> Decision | None:
-    """The store has no `/upgrade`, but this member may know of one."""
+    """Decide if the DCS has no `/upgrade`, although this member may know of one."""
     last, mine = obs.memory.upgrade, obs.server.system_identifier
     if last is None or not (last.outdated(mine) or mine == last.new):
         return None
@@ -180,13 +185,13 @@ def _lost(obs: Observation) -> Decision | None:
         return None
     if obs.owner:
         return done("cannot restore /upgrade yet: trying again")
-    # perhaps it led when the backup was made, and its lock expires soon
+    # That member may have been the leader when the backup was made, and its lock expires soon.
     text = f"the store is from before the upgrade to PostgreSQL {last.version}, and names {obs.cluster.leader_name}"
     return done(f"{text} as the leader: waiting", *((Demote(),) if obs.server.primary else ()))
 
 
 def _old_version_alone(obs: Observation, last: Upgrade) -> Decision:
-    """Only a member with the cluster's version may lead, and it restores the key."""
+    """Wait for a leader with the cluster's version, which will restore `/upgrade`."""
     to = f"PostgreSQL {last.version}"
     if obs.server.primary:
         return done(f"demoting self because the cluster has {to}", remember(led=True), Demote(release=obs.owner))
@@ -197,7 +202,7 @@ def _old_version_alone(obs: Observation, last: Upgrade) -> Decision:
 
 
 def _unattended(obs: Observation, upgrade: Upgrade) -> Decision | None:
-    """No action of this member is in progress, so it is not upgrading."""
+    """Cancel a pending upgrade on the lock holder. It runs no long action, so it is not the member that upgrades."""
     if not obs.owner:
         return None
     if obs.answers.upgrade_settled is None:
@@ -222,7 +227,7 @@ def _start_old_primary(obs: Observation, upgrade: Upgrade) -> Decision | None:
     if not (answers.renewed and answers.watchdog):
         return None
     if obs.dynamic.synchronous_mode != "off" and not answers.sync_set:
-        return ask(SetSyncNames(STRICT_SYNC_PLACEHOLDER))  # commits wait until the standbys of `/sync` are required
+        return ask(SetSyncNames(STRICT_SYNC_PLACEHOLDER))  # Commits wait until the standbys in `/sync` are required.
     name = "starting primary after an interrupted upgrade"
     start = StartPrimary(obs.dynamic.primary_start_timeout or _START_SECONDS)
     return done(name, remember(recovering=True), Begin(name, start))
@@ -239,7 +244,7 @@ def withheld_slots(obs: Observation) -> frozenset[str]:
 
 
 def _old_version(obs: Observation, upgrade: Upgrade) -> Decision:
-    """This member has data from before an upgrade."""
+    """Decide for a member that has data from before an upgrade."""
     to = f"PostgreSQL {upgrade.version}"
     if obs.memory.upgrade != upgrade:
         return ask(remember(upgrade=upgrade))
@@ -256,7 +261,10 @@ def _old_version(obs: Observation, upgrade: Upgrade) -> Decision:
 
 
 def _empty_reserve(obs: Observation, upgrade: Upgrade) -> Decision:
-    """Perhaps their disk is not mounted, or somebody has renamed them: only an operator gives them up."""
+    """Wait if the data kept for a rollback are missing, because their disk may be unmounted or they may have been
+    renamed.
+
+    They are given up only by the operator, or after the retention time."""
     if _kept_long_enough(obs, upgrade) and obs.answers.upgrade_settled is None:
         return _forgone(obs, upgrade)
     text = f"the data directory is empty. It had the data of PostgreSQL {upgrade.from_version}, the way back. Put them "
@@ -264,7 +272,7 @@ def _empty_reserve(obs: Observation, upgrade: Upgrade) -> Decision:
 
 
 def _return(obs: Observation, to: str) -> Decision:
-    """This member was asked to lead with the data that it has beside its present ones."""
+    """Begin the rollback on the member that was chosen to lead with the old data it has kept."""
     since = obs.memory.outdated_since
     if since is not None and obs.now < since:
         return done(f"trying again in {since - obs.now:.0f} seconds to go back to {to}")
@@ -282,7 +290,8 @@ def _kept_long_enough(obs: Observation, upgrade: Upgrade) -> bool:
 
 
 def _without_leader(obs: Observation, to: str) -> Decision:
-    """The old server serves readers meanwhile. If the leader is lost for good, the operator can go back to its data."""
+    """Let the old server serve readers until there is a leader. If that is lost for good, the operator can
+    roll back."""
     since, control = obs.memory.outdated_since, obs.server.control
     if obs.server.postmaster_alive and since is not None and obs.now < since:
         return ask(remember(outdated_since=None))
@@ -305,14 +314,14 @@ def _join(obs: Observation, upgrade: Upgrade) -> Decision:
     if obs.now < since:
         return done(f"trying again in {since - obs.now:.0f} seconds to get {to}")
     if obs.now == since and any(_ranks_before(obs, upgrade, m) for m in _others(obs)):
-        return done(f"waiting to see who else needs {to}")  # members publish that at the end of this cycle
+        return done(f"waiting to see who else needs {to}")  # Members publish that at the end of this cycle.
     if busy := _at_work(obs):
         seen = tuple(f"{m.name} {m.data.get('progress')}" for m in busy)
         shown, moved = obs.memory.at_work or ((), obs.now)
         moved = moved if shown == seen else obs.now
         if obs.now < moved + STUCK_SECONDS:
             names = ", ".join(m.name for m in busy)
-            # whoever else waits gets its turn only after that
+            # The turns of the waiting members begin only after that.
             return done(f"waiting until {names} has {to}", remember(at_work=(seen, moved), outdated_since=obs.now))
     before = [m.name for m in _others(obs) if m.upgrade == WAITING and _ranks_before(obs, upgrade, m)]
     if before and obs.now < since + TURN_SECONDS * len(before):
@@ -321,7 +330,7 @@ def _join(obs: Observation, upgrade: Upgrade) -> Decision:
 
 
 def _at_work(obs: Observation) -> list[Member]:
-    """Others that are getting the version: with each one that is away, readers and the leader have one replica less."""
+    """Return the other standbys that are being upgraded. Each of them is unavailable to readers and to the leader."""
     return [m for m in _others(obs) if m.upgrade == IN_PROGRESS]
 
 
@@ -331,20 +340,22 @@ def must_yield(obs: Observation, upgrade: Upgrade) -> bool:
 
 
 def _others(obs: Observation) -> list[Member]:
-    """The other replicas."""
+    """Return the other standbys."""
     return [m for m in obs.cluster.members if m.name not in (obs.name, obs.cluster.leader_name)]
 
 
 def _ranks_before(obs: Observation, upgrade: Upgrade, member: Member) -> bool:
-    """Members that may lead go first: until one of them is there, nobody could take over. One that copies its data is
-    the last."""
+    """Return True if the member is upgraded before this one.
+
+    Members that may be promoted go first, because no failover is possible until one of them is ready. A member that
+    copies its data goes last."""
     copies = upgrade.holders if len(upgrade.holders) == 1 else ()
     mine = (obs.name in copies, obs.tags.nofailover, obs.name)
     return (member.name in copies, member.tags.nofailover, member.name) < mine
 
 
 def _new_version(obs: Observation, upgrade: Upgrade) -> Decision | None:
-    """This member has the data that count. The other keys may still be about the former ones."""
+    """Decide for a member that has the current data. The other DCS keys may still describe the former data."""
     if obs.memory.upgrade != upgrade:
         return ask(remember(upgrade=upgrade, outdated_since=None))
     if obs.owner and obs.cluster.initialize != upgrade.new:
@@ -355,25 +366,25 @@ def _new_version(obs: Observation, upgrade: Upgrade) -> Decision | None:
         return _bring_back(obs, upgrade)
     if upgrade.reserve == obs.name and upgrade.phase != "back" and obs.answers.upgrade_settled is None:
         text = f"This member has PostgreSQL {upgrade.to_version}, and no data from before any more: no way back"
-        return ask(
-            Log(text), ForgoWayBack(), ReloadView()
-        )  # it was reinitialized. The leader has no slot for a reserve
+        # It was reinitialized, and the leader keeps no slot for a rollback member.
+        return ask(Log(text), ForgoWayBack(), ReloadView())
     held = obs.owner and upgrade.phase == "done" and bool(upgrade.holders) and obs.answers.upgrade_settled is None
     if held and _kept_long_enough(obs, upgrade):
         return _forgone(obs, upgrade)
     archive_waits = obs.options.prepares_archive and upgrade.archive not in ("", upgrade.version)
-    unopened = upgrade.phase == "back" and not upgrade.opened  # from now on the way back cannot be cancelled
+    unopened = upgrade.phase == "back" and not upgrade.opened  # From now on the rollback cannot be cancelled.
     return _tidied(obs) if upgrade.phase == "follow" or unopened or archive_waits else None
 
 
 def _tidied(obs: Observation) -> Decision | None:
-    """Clients can write again: the leader does the rest, such as resuming the connection poolers."""
+    """Let the leader finish the upgrade once clients can write again, for example by resuming the connection
+    poolers."""
     leads = obs.owner and (obs.server.primary or remote.configured(obs))
     return ask(TidyUpgrade()) if leads and obs.answers.upgrade_settled is None else None
 
 
 def _bring_back(obs: Observation, upgrade: Upgrade) -> Decision:
-    """Only the member that surely has all data from before the upgrade may be the first leader."""
+    """Choose the first leader after a rollback. Only the member that certainly has all of the old data qualifies."""
     if obs.name == upgrade.leader and upgrade.slots and upgrade.slots_dropped_by != obs.name:
         return _return(obs, f"PostgreSQL {upgrade.to_version}")
     if obs.name != upgrade.leader and obs.cluster.unlocked:

@@ -26,7 +26,7 @@ Patch = pytest.MonkeyPatch
 
 def votes_are_no_promise(patch: Patch) -> tuple[Plan, str]:
     """A primary without a watchdog and without the lock goes on, and a voter confirms its commits."""
-    patch.setattr(quorum_barrier, "awaited", lambda obs: None)
+    patch.setattr(quorum_barrier, "wait_for_promises", lambda obs: None)
     patch.setattr(world, "_WATCHDOGS", ("none",))
     # Only the ledger of every second counts, not the moment in which a machine wakes.
     patch.setattr(world.World, "woken", lambda *_: None)

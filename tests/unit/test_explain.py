@@ -17,7 +17,7 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import Room
 from patroni_clone.domain.model import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules.reporting.explain import Explanation, Facts, _ends, explain, text
+from patroni_clone.rules.reporting.explain import Explanation, Facts, _timeline_ends, explain, text
 from tests.support.api import MB, GivenNode, call, member, node_status, running, snapshot, view
 
 
@@ -403,4 +403,4 @@ def test_used_up_connections_are_named(clients: tuple[int, int], told: bool) -> 
 
 def test_damaged_rows_of_the_history_are_left_out() -> None:
     rows = ((), (1,), ("x", 5), (1, 5, "no recovery target specified"))
-    assert _ends(Cluster(history=History(rows))) == (HistoryLine(1, 5),)
+    assert _timeline_ends(Cluster(history=History(rows))) == (HistoryLine(1, 5),)

@@ -472,12 +472,12 @@ def test_a_member_must_have_the_shutdown_checkpoint() -> None:
 
 
 def test_restart_filters() -> None:
-    assert manual.restart_matches({}, PRIMARY) is None
-    assert manual.restart_matches({"role": "primary", "postgres_version": "15.1"}, PRIMARY) is None
-    assert manual.restart_matches({"role": "replica"}, PRIMARY)
+    assert manual.unmet_restart_condition({}, PRIMARY) is None
+    assert manual.unmet_restart_condition({"role": "primary", "postgres_version": "15.1"}, PRIMARY) is None
+    assert manual.unmet_restart_condition({"role": "replica"}, PRIMARY)
     for version in ("15.0", "15.0.0", "15"):
-        assert manual.restart_matches({"postgres_version": version}, PRIMARY), version
-    assert manual.restart_matches({"restart_pending": False}, PRIMARY)
+        assert manual.unmet_restart_condition({"postgres_version": version}, PRIMARY), version
+    assert manual.unmet_restart_condition({"restart_pending": False}, PRIMARY)
 
 
 @pytest.mark.parametrize(

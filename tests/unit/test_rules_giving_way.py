@@ -72,7 +72,7 @@ def leader(
     settings = {"dynamic": ON, **more}
     memory = memory or Memory(identified=True, started_once=True)
     obs = replace(observation(server, memory=memory, **settings), vitals=Vitals(tried))
-    for step in step_down.noticed(obs):
+    for step in step_down.note_health(obs):
         if hasattr(step, "values"):
             obs = replace(obs, memory=replace(obs.memory, **step.values))
     return answered(obs, renewed=True, peers=BETTER if answers is None else answers)
@@ -276,21 +276,21 @@ def test_a_stopped_postmaster_gets_sigcont_once() -> None:
     first = prepare(obs)
     assert any(isinstance(s, ResumeServer) for s in first)
     assert any(isinstance(s, Note) for s in first)
-    assert not any(isinstance(s, (ResumeServer, Note)) for s in step_down.noticed(leader(STOPPED)))
+    assert not any(isinstance(s, (ResumeServer, Note)) for s in step_down.note_health(leader(STOPPED)))
 
 
 def test_one_that_was_found_stopped_in_pause_gets_it_after_that() -> None:
     paused = leader(STOPPED, dynamic={**ON, "pause": True})
     assert paused.memory.health.trouble is Trouble.STOPPED
     after = replace(paused, dynamic=Dynamic(ON))
-    assert steps(Decision(step_down.noticed(after)), ResumeServer)
+    assert steps(Decision(step_down.note_health(after)), ResumeServer)
 
 
 @pytest.mark.parametrize(("server", "expected"), [(PRIMARY, 0), (STANDBY, 1)])
 def test_a_former_primary_that_was_stopped_stands_still_until_it_is_demoted(server: Any, expected: int) -> None:
     """In pause somebody has stopped it, and another member was promoted."""
     obs = replace(observation(server, view=cluster("n2"), dynamic=ON), vitals=Vitals(STOPPED))
-    assert len(steps(Decision(step_down.noticed(obs)), ResumeServer)) == expected
+    assert len(steps(Decision(step_down.note_health(obs)), ResumeServer)) == expected
 
 
 # ------------------------------------------------------------------------------------------ a failed start

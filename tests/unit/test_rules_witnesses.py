@@ -54,13 +54,13 @@ def test_the_promotion_waits_while_enough_standbys_are_attached_to_confirm_a_com
     voters, quorum, detached, waits
 ) -> None:
     obs = with_votes(won(voters, quorum), *(peer(name, detached=True) for name in detached))
-    assert (quorum_barrier.awaited(obs) is not None) is waits
+    assert (quorum_barrier.wait_for_promises(obs) is not None) is waits
 
 
 @pytest.mark.parametrize("waited", [1, 4, 29])
 def test_neither_silence_nor_elapsed_time_is_a_vote(waited: int) -> None:
     obs = with_votes(won(waited=waited, here=("n3",)), peer("n3", error="no answer"), peer("n2", error="no answer"))
-    assert quorum_barrier.awaited(obs) is not None
+    assert quorum_barrier.wait_for_promises(obs) is not None
 
 
 def test_sync_changes_only_after_the_votes() -> None:
@@ -73,21 +73,21 @@ def test_sync_changes_only_after_the_votes() -> None:
 
 def test_a_primary_that_has_shut_down_confirms_nothing() -> None:
     stop = CleanStop(POSITION, 1, ("n2",))
-    assert quorum_barrier.awaited(won(status=Status(POSITION, clean_stop=stop))) is None
+    assert quorum_barrier.wait_for_promises(won(status=Status(POSITION, clean_stop=stop))) is None
 
 
 @pytest.mark.parametrize(("here", "waited", "waits"), [((), 1, True), (("N3",), 1, False), ((), 4, False)])
 def test_a_patroni_member_counts_when_it_streams_from_here_or_after_a_short_wait(here, waited, waits) -> None:
     obs = with_votes(won(here=here, waited=waited), peer("n3", streaming=True))
-    assert (quorum_barrier.awaited(obs) is not None) is waits
+    assert (quorum_barrier.wait_for_promises(obs) is not None) is waits
 
 
 def test_a_voter_that_still_replays_has_no_final_position() -> None:
-    assert quorum_barrier.awaited(with_votes(won(waited=14), peer("n3", replaying=True))) is not None
+    assert quorum_barrier.wait_for_promises(with_votes(won(waited=14), peer("n3", replaying=True))) is not None
 
 
 def test_the_lock_goes_to_a_voter_that_has_received_more_since_the_election() -> None:
-    decision = quorum_barrier.awaited(with_votes(won(here=("n3",)), peer("n3", POSITION + 8, detached=True)))
+    decision = quorum_barrier.wait_for_promises(with_votes(won(here=("n3",)), peer("n3", POSITION + 8, detached=True)))
     assert steps(decision, ReleaseLock)
 
 
@@ -97,7 +97,7 @@ def test_a_voter_whose_key_has_expired_is_asked_at_its_last_address() -> None:
     for view in (following_n2, replace(following_n2, members=left), replace(obs.cluster, members=left)):
         for step in cycle.prepare(replace(obs, cluster=view, memory=memory)):
             memory = replace(memory, **step.values) if isinstance(step, Remember) else memory
-    (request,) = steps(quorum_barrier.awaited(replace(obs, cluster=view, memory=memory)), RequestVotes)
+    (request,) = steps(quorum_barrier.wait_for_promises(replace(obs, cluster=view, memory=memory)), RequestVotes)
     assert member("n3").api_url in [m.api_url for m in request.members]
 
 

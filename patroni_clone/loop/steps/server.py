@@ -100,7 +100,7 @@ def _demote(loop: Context, step: s.Demote, obs: m.Observation) -> m.Observation:
     kind = "offline" if step.offline else ("immediate" if step.release else "immediate-nolock")
     logger.info("Demoting self (%s)", kind)
     state.forget_checkpoint()
-    obs = loop.remember(obs, **divergence.armed(obs).values)
+    obs = loop.remember(obs, **divergence.request_check(obs).values)
     obs = loop.remember(obs, sync=replace(obs.memory.sync, former=None))  # it may have served clients
     left = state.lease.left
     if not step.release:
@@ -204,7 +204,7 @@ def _run_scheduled_restart(loop: Context, _: s.RunScheduledRestart, obs: m.Obser
     loop.state.scheduled_restart = None
     if scheduled is None:
         return obs
-    unmet = manual.restart_matches(scheduled.filters, obs.server)
+    unmet = manual.unmet_restart_condition(scheduled.filters, obs.server)
     if unmet:
         logger.info("Scheduled restart skipped: %s", unmet)
         return obs

@@ -57,7 +57,7 @@ def request_name(request: Failover) -> str:
 
 
 def limitation(obs: Observation, member: Member) -> str | None:
-    """Why a polled member cannot take over, or None. Position and timeline are judged elsewhere."""
+    """Return why a polled member cannot be promoted, or None. Its position and timeline are not considered."""
     answer = obs.answers.peers.get(member.name)
     if answer is None or answer.error:
         return "not reachable"
@@ -69,17 +69,17 @@ def limitation(obs: Observation, member: Member) -> str | None:
 
 
 def unarmed(obs: Observation, answer: PeerAnswer) -> bool:
-    """Whether the member may not lead for want of its watchdog; a standby cluster has no use for one."""
+    """Return True if a failed watchdog keeps the member from being promoted. A standby cluster needs no watchdog."""
     return answer.watchdog_failed and not remote.configured(obs)
 
 
 def left_behind(obs: Observation, answer: PeerAnswer) -> bool:
-    """Whether the member is on a timeline that mine came from, or on another that has ended."""
+    """Return True if the member is on an older timeline than this member, so that its timeline has ended."""
     return 0 < answer.timeline < obs.server.timeline and not remote.configured(obs)
 
 
 def candidates(obs: Observation, *, exclude: str | None = None) -> list[Member]:
-    """Members that a failover may go to, by their keys alone."""
+    """Return the members that a failover may go to, judging only by their member keys."""
     request = requested(obs.cluster)
     members = [m for m in obs.cluster.members if m.name != obs.name and m.api_url and not m.tags.nofailover]
     if request and request.candidate and request.candidate != exclude:
@@ -87,7 +87,7 @@ def candidates(obs: Observation, *, exclude: str | None = None) -> list[Member]:
     elif exclude:
         members = [m for m in members if m.name != exclude]
     if obs.sync_active and not (request and request.candidate and not request.leader):
-        # also the leader that `/sync` names: until this member has been promoted, that is the one before
+        # This includes the leader in `/sync`, which is the previous one until this member has been promoted.
         members = [m for m in members if obs.cluster.sync.lists(m.name, with_leader=True)]
     return members
 
@@ -185,8 +185,10 @@ def _not_streaming(obs: Observation, member: Member) -> Reason | None:
 
 
 def _no_better(obs: Observation, member: Member, for_room: bool, again: bool) -> Reason | None:
-    """A member that cannot serve, or has left the cluster's history, is no candidate, unless a person has asked for a
-    failover to it. If a person names the member, it does not count that it gave way."""
+    """Return why the member's health or divergence excludes it, or None.
+
+    Neither counts if the operator has requested a failover to the member. In a switchover to it, only a recent
+    step-down is ignored."""
     request = requested(obs.cluster)
     if request is not None and request.candidate == member.name:
         if not request.leader:
@@ -200,6 +202,7 @@ def _no_better(obs: Observation, member: Member, for_room: bool, again: bool) ->
 
 
 def _ineligible(obs: Observation, member: Member, at_least: int | None) -> Reason | None:
+    """Return why the member's tags, watchdog, position or timeline exclude it, or None."""
     problem = limitation(obs, member)
     if problem:
         return Reason("member", f"Member {member.name} is {problem}", member.name, warning=True)
@@ -213,12 +216,13 @@ def _ineligible(obs: Observation, member: Member, at_least: int | None) -> Reaso
             return Reason("position", text, member.name, format_lsn(answer.position), format_lsn(at_least))
     else:
         lag, limit = obs.cluster.status.optime - answer.position, obs.dynamic.maximum_lag_on_failover
-        # in the synchronous modes it lacks no commit; yet no person has a leader stopped for one that must catch up
+        # In the synchronous modes it lacks no commit. But a request must not stop the primary for a standby that still
+        # has to catch up.
         asked = obs.server.primary and requested(obs.cluster) is not None
         if lag > limit and (asked or not (obs.sync_active or obs.quorum_active)):
             text = f"Member {member.name} exceeds maximum replication lag"
             return Reason("lag", text, member.name, lag, limit, warning=True, age=obs.optime_age)
-    decides = obs.sync_active or obs.quorum_active or remote.configured(obs)  # what says who has every commit
+    decides = obs.sync_active or obs.quorum_active or remote.configured(obs)  # These modes do not rely on timelines.
     if obs.dynamic.check_timeline and not decides and answer.timeline < obs.cluster.timeline:
         text = (
             f"Timeline {answer.timeline} of member {member.name} is behind the cluster timeline {obs.cluster.timeline}"

@@ -11,6 +11,9 @@ docs/limits.md describe the same rules for the operator.
 * `precedence.PREFERENCES` chooses between two members that could both be promoted. A preference only delays the other
   member, for at most `ttl` seconds.
 
+Two more vetoes prevent a split brain, and apply even after a yes: `still_writing` asks the last primary, and
+`unlisted_primary` asks the members that the DCS does not list.
+
 The functions here may raise `AnswersNeeded`; see `asking`.
 """
 

@@ -1,7 +1,7 @@
-"""Failsafe mode: without the store a primary goes on as long as every member that could take over agrees.
+"""Failsafe mode: a primary keeps running without the DCS as long as every member that could be promoted agrees.
 
-The leader lists those members in `/failsafe`; nobody else races. Each that agrees follows this leader for ttl seconds
-and does not race meanwhile, whatever the store says.
+The leader lists those members in `/failsafe`, and no other member races. A member that agrees follows this leader for
+`ttl` seconds, and does not race during that time, whatever the DCS says.
 """
 
 from __future__ import annotations
@@ -25,12 +25,14 @@ from .candidates import Verdict, requested
 from .precedence import patience
 
 CONTINUE = "continue to run as a leader because failsafe mode is enabled and all members are accessible"
-TRY_SECONDS = 2.0  # TCP repeats a lost first packet after one second
+TRY_SECONDS = 2.0  # TCP retransmits a lost first packet after one second.
 
 
 def topology(obs: Observation) -> Mapping[str, str] | None:
-    """What the leader writes to `/failsafe`: itself, and who could take over. None: leave it. Its own key may be
-    missing for a moment only."""
+    """Return the content of `/failsafe`: the leader and the members that could be promoted.
+
+    Return None to leave the key unchanged. That includes the moments in which the leader's own member key is missing.
+    """
     if not obs.dynamic.failsafe_mode or obs.cluster.member(obs.name) is None:
         return None
     members = [m for m in obs.cluster.members if m.name == obs.name or not m.tags.nofailover]
@@ -38,7 +40,7 @@ def topology(obs: Observation) -> Mapping[str, str] | None:
 
 
 def _listed(obs: Observation) -> Mapping[str, str]:
-    """The members that must agree: of the last copy read, and of what was written since."""
+    """Return the members that must agree: those in the last `/failsafe` that was read, and those written since."""
     if obs.cluster.failsafe is None:
         return {}
     urls = {**obs.cluster.failsafe, **obs.failsafe_offered}
@@ -46,40 +48,43 @@ def _listed(obs: Observation) -> Mapping[str, str]:
 
 
 def try_seconds(obs: Observation) -> float:
-    """How long a member may take to answer, of two tries. Grows with retry_timeout, and both fit into it."""
+    """Return the timeout for each of the two tries. It grows with `retry_timeout`, and both tries fit into that."""
     limit = obs.dynamic.timing.retry_timeout
     return min(limit / 2, max(TRY_SECONDS, limit / 5))
 
 
 def keep_leading(obs: Observation) -> Decision | tuple[Reason, ...]:
-    """The store does not answer a running primary: the decision to ask, or to go on; else why it may not."""
+    """Decide for a running primary that cannot reach the DCS.
+
+    Return the decision to ask the members or to continue. If failsafe mode does not apply, return the reasons."""
     if not obs.dynamic.failsafe_mode:
         return ()
     listed = _listed(obs)
     if obs.name not in listed:
-        return (_refused("/failsafe does not list this member", obs.name),)
+        return (_refusal("/failsafe does not list this member", obs.name),)
     consent = obs.answers.consent
     if consent is None:
         needed = tuple(Member(name, {"api_url": url}) for name, url in listed.items() if name != obs.name)
-        others = tuple(m for m in obs.cluster.members if m.name not in listed and m.tags.nofailover)  # for their slots
+        # They report their slot positions.
+        others = tuple(m for m in obs.cluster.members if m.name not in listed and m.tags.nofailover)
         published = status.publishable(obs)
         slots = published.slots if published and published.slots else {}
         return ask(AskConsent(needed, slots, try_seconds(obs), others))
     against = [a for a in consent.answers.values() if a.error is not None and a.name in listed]
     if against:
-        return tuple(_refused(f"{a.name} has not agreed: {a.error}", a.name) for a in against)
+        return tuple(_refusal(f"{a.name} has not agreed: {a.error}", a.name) for a in against)
     if consent.ended >= obs.lease_until:
-        # somebody may have led in between, and what was committed there must not be lost
-        return (_refused("the lease ended before all members had agreed", obs.name),)
+        # Another member may have been promoted in between, and its commits must not be lost.
+        return (_refusal("the lease ended before all members had agreed", obs.name),)
     return done(CONTINUE, LeadByConsent(consent.since))
 
 
-def _refused(text: str, about: str) -> Reason:
+def _refusal(text: str, about: str) -> Reason:
     return Reason("failsafe", f"failsafe mode does not apply: {text}", about, warning=True)
 
 
 def unlisted(obs: Observation, name: str) -> bool:
-    """Whether the last leader would not have asked this member. See `barred`."""
+    """Return True if the last leader would not have asked this member for consent; see `veto`."""
     return obs.dynamic.failsafe_mode and bool(obs.cluster.failsafe) and name not in (obs.cluster.failsafe or {})
 
 
@@ -95,7 +100,7 @@ def veto(obs: Observation) -> Verdict | None:
     """
     listed, stop, request = obs.cluster.failsafe, clean_stop.last(obs), requested(obs.cluster)
     if not obs.dynamic.failsafe_mode or not listed or remote.configured(obs):
-        return None  # no member leads a standby cluster by consent
+        return None  # A standby leader never runs by consent.
     until = obs.memory.started_at + obs.dynamic.timing.ttl
     if obs.name not in listed:
         why = "failsafe mode is on and this member is not in /failsafe"
@@ -124,11 +129,11 @@ def _check_listed_members(obs: Observation, listed: Mapping[str, str], why: str)
 
 
 def led_by(view: Cluster, ping: FailsafePing | None) -> Cluster:
-    """The view with the member that this node has promised to follow as the leader, if nobody holds the lock."""
+    """Return the view with the member that this one has promised to follow as its leader, if the lock is free."""
     if ping is None or not view.unlocked:
         return view
     members = view.members
-    if view.member(ping.name) is None:  # its key has expired with the lock
+    if view.member(ping.name) is None:  # Its member key has expired together with the lock.
         data: dict[str, Any] = {"conn_url": ping.conn_url, "api_url": ping.api_url}
         data |= {"state": "running", "role": "primary"}
         if not ping.checkpointed:
@@ -138,20 +143,20 @@ def led_by(view: Cluster, ping: FailsafePing | None) -> Cluster:
 
 
 def slots_view(obs: Observation, ping: FailsafePing | None) -> Observation | None:
-    """What slots are to be kept by while the store does not answer; None: leave them alone."""
+    """Return the observation to maintain slots by while the DCS is unreachable, or None to leave them unchanged."""
     cluster = obs.cluster
     if obs.answers.consent is not None:
         positions = {slot_name(a.name): a.position for a in obs.answers.consent.answers.values() if a.position}
-        return replace(obs, cluster=replace(cluster, members=_at(cluster, positions)))
+        return replace(obs, cluster=replace(cluster, members=_with_positions(cluster, positions)))
     if ping is None or cluster.leader_name != ping.name:
         return None
     slots = {**(cluster.status.slots or {}), **ping.slots}
     known = replace(cluster.status, optime=max(cluster.status.optime, *ping.slots.values(), 0), slots=slots)
-    return replace(obs, cluster=replace(cluster, status=known, members=_at(cluster, ping.slots)))
+    return replace(obs, cluster=replace(cluster, status=known, members=_with_positions(cluster, ping.slots)))
 
 
-def _at(cluster: Cluster, positions: Mapping[str, int]) -> tuple[Member, ...]:
-    """The members, at newer positions than those in the store, by slot name."""
+def _with_positions(cluster: Cluster, positions: Mapping[str, int]) -> tuple[Member, ...]:
+    """Return the members with the newer WAL positions in `positions`, whose keys are slot names."""
     return tuple(
         replace(m, data={**m.data, "xlog_location": positions[slot_name(m.name)]})
         if slot_name(m.name) in positions

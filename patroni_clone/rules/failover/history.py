@@ -1,4 +1,4 @@
-"""The `/history` key: which timelines there were, why they ended, who led next."""
+"""The `/history` key, which records the timelines, why each of them ended, and which member was promoted next."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from ..model import Observation
 
 
 def newest(cluster: Cluster) -> int:
-    """A new leader announces its timeline before it is promoted, and may be gone before it writes `/history`."""
+    """Return the newest known timeline. A leader announces it before its promotion, and may fail before it writes
+    `/history`."""
     return max(cluster.timeline, cluster.status.announced or 0)
 
 
 def outdated(obs: Observation) -> bool:
-    """Whether the key does not yet describe how the current timeline began, or has something wrong in it."""
+    """Return True if the key is damaged or does not yet describe how the current timeline began."""
     timeline, stored = obs.server.timeline, obs.cluster.history
     if timeline <= 0 or obs.server.in_recovery is not False:
         return False
@@ -32,7 +33,7 @@ def outdated(obs: Observation) -> bool:
 
 
 def _without_gaps(lines: Sequence[HistoryLine], timeline: int) -> list[HistoryLine]:
-    """Numbers that were skipped because they may be in use elsewhere get a line too: readers count on the last one."""
+    """Add a line for each number that was skipped because it may be in use elsewhere. Readers rely on the last line."""
     result = list(lines)
     while result and result[-1].timeline < timeline - 1:
         last = result[-1]
@@ -41,8 +42,10 @@ def _without_gaps(lines: Sequence[HistoryLine], timeline: int) -> list[HistoryLi
 
 
 def rows(lines: Sequence[HistoryLine], stored: History | None, me: str, keep: int, *, timeline: int) -> list[list[Any]]:
-    """The new content for a leader on `timeline`: the local history file, the newest line with the time and the new
-    leader, older lines with what was stored for them. `keep`: how many of the last rows to keep, 0 for all."""
+    """Return the new content of the key for a leader on `timeline`.
+
+    The rows come from the local history file. The newest one gets the time and the new leader, and older ones keep what
+    was stored for them. Only the last `keep` rows are returned, or all if `keep` is 0."""
     lines = _without_gaps(lines, timeline)
     known = {(parse_int(r[0]), parse_int(r[1])): r for r in stored.rows} if stored else {}
     result: list[list[Any]] = []
@@ -58,9 +61,10 @@ def rows(lines: Sequence[HistoryLine], stored: History | None, me: str, keep: in
 
 
 def taken(obs: Observation) -> tuple[HistoryLine, ...]:
-    """Timelines beyond mine whose numbers a promotion must not use again: those in `/history`, and the one that a
-    leader announced but may not have had the time to write there."""
-    mine = _mine(obs)
+    """Return the later timelines whose numbers a promotion must not use again.
+
+    These are the timelines in `/history`, and one that a leader has announced but may not have written there."""
+    mine = _own_timeline(obs)
     stored = obs.cluster.history
     numbers = [(parse_int(row[0]), parse_int(row[1]), str(row[2])) for row in stored.rows] if stored else []
     lines = [HistoryLine(tl, lsn, reason) for tl, lsn, reason in numbers if tl is not None and lsn is not None]
@@ -72,9 +76,9 @@ def taken(obs: Observation) -> tuple[HistoryLine, ...]:
 
 
 def next_timeline(obs: Observation) -> int:
-    """The number that a promotion now will give."""
-    return max(_mine(obs), *(line.timeline + 1 for line in taken(obs)), 0) + 1
+    """Return the timeline that a promotion would begin now."""
+    return max(_own_timeline(obs), *(line.timeline + 1 for line in taken(obs)), 0) + 1
 
 
-def _mine(obs: Observation) -> int:
+def _own_timeline(obs: Observation) -> int:
     return obs.server.timeline or obs.server.received_timeline or obs.server.control_timeline

@@ -1,4 +1,4 @@
-"""What people ask for: switchover, failover, scheduled restarts, and whether a failover has anybody to go to."""
+"""The leader's side of a requested switchover or failover, and the timing of scheduled restarts."""
 
 from __future__ import annotations
 
@@ -28,12 +28,14 @@ from ..steps import (
 from .candidates import check_candidates, request_name
 
 Due = Literal["early", "now", "stale"]
-_LATE_SECONDS = 5  # a cycle that asks a member in vain takes two, also where loop_wait is 1
+_LATE_SECONDS = 5  # A cycle that polls an unreachable member takes two seconds, even if loop_wait is 1.
 
 
 def due(at: datetime, now: datetime, loop_wait: int) -> tuple[Due, float]:
-    """Where a schedule stands and the seconds until it: acted on from loop_wait before to 1.5 loop_wait after, or five
-    seconds, so that a cycle which begins half a loop late still finds it."""
+    """Return whether a scheduled action is early, due or stale, and the seconds until its time.
+
+    It is due from `loop_wait` before that time until 1.5 `loop_wait` after it, but at least five seconds, so that a
+    cycle that begins late still finds it."""
     seconds = (at - now).total_seconds()
     if seconds > loop_wait:
         return "early", seconds
@@ -61,7 +63,7 @@ def _activate_if_due(obs: Observation, request: Failover, at: datetime) -> Decis
     action, loop_wait = request_name(request), obs.dynamic.timing.loop_wait
     state, seconds = due(at, obs.wall, loop_wait)
     if state == "stale":
-        return cleared(request, f"Found a stale {action} value, cleaning up: {at.isoformat()}")
+        return reject(request, f"Found a stale {action} value, cleaning up: {at.isoformat()}")
     if seconds > 0 or obs.answers.request_stays:
         return None  # The loop wakes up at the scheduled time.
     if seconds > -loop_wait / 2:
@@ -77,14 +79,14 @@ def _carry_out(obs: Observation, request: Failover) -> Decision:
     """Begin the demotion for an immediate request, or remove the request if it cannot be met."""
     action, bare = request_name(request), "switchover" if request.leader else "failover"
     if request.leader and request.leader != obs.name:
-        return cleared(request, f"{action}: leader name does not match: {request.leader} != {obs.name}")
+        return reject(request, f"{action}: leader name does not match: {request.leader} != {obs.name}")
     if request.candidate == obs.name:
-        return cleared(request, f"{action}: I am already the leader, no need to {bare}")
+        return reject(request, f"{action}: I am already the leader, no need to {bare}")
     if obs.pause and not request.candidate:
-        return cleared(request, f"{action.capitalize()} is possible only to a specific candidate in a paused state")
+        return reject(request, f"{action.capitalize()} is possible only to a specific candidate in a paused state")
     possible = check_candidates(obs, planned=request.leader is not None)
     if not possible.ok:
-        decision = cleared(request, f"{action}: no healthy members found, {bare} is not possible")
+        decision = reject(request, f"{action}: no healthy members found, {bare} is not possible")
         return replace(decision, reasons=possible.reasons)
     return done(
         f"{action}: demoting myself",
@@ -93,13 +95,13 @@ def _carry_out(obs: Observation, request: Failover) -> Decision:
     )
 
 
-def cleared(request: Failover, text: str) -> Decision:
-    """Remove a request that cannot be met, conditioned on what was read, and go on."""
+def reject(request: Failover, text: str) -> Decision:
+    """Return the decision to remove a request that cannot be met, unless the key has changed since it was read."""
     return Decision((Log(text, "warning"), Log("Cleaning up failover key"), ClearFailover(request.revision)))
 
 
-def awaited(obs: Observation) -> list[str]:
-    """What is scheduled for later and concerns this node, for the log."""
+def schedule_messages(obs: Observation) -> list[str]:
+    """Return a log message for each future action that is scheduled for this member."""
     found, request, restart = [], obs.cluster.failover, obs.scheduled_restart
     if obs.pause:
         return []
@@ -112,7 +114,7 @@ def awaited(obs: Observation) -> list[str]:
 
 
 def seconds_until_schedule(obs: Observation) -> float | None:
-    """Time to the next scheduled action of this node, for the loop's alarm clock; None if there is none."""
+    """Return the seconds until this member's next scheduled action, or None. The loop wakes up then."""
     request, times = obs.cluster.failover, []
     if request and request.scheduled_at and obs.owner:
         times.append((request.scheduled_at - obs.wall).total_seconds())
@@ -121,8 +123,8 @@ def seconds_until_schedule(obs: Observation) -> float | None:
     return min([t for t in times if t > 0], default=None)
 
 
-def restart_matches(filters: Mapping[str, Any], server: ServerSnapshot) -> str | None:
-    """Which filter of a restart request does not hold, None if all do."""
+def unmet_restart_condition(filters: Mapping[str, Any], server: ServerSnapshot) -> str | None:
+    """Return the condition of a restart request that is not met, or None if all are met."""
     role = "primary" if server.primary else str(server.role)
     if filters.get("role") and filters["role"] != role:
         return f"role is {role}, not {filters['role']}"
@@ -136,7 +138,7 @@ def restart_matches(filters: Mapping[str, Any], server: ServerSnapshot) -> str |
 
 
 def version_number(text: str) -> int | None:
-    """`X.Y` (10 and later) or `X.Y.Z` as PostgreSQL's integer version; None if it is neither. `16.4.0` is 16.4."""
+    """Convert `X.Y` (10 and later) or `X.Y.Z` to PostgreSQL's version number, or return None. `16.4.0` means 16.4."""
     parts = text.split(".")
     if not all(p.isdigit() for p in parts):
         return None
@@ -149,7 +151,7 @@ def version_number(text: str) -> int | None:
 
 
 def scheduled_restart(obs: Observation) -> Decision | None:
-    """A due scheduled restart, when the leader is known and nothing else runs."""
+    """Begin a scheduled restart that is due, or drop an obsolete one. The caller has nothing else to do."""
     scheduled = obs.scheduled_restart
     if scheduled is None or obs.pause:
         return None

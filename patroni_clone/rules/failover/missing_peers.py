@@ -1,4 +1,4 @@
-"""For whom a candidate waits although nobody is ahead of it: members that may have more WAL, and cannot say so yet."""
+"""Decide whether a standby waits for members that may have more WAL but cannot report their position yet."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ..steps import Reason
 from . import clean_stop, history
 from .precedence import patience
 
-_LEASES_OF_A_RECOVERY = 3.0  # in times of ttl
+_LEASES_OF_A_RECOVERY = 3.0  # This is a multiple of ttl.
 
 
 def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
@@ -63,8 +63,10 @@ def _wait_for_known_wal(obs: Observation, polled: Sequence[Member], left: float)
 
 
 def _followed_nobody(obs: Observation) -> bool:
-    """Whether this server was a standby when it was started, and has not followed a leader since. Not if the store says
-    who has all WAL: this member led last, or the last leader has stopped cleanly."""
+    """Return True if this server started as a standby and has not followed a leader since.
+
+    Return False if the DCS shows who has all WAL, because this member was the last leader or that leader stopped
+    cleanly."""
     led = obs.cluster.leaders[-1:] == [obs.name] and obs.server.timeline >= history.newest(obs.cluster)
     if not obs.memory.was_standby or led or clean_stop.last(obs) is not None:
         return False
@@ -72,8 +74,10 @@ def _followed_nobody(obs: Observation) -> bool:
 
 
 def _recovery_seconds(obs: Observation, member: Member) -> float:
-    """How long the member may take to recover, before it can say how much WAL it has. One that replays its own WAL gets
-    as much time as a crashed leader that keeps the lock. A former leader whose server is not up may never start."""
+    """Return how long to wait for the member to recover and report its position.
+
+    A standby that replays its own WAL gets as much time as a crashed primary that keeps the lock. The wait for a former
+    primary whose server is down is limited too, because it may never start."""
     answer = obs.answers.peers.get(member.name)
     if answer is None or obs.cluster.member(member.name) is None:
         return 0.0
@@ -84,11 +88,12 @@ def _recovery_seconds(obs: Observation, member: Member) -> float:
 
 
 def _published_more(obs: Observation, member: Member) -> bool:
-    """Whether the key of a standby, which lives as long as its daemon, tells of more WAL on the same timeline."""
+    """Return True if the standby's member key, which lives as long as its daemon, shows more WAL on this timeline."""
     standby = member.running and member.role == Role.REPLICA and not member.tags.nofailover
     return standby and member.timeline == obs.server.timeline and (member.lsn or 0) > obs.server.position
 
 
 def comes_back(answer: PeerAnswer) -> bool:
-    """Whether a member without a position may have one soon. One without data or with a failed start will not."""
+    """Return True if a member without a position may report one soon. It will not if it has no data or failed
+    to start."""
     return answer.error is not None and not (answer.uninitialized or answer.start_failed)

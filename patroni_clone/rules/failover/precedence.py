@@ -27,14 +27,15 @@ WORSE: Mapping[assessment.Rank, str] = {
     assessment.Rank.COLLATION: "whose machine has other collation versions than the databases",
     assessment.Rank.UNABLE: "whose server is unable to serve",
 }
-"""What is said about a member of that rank."""
+"""The description of each rank in log messages."""
 _LESS_TO_REPLAY = 1 << 30
-"""Bytes that another member must have less to replay to go first. PostgreSQL replays so many in 5 to 30 seconds; for
-less, the wait would cost as much as it saves."""
+"""How many bytes less another member must have to replay in order to go first. PostgreSQL replays that much in 5 to 30
+seconds. For a smaller difference, the wait would cost as much as it saves.
+"""
 
 
 def patience(obs: Observation) -> float:
-    """Seconds that this member still waits for others that should lead instead; 0 or less: it waits no longer."""
+    """Return how many more seconds this member waits for preferred members. The result is 0 or less after the wait."""
     since = obs.now if obs.memory.unlocked_since is None else obs.memory.unlocked_since
     return since + obs.dynamic.timing.ttl - obs.now if obs.cluster.unlocked else 0.0
 
@@ -145,17 +146,18 @@ def _replay_lead(obs: Observation, answer: PeerAnswer) -> int:
 
 
 def former_leader(obs: Observation) -> str | None:
-    """Who led before the lock became free, as far as this member knows."""
+    """Return the member that was the leader before the lock became free, as far as this member knows."""
     if obs.cluster.sync.active and obs.dynamic.synchronous_mode != "off":
         return obs.cluster.sync.leader
-    stop = clean_stop.last(obs)  # this member may have been cut off while that one led
+    stop = clean_stop.last(obs)  # This member may have been cut off while that leader ran.
     if stop is not None:
         return stop.members[0]
     return obs.memory.former.leader_name if obs.memory.former else None
 
 
 def _not_promoted(obs: Observation, member: Member) -> bool:
-    """Whether the member has held the lock last, and its server did not lead then. It would win again and again."""
+    """Return True if the member held the lock last and was not promoted. Waiting for it would let it win again and
+    again."""
     last = obs.memory.former.leader_member if obs.memory.former else None
     if last is None or last.name != member.name:
         return False

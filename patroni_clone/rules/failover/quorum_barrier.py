@@ -8,7 +8,7 @@ The winner of the election therefore collects the votes a second time, before it
 its walreceiver from the former primary, and then reports its final position. With `quorum` such votes, too few standbys
 remain attached to confirm a commit, and the winner has every commit that was confirmed before.
 
-`awaited` is the winner's side, and `vote` is the voter's.
+`wait_for_promises` is the winner's side, and `vote` is the voter's.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def elected(obs: Observation, *, unproven: bool) -> SyncMemory:
 # ------------------------------------------------------------------------------------------ the winner
 
 
-def awaited(obs: Observation) -> Decision | None:
+def wait_for_promises(obs: Observation) -> Decision | None:
     """Postpone the promotion until enough voters have promised. Return None if it may go ahead."""
     needed = _votes_needed(obs)
     if needed <= 0:
@@ -131,7 +131,7 @@ def vote(obs: Observation) -> Decision | None:
     if obs.dcs_error is None and obs.cluster.leader_name != request.candidate:
         return None
     upstream = whom(obs) if obs.dcs_error is None else None
-    return ask(divergence.armed(obs), Detach(request.candidate, upstream, may_stop=not obs.pause))
+    return ask(divergence.request_check(obs), Detach(request.candidate, upstream, may_stop=not obs.pause))
 
 
 def expired(obs: Observation) -> tuple[Step, ...]:

@@ -1,4 +1,4 @@
-"""Whether another server may still take writes although the lock is free."""
+"""Find out whether another server may still accept writes although the leader lock is free."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from .candidates import Verdict
 
 
 def check_last_leader(obs: Observation) -> Verdict | None:
-    """The store may have lost the lock of a leader that does not know it yet. Its tags, and what people have requested,
-    do not count: two would take writes."""
+    """Refuse the promotion if the last leader still answers as a primary.
+
+    The DCS may have lost the lock before that leader has noticed. Tags and operator requests make no difference,
+    because the result would be a split brain."""
     last = obs.memory.former.leader_member if obs.memory.former else None
     if last is None or last.name == obs.name or clean_stop.last(obs) is not None:
         return None
@@ -60,8 +62,10 @@ def _unsupervised(obs: Observation) -> Upstream | None:
 
 
 def check_switchover_leader(obs: Observation, name: str) -> Verdict | None:
-    """Why the candidate of a switchover may not lead in pause, in which nobody stops that leader; None: it says that it
-    is a standby. Patroni and versions up to 73cc3a5 publish no clean stop, and follow some seconds after it."""
+    """Refuse the promotion while paused, unless the leader `name` of the switchover answers as a standby.
+
+    No daemon stops that leader while the cluster is paused. Patroni and versions up to 73cc3a5 publish no clean stop,
+    and become a standby a few seconds after it."""
     former = obs.memory.former.member(name) if obs.memory.former else None
     member = obs.cluster.member(name) or former
     require_peers(obs, [member] if member else [])
@@ -73,7 +77,7 @@ def check_switchover_leader(obs: Observation, name: str) -> Verdict | None:
 
 
 def about_to_end(obs: Observation) -> bool:
-    """Whether the last leader may have released the lock on its way down: then it is a standby some seconds later."""
+    """Return True if the last leader may have released the lock during its shutdown, and will soon be a standby."""
     since = obs.memory.unlocked_since
     return since is not None and obs.now < since + obs.dynamic.timing.ttl
 
@@ -84,16 +88,18 @@ def pause_applies(obs: Observation) -> bool:
 
 
 def switchover_under_way(obs: Observation) -> bool:
-    """Whether the leader has stopped for a requested switchover, and has not been replaced yet. That is completed also
-    if the cluster was paused meanwhile: else nobody would lead before the end of the pause."""
+    """Return True if the leader has stopped for a switchover and has not been replaced yet.
+
+    Such a switchover is completed even if the cluster has been paused since. Otherwise the cluster would have no
+    primary until the pause ends."""
     request, stop = obs.cluster.failover, obs.cluster.status.clean_stop
     if obs.memory.handing_over and obs.cluster.unlocked:
         # Another member may have become the primary unseen, but then it has announced a timeline and replaced `stop`.
         return stop is not None or (obs.cluster.status.announced or 0) <= obs.server.timeline
     now = request is None or (request.leader is None and request.scheduled_at is None)
     if now and obs.cluster.unlocked and stop is not None and len(stop.members) > 1:
-        # its daemon has ended in order, or it has stopped for a failover, and handed over; not if it was before a boot:
-        # people start the servers then
+        # The leader has handed over, because its daemon stopped cleanly or for a failover. That does not count if it
+        # happened before a reboot, after which the operator starts the servers.
         return obs.memory.former is not None and obs.memory.former.leader_name == stop.members[0]
     if request is None or request.leader is None or request.scheduled_at is not None or stop is None:
         return False

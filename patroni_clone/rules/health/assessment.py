@@ -1,12 +1,14 @@
-"""Whether this member's server can serve: the verdict on what `Fitness` has found out.
+"""Assess from the results of the probes whether this member's server can serve clients.
 
-A proof that fails makes the server *doubtful*. It is *unable* when the same proof has not succeeded once for
-`unable_primary.after` seconds, or for half of that if no load could have caused the failures. Any success, however
-late, starts the time again: that distinguishes a slow disk from one that hangs. After three successes in a row, over 30
-seconds, the server is able again. Until then it is *healing*: others do not count on it, but nobody takes the lead away
-from a server that works. One without room does not heal like that: its next checkpoint may end it.
+A failed probe makes the server *doubtful*. The server is *unable* when that probe has not succeeded once for
+`unable_primary.after` seconds, or for half of that time if load cannot have caused the failures. Any successful probe
+resets the timer, so a slow disk does not cause a failover.
 
-Crashes that nobody has ordered count in the same way: too many within `unable_primary.within` make the server unable.
+The server is able again after three consecutive successes over 30 seconds. Until then it is *healing*: other members do
+not rely on it, but it does not have to step down. A server with a full disk never counts as healing, because its next
+checkpoint may crash it.
+
+Too many crashes within `unable_primary.within` also make the server unable.
 """
 
 from __future__ import annotations
@@ -36,16 +38,17 @@ from ...domain.model import PeerAnswer
 from ..model import Observation
 from ..remote_cluster import remote
 
-_BRAKE_SECONDS = 3600.0  # as long a change of leader counts; the patience grows to that at most
-_ROW, _ROW_SECONDS = 3, 30.0  # successes, and over which time, until a server is able again
-STAND_BACK_SECONDS = 600.0  # after it gave way, a member leads again only if nobody else can
-_ROOMY_SEGMENTS, _ROOMY_SHARE = 8, 0.02  # free on each disk of a member that takes over from one without room
+_BRAKE_SECONDS = 3600.0  # A leader change counts for this long. It is also the limit of the doubled timeout.
+_ROW, _ROW_SECONDS = 3, 30.0  # A server is able again after this many successes over this time.
+STAND_BACK_SECONDS = 600.0  # For this long after stepping down, a member is promoted only if no other can be.
+# The successor of a primary with a full disk needs this much free space on each disk.
+_ROOMY_SEGMENTS, _ROOMY_SHARE = 8, 0.02
 _RESERVE_SEGMENTS = 2
 _FIRST_LOOK_SECONDS = 5.0
 
 
 def watch(obs: Observation) -> Watch | None:
-    """What is to be probed; None: nothing."""
+    """Return what to probe, or None if probing is off."""
     dynamic = obs.dynamic
     if dynamic.unable_mode == "off":
         return None
@@ -56,8 +59,10 @@ def watch(obs: Observation) -> Watch | None:
 
 
 def _changes(obs: Observation) -> int:
-    """How often the leader has changed within the last hour. The history of a new cluster begins with its first leader
-    if that was made of a backup, or of a standby cluster."""
+    """Return how often the leader has changed in the past hour.
+
+    The first leader of a cluster that was created from a backup or from a standby cluster appears in `/history`, but is
+    not a change."""
     rows = obs.cluster.history.rows if obs.cluster.history else ()
     leaders = [(row[3], row[4]) for row in rows if len(row) >= 5]
     count, before = 0, obs.name if obs.memory.founded else None
@@ -79,7 +84,8 @@ def _recent(obs: Observation, time: object) -> bool:
 
 
 def patience(obs: Observation) -> float:
-    """Seconds without a success until the server is unable."""
+    """Return the seconds without a successful probe after which the server is unable. Each recent leader change doubles
+    them."""
     return min(obs.dynamic.unable_after * 2.0 ** _changes(obs), max(_BRAKE_SECONDS, obs.dynamic.unable_after))
 
 
@@ -88,8 +94,9 @@ def crashes_allowed(obs: Observation) -> int:
 
 
 def crashes(obs: Observation) -> tuple[float, ...]:
-    """Unix times of the recent crashes, also of those that an earlier daemon has seen and published. None from before
-    the end of a pause: people may have caused them."""
+    """Return the Unix times of the recent crashes, including those that an earlier daemon has published.
+
+    Crashes from before the end of a pause are omitted, because an operator may have caused them."""
     member = obs.cluster.member(obs.name)
     told = member.data.get("crashes") if member is not None else None
     earlier = [t for t in told if isinstance(t, int | float)] if isinstance(told, list) else []
@@ -105,11 +112,12 @@ def crashes(obs: Observation) -> tuple[float, ...]:
 
 
 def health(obs: Observation) -> Health:
-    """The verdict now. A server that was unable stays so until it has proved itself, but may be healing."""
+    """Return the server's current health. An unable server stays unable until enough probes succeed, but may be
+    healing."""
     if obs.dynamic.unable_mode == "off":
         return Health()
-    found = [_judged(obs, proof, tried) for proof, tried in obs.vitals.tried.items() if _applies(obs, proof)]
-    worst = min((h for h in (*found, _crash_loop(obs)) if h.proof is not None), key=_order, default=Health())
+    found = [_assess_probe(obs, proof, tried) for proof, tried in obs.vitals.tried.items() if _applies(obs, proof)]
+    worst = min((h for h in (*found, _crash_loop(obs)) if h.proof is not None), key=_severity, default=Health())
     before = obs.memory.health
     explained = before.no_room and worst.trouble is Trouble.CRASHES
     if before.unable and (explained or not worst.unable) and not _proved_again(obs, before):
@@ -117,24 +125,25 @@ def health(obs: Observation) -> Health:
     return worst
 
 
-def _order(health: Health) -> tuple[bool, bool, float]:
-    """A trouble that was proved explains the crashes, and tells what a better member needs."""
+def _severity(health: Health) -> tuple[bool, bool, float]:
+    """Return the sort key that puts the worst fault first.
+
+    A failed probe goes before crashes, because it explains them and shows what a better member needs."""
     return not health.unable, health.trouble is Trouble.CRASHES, health.unable_at or 0.0
 
 
 def _applies(obs: Observation, proof: Proof) -> bool:
-    """The leader of a standby cluster takes no writes: its disk alone counts."""
+    """Return True if the probe matters. A standby cluster accepts no writes, so only its disks matter."""
     return proof in DISKS or not remote.configured(obs)
 
 
-def _judged(obs: Observation, proof: Proof, tried: Tried) -> Health:
+def _assess_probe(obs: Observation, proof: Proof, tried: Tried) -> Health:
     since = tried.failing_since
     if since is None or tried.trouble is None:
         return Health()
     seconds = patience(obs) * (0.5 if tried.certain else 1.0)
-    if (
-        tried.trouble is Trouble.NO_ROOM
-    ):  # only a member with room takes over, so the lead cannot go to and fro for this
+    if tried.trouble is Trouble.NO_ROOM:
+        # The timeout is not doubled. Only a member with free space is promoted, so failovers cannot go back and forth.
         seconds = min(seconds, obs.dynamic.unable_after)
     at = since + seconds
     ability = Ability.UNABLE if obs.now >= at else Ability.DOUBTFUL
@@ -143,7 +152,7 @@ def _judged(obs: Observation, proof: Proof, tried: Tried) -> Health:
 
 def _crash_loop(obs: Observation) -> Health:
     seen, allowed = crashes(obs), crashes_allowed(obs)
-    explained = obs.memory.failed_starts > 0 and disk_fails(obs)  # the disk's own timeout applies
+    explained = obs.memory.failed_starts > 0 and disk_fails(obs)  # The disk's own timeout applies.
     if len(seen) < allowed or explained or not _applies(obs, Proof.SERVER):
         return Health()
     since = obs.now - (obs.wall.timestamp() - seen[0])
@@ -152,12 +161,12 @@ def _crash_loop(obs: Observation) -> Health:
 
 
 def _proved_again(obs: Observation, before: Health) -> bool:
-    """Whether the proof that had made the server unable has succeeded often enough since."""
+    """Return True if the probe that made the server unable has succeeded often enough since."""
     if before.proof is Proof.SERVER:
         return True
     tried = obs.vitals.tried.get(before.proof) if before.proof else None
     if tried is None or before.proof is None or not _applies(obs, before.proof):
-        return True  # a standby commits nothing
+        return True  # A standby commits nothing.
     if before.no_room and not _has_room(obs.vitals, before.proof):
         return False
     since = tried.row_since
@@ -165,31 +174,32 @@ def _proved_again(obs: Observation, before: Health) -> bool:
 
 
 def _has_room(vitals: Vitals, proof: Proof) -> bool:
-    """Whether there is more room than a removed reserve has left, beside what was too little for another segment."""
+    """Return True if the free space exceeds what deleting the ballast file has freed by more than one segment."""
     room = vitals.rooms.get("data" if proof is Proof.DATA else "wal")
     return room is None or room.free > (_RESERVE_SEGMENTS + 1) * vitals.wal_segment
 
 
 def full(vitals: Vitals) -> bool:
-    """Whether a disk had no room when it was last tried. The next checkpoint, and the next segment, may fail."""
+    """Return True if a disk was full at its last probe, so that the next checkpoint or WAL segment may fail."""
     return any(proof in DISKS and tried.trouble is Trouble.NO_ROOM for proof, tried in vitals.tried.items())
 
 
 def promotable(vitals: Vitals) -> bool:
-    """Whether the disk has room for a promotion, or nobody knows."""
+    """Return True unless the disk is known to be too full for a promotion."""
     room = vitals.rooms.get("wal")
     return room is None or segment_fits(room.free, vitals.wal_segment)
 
 
 def first_look(obs: Observation) -> bool:
-    """Whether this daemon is so young that its first look at the disk with the WAL will be over in a moment."""
+    """Return True if this daemon has just started, and its first probe of the WAL disk is about to finish."""
     young = obs.now < obs.memory.started_at + _FIRST_LOOK_SECONDS
     return young and obs.dynamic.unable_mode != "off" and "wal" not in obs.vitals.rooms
 
 
 def disk_fails(obs: Observation) -> str:
-    """Why no server may be started on the disks: they hang or are broken; '' if they are not. A full disk is no reason:
-    a standby starts there, and the room may come back."""
+    """Describe the hung or broken disk that rules out starting the server, or return an empty string.
+
+    A full disk does not count, because a standby can start on it and space may be freed."""
     for proof in DISKS:
         tried = obs.vitals.tried.get(proof)
         if tried is not None and tried.trouble not in (None, Trouble.NO_ROOM):
@@ -198,8 +208,8 @@ def disk_fails(obs: Observation) -> str:
 
 
 def disk_lost(obs: Observation) -> bool:
-    """Whether a disk has hung or been broken for so long that a server which starts on it is not waited for."""
-    judged = (_judged(obs, proof, tried) for proof, tried in obs.vitals.tried.items() if proof in DISKS)
+    """Return True if a disk has been hung or broken for so long that a server starting on it is no longer awaited."""
+    judged = (_assess_probe(obs, proof, tried) for proof, tried in obs.vitals.tried.items() if proof in DISKS)
     return any(health.unable and not health.no_room for health in judged)
 
 
@@ -207,15 +217,16 @@ def disk_lost(obs: Observation) -> bool:
 
 
 def roomy(rooms: Mapping[str, Room], wal_segment: int) -> bool:
-    """Whether a member has so much room that it can take over from one that has none."""
+    """Return True if a member has enough disk space to replace a primary whose disk is full."""
     return bool(rooms) and all(
         r.free >= _ROOMY_SEGMENTS * wal_segment and r.free >= _ROOMY_SHARE * r.total for r in rooms.values()
     )
 
 
 def _some_room(rooms: Mapping[str, Room], wal_segment: int) -> bool:
-    """Whether a member, as far as it tells, can write for a while. One that runs read-only cannot: 2 % of a large disk
-    are much, and a full tablespace leaves the rest writable."""
+    """Return True if the disk space that a member reports lets it write for a while.
+
+    This is weaker than `roomy`, because 2% of a large disk is a lot, and a full tablespace leaves the rest writable."""
     return all(room.free >= _ROOMY_SEGMENTS * wal_segment for where, room in rooms.items() if where in PLACES)
 
 
@@ -229,7 +240,7 @@ def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool =
     if answer.trouble and (answer.trouble != CRASH_LOOP or writes_between_crashes):
         return answer.trouble
     choosy = server.running and not again
-    troubled = health.ability is not Ability.ABLE  # a well leader may hand over to a member that is busy
+    troubled = health.ability is not Ability.ABLE  # A healthy leader may hand over to a busy member.
     if choosy and troubled and answer.rooms and not answer.able and not answer.trouble:
         return "no probe of its disks has succeeded lately"
     member = obs.cluster.member(answer.name)
@@ -250,20 +261,21 @@ def _lacks_disk_space(obs: Observation, answer: PeerAnswer, again: bool) -> str 
 
 
 def cramped(rooms: Mapping[str, Room], wal_segment: int) -> bool:
-    """Whether a member tells of so little room that it would soon have none as the leader."""
+    """Return True if a member reports so little disk space that it would soon run out as the primary."""
     return not _some_room(rooms, wal_segment)
 
 
 class Rank(IntEnum):
-    """Who goes first in an election. A member lets those of a better rank go first, for ttl seconds."""
+    """The order of precedence by health. In an election, a member waits `ttl` seconds for members with a
+    lower value."""
 
     WELL = 0
     GAVE_WAY = 1
-    """It was unable a short time ago."""
+    """The member was unable to serve a short time ago."""
     SCARCE = 2
-    """The last leader gave way for want of room, and this one has little."""
+    """The last leader stepped down because of a full disk, and this member has little disk space."""
     COLLATION = 3
-    """Its machine sorts text differently, so its indexes on text are wrong until they are rebuilt."""
+    """The member's machine sorts text differently, so its text indexes are wrong until they are rebuilt."""
     UNABLE = 4
 
 
@@ -276,32 +288,32 @@ def own_rank(obs: Observation) -> Rank:
     if health.unable:
         return Rank.GAVE_WAY
     rooms = {where: room for where, room in obs.vitals.rooms.items() if where in PLACES}
-    if _for_room(obs) and rooms and not roomy(rooms, obs.vitals.wal_segment):
+    if _last_leader_was_full(obs) and rooms and not roomy(rooms, obs.vitals.wal_segment):
         return Rank.SCARCE
     return Rank.GAVE_WAY if 0 <= obs.wall.timestamp() - gave_way(obs) < STAND_BACK_SECONDS else Rank.WELL
 
 
 def rank(obs: Observation, member: Member, answer: PeerAnswer) -> Rank:
-    """That of another member, as far as it tells."""
+    """Return the rank of another member, judging by what it reports."""
     if answer.able is False or answer.trouble not in ("", CRASH_LOOP):
         return Rank.UNABLE
     if member.collation_mismatch:
         return Rank.COLLATION
     if answer.trouble:
         return Rank.GAVE_WAY
-    if _for_room(obs) and answer.rooms and not roomy(answer.rooms, obs.vitals.wal_segment):
+    if _last_leader_was_full(obs) and answer.rooms and not roomy(answer.rooms, obs.vitals.wal_segment):
         return Rank.SCARCE
     return Rank.GAVE_WAY if "gave_way" in member.data else Rank.WELL
 
 
-def _for_room(obs: Observation) -> bool:
-    """Whether the last leader had no room."""
+def _last_leader_was_full(obs: Observation) -> bool:
+    """Return True if the last leader's disk was full."""
     former = obs.memory.former.leader_member if obs.memory.former else None
     return former is not None and bool(former.trouble.get("room"))
 
 
 def gave_way(obs: Observation) -> float:
-    """Unix time at which this member gave way, also under an earlier daemon; 0: never."""
+    """Return the Unix time at which this member last stepped down, even under an earlier daemon, or 0."""
     member = obs.cluster.member(obs.name)
     told = member.data.get("gave_way") if member is not None else None
     return max(obs.memory.gave_way, float(told) if isinstance(told, int | float) else 0.0)

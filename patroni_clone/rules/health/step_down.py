@@ -1,21 +1,21 @@
-"""A leader that cannot serve gives way to a member that can.
+"""Make a primary that cannot serve step down in favor of a member that can.
 
-The lock says who may write, not who can. `ability` judges the server; this decides what follows from it. Only the
-holder of a lock that was renewed in this cycle decides, never in pause. It moves only if another member is better: in
-the synchronous modes one of `/sync`, and for want of room one that has some. If nobody is, it stays, reports why, and
-asks again in each cycle.
+The leader lock says which member may write, not which one can. `assessment` judges the server, and this module decides
+what follows. It acts only on a leader that has renewed its lock in this cycle, and never while the cluster is paused.
+The leader steps down only for a better member. In the synchronous modes that member must be in `/sync`, and if the disk
+is full it must have free space. Otherwise the leader stays, reports why, and asks again in each cycle.
 
-| the server | way |
+| State of the server | Method |
 |---|---|
-| runs, and has no room or crashes again and again | `clean`: as in a switchover |
-| is down, and has no room or crashes again and again | `read-only`: a standby lets the others receive the rest |
-| hangs, or its disk is broken | `fence`: no stop is tried |
-| is down, and does not even start read-only | `abandon`: the lock is released |
-| leads a standby cluster | the lock is released: nobody writes here |
+| It runs, but its disk is full or it crashes repeatedly. | `clean`: stop as in a switchover. |
+| It is down, and its disk is full or it crashes repeatedly. | `read-only`: start as a standby to send the last WAL. |
+| It hangs, or its disk is broken. | `fence`: kill it without trying a shutdown. |
+| It is down, and does not even start read-only. | `abandon`: release the lock. |
+| It leads a standby cluster. | `release`: release the lock, because it accepts no writes. |
 
-Each change of leader doubles the patience of the next one, and a member that gave way leads again only if nobody else
-can, or after 600 seconds. So a trouble that follows the clients, as a statement that crashes any server, does not move
-the lead around without end.
+Each leader change doubles the next leader's timeout. For 600 seconds, a member that has stepped down is promoted only
+if no other member can be. A fault that follows the clients, such as a statement that crashes any server, therefore does
+not cause endless failovers.
 """
 
 from __future__ import annotations
@@ -74,15 +74,15 @@ LOSSES = {
     RELEASE: "nothing",
 }
 HEALING = Outlook("its probes succeed again, so it stays")
-_LATER_SECONDS = 60.0  # each change is written to the member key, which wakes the other members
-SETTLE_SECONDS = 5.0  # after a failed start the disks are tried anew: a full one explains it
+_LATER_SECONDS = 60.0  # Each change is written to the member key, which wakes the other members.
+SETTLE_SECONDS = 5.0  # After a failed start the disks are probed again, because a full one would explain it.
 
 
 # ------------------------------------------------------------------------------------------ in every cycle
 
 
-def noticed(obs: Observation) -> tuple[Step, ...]:
-    """Remember the verdict on this server, and report when a trouble begins, becomes another one, or ends."""
+def note_health(obs: Observation) -> tuple[Step, ...]:
+    """Remember the server's health, and report when a fault begins, changes or ends."""
     if obs.pause and assessment.crashes(obs):
         return (remember(forgiven=obs.wall.timestamp()),)
     now, before = assessment.health(obs), obs.memory.health
@@ -94,15 +94,17 @@ def noticed(obs: Observation) -> tuple[Step, ...]:
     if obs.memory.read_only and not now.no_room:
         steps.append(remember(read_only=False))
     if now.unable and 0 < obs.memory.gave_way <= obs.wall.timestamp() - _LATER_SECONDS:
-        steps.append(remember(gave_way=obs.wall.timestamp()))  # the time counts from when it is able again
+        steps.append(remember(gave_way=obs.wall.timestamp()))  # The time counts from when the server is able again.
     if (now.ability, now.proof, now.trouble) != (before.ability, before.proof, before.trouble):
         steps.append(_report(obs, now, before))
-    return (*steps, *_resumed(obs, now))
+    return (*steps, *_resume_stopped_server(obs, now))
 
 
-def _resumed(obs: Observation, now: Health) -> tuple[Step, ...]:
-    """SIGCONT, once in each episode, to a server that somebody has stopped by a signal. Not to a primary without the
-    lock: it would take writes beside the new leader until it is demoted."""
+def _resume_stopped_server(obs: Observation, now: Health) -> tuple[Step, ...]:
+    """Send SIGCONT, once per episode, to a server that was stopped by a signal.
+
+    A primary without the lock stays stopped, because it would accept writes beside the new primary until it is demoted.
+    """
     if now.trouble is not Trouble.STOPPED:
         return (remember(resumed=False),) if obs.memory.resumed else ()
     gives_way = obs.action is not None and obs.action.gives_way
@@ -131,21 +133,22 @@ def _report(obs: Observation, now: Health, before: Health) -> Note:
 
 @asks
 def decide(obs: Observation) -> Decision | None:
-    """The row of the decision table. None: there is no trouble, or nothing follows from it."""
+    """Decide whether the leader steps down. Return None if it has no fault, or if nothing follows from the fault."""
     now = obs.memory.health
     if now.ability is Ability.ABLE or not _may_decide(obs):
         return None
     way = way_for(obs.server, now, standby_cluster=remote.configured(obs))
-    passes_on = way == READ_ONLY and now.no_room and not _forced(obs)  # no orderly stop: others may lack WAL
-    if _asked(obs) and not (now.failing and way in (FENCE, ABANDON)) and not passes_on:
-        return None  # an orderly stop, for a person, is as good; one that hangs would not end
+    # Without a clean stop, others may lack WAL.
+    passes_on = way == READ_ONLY and now.no_room and not _failover_requested(obs)
+    if _change_requested(obs) and not (now.failing and way in (FENCE, ABANDON)) and not passes_on:
+        return None  # The requested clean stop does as well, unless it would hang.
     if obs.answers.renewed is None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
         return None
     if now.healing:
         return None if obs.memory.outlook == HEALING else Decision((remember(outlook=HEALING),))
-    possible = _possible(obs, now, way)
+    possible = _check_better_member(obs, now, way)
     outlook = _outlook(obs, possible)
     if outlook != obs.memory.outlook:
         return Decision((remember(outlook=outlook),))
@@ -153,30 +156,29 @@ def decide(obs: Observation) -> Decision | None:
         return None
     request = requested(obs.cluster)
     if passes_on and request is not None and not possible.ok:
-        cleared = manual.cleared(request, "switchover: no healthy members found, switchover is not possible")
-        return Decision(cleared.steps, reasons=possible.reasons)
+        rejected = manual.reject(request, "switchover: no healthy members found, switchover is not possible")
+        return Decision(rejected.steps, reasons=possible.reasons)
     return _step_down_or_wait(obs, now, way, possible)
 
 
 def _step_down_or_wait(obs: Observation, now: Health, way: str, possible: Verdict) -> Decision | None:
     """Step down if a better member exists. Otherwise keep a server with a full disk read-only."""
-    # also after a restart of the daemon, which does not remember why the server runs read-only
+    # This also holds after a restart of the daemon, which forgets why the server runs read-only.
     waits = now.no_room and way == READ_ONLY and obs.server.in_recovery is True and obs.server.role is not Role.PROMOTED
     if waits and not obs.memory.read_only:
         return Decision((remember(read_only=True, postponed_since=None),))
     if (now.failing or waits) and possible.ok and not _called_off(obs):
-        return _go(obs, now, way, possible)
+        return _step_down(obs, now, way, possible)
     return done(NO_ROOM) if waits else None
 
 
-def _asked(obs: Observation) -> bool:
-    """Whether a person wants another leader now."""
+def _change_requested(obs: Observation) -> bool:
+    """Return True if the operator has requested a switchover or failover for now."""
     return requested(obs.cluster) is not None
 
 
-def _forced(obs: Observation) -> bool:
-    """Whether that person accepts the loss of WAL that only this member has. A switchover, which names the leader, must
-    lose nothing."""
+def _failover_requested(obs: Observation) -> bool:
+    """Return True if the operator has requested a failover, which unlike a switchover may lose WAL."""
     request = requested(obs.cluster)
     return request is not None and request.leader is None
 
@@ -184,9 +186,9 @@ def _forced(obs: Observation) -> bool:
 def _may_decide(obs: Observation) -> bool:
     known = obs.cluster.initialize in (None, "", obs.server.system_identifier)
     found = obs.server.data_dir
-    # a file system that has shut itself down refuses every look, and the server goes on without it for a while
+    # A file system that has shut itself down refuses all access, but the server keeps running for a while.
     there = known and (found is DataDir.PRESENT or (found is DataDir.UNREADABLE and obs.server.postmaster_alive))
-    # a standby cluster's leader may still be the primary that it was: releasing the lock would leave that writing
+    # The leader of a standby cluster may still be a primary, which would keep writing if the lock were released.
     turning = remote.configured(obs) and not _standby_leader(obs)
     return obs.owner and there and not (obs.pause or obs.memory.bootstrapping or turning)
 
@@ -197,6 +199,7 @@ def _standby_leader(obs: Observation) -> bool:
 
 
 def way_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) -> str:
+    """Return the method of stepping down; see the table at the top of this module."""
     if standby_cluster:
         return RELEASE
     if not health.no_room and health.proof is not Proof.SERVER:
@@ -204,24 +207,25 @@ def way_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) ->
     return CLEAN if server.running and server.postmaster_alive and server.in_recovery is not True else READ_ONLY
 
 
-def _possible(obs: Observation, health: Health, way: str) -> Verdict:
+def _check_better_member(obs: Observation, health: Health, way: str) -> Verdict:
     """Return whether a better member exists."""
     judge = partial(
         check_candidates,
         obs,
-        # a member with little disk space still does more than a server that is down
-        for_room=health.no_room and way != ABANDON and not _asked(obs),
+        # A member with little disk space is still better than a server that is down.
+        for_room=health.no_room and way != ABANDON and not _change_requested(obs),
         again=health.unable_at is not None and obs.now >= health.unable_at + obs.dynamic.timing.ttl,
     )
     must_stream = way == CLEAN or (way == FENCE and not _may_lag(obs, health))
-    possible = judge(planned=must_stream, at_least=_needed(obs, health, way))
+    possible = judge(planned=must_stream, at_least=_required_position(obs, health, way))
     if possible.ok or not must_stream or health.trouble is Trouble.CRASHES:
         return possible
-    complete = judge(at_least=max(obs.server.flush_lsn, obs.cluster.status.optime))  # it has nothing left to stream
+    # Such a candidate has nothing left to stream.
+    complete = judge(at_least=max(obs.server.flush_lsn, obs.cluster.status.optime))
     return complete if complete.ok else possible
 
 
-def _needed(obs: Observation, health: Health, way: str) -> int | None:
+def _required_position(obs: Observation, health: Health, way: str) -> int | None:
     """Return the position that a candidate must have reached, or None if maximum_lag_on_failover applies.
 
     A candidate can still receive what it lacks from a server that will run read-only. It receives nothing from a server
@@ -232,14 +236,14 @@ def _needed(obs: Observation, health: Health, way: str) -> int | None:
     return 0 if way == READ_ONLY and health.trouble is not Trouble.CRASHES else None
 
 
-def _patience(obs: Observation) -> float:
+def _second_timeout(obs: Observation) -> float:
     """Return the seconds of a second wait. Recent leader changes prolong it only while the primary is running."""
     return assessment.patience(obs) if obs.server.primary else obs.dynamic.unable_after
 
 
 def _waited_twice(obs: Observation, health: Health) -> bool:
     """Return True if a second `after` is over."""
-    return health.unable_at is not None and obs.now >= health.unable_at + _patience(obs)
+    return health.unable_at is not None and obs.now >= health.unable_at + _second_timeout(obs)
 
 
 def _may_lag(obs: Observation, health: Health) -> bool:
@@ -249,9 +253,9 @@ def _may_lag(obs: Observation, health: Health) -> bool:
 
 
 def _called_off(obs: Observation) -> bool:
-    """The last attempt has found nobody with all WAL: the server is not disturbed again so soon."""
+    """Return True if a recent attempt found no member with all WAL. The server is not disturbed again so soon."""
     at = obs.memory.called_off
-    return at is not None and obs.now < at + _patience(obs)
+    return at is not None and obs.now < at + _second_timeout(obs)
 
 
 def _outlook(obs: Observation, possible: Verdict) -> Outlook:
@@ -267,12 +271,12 @@ def _outlook(obs: Observation, possible: Verdict) -> Outlook:
     return Outlook(f"nobody is better: {', '.join(texts)}")
 
 
-def _go(obs: Observation, health: Health, way: str, possible: Verdict) -> Decision:
+def _step_down(obs: Observation, health: Health, way: str, possible: Verdict) -> Decision:
     for_seconds = round(obs.now - health.since) if health.since is not None else None
     text = f"{health.why}: {WAYS[way]}, and {obs.memory.outlook.text}"
     reasons = (Reason("able", text, value=for_seconds, warning=True), *possible.reasons)
     if way == RELEASE:
-        # the others have their time, also if this member has just taken a lock that nobody wanted
+        # The others go first for ttl, even if this member has just taken a lock that no other member wanted.
         step = remember(gave_way=obs.wall.timestamp(), stood_back_at=obs.now)
         return done(
             "released the lock because this member cannot serve", step, ReleaseLock(voluntary=True), reasons=reasons
@@ -297,23 +301,25 @@ def _procedure(obs: Observation, health: Health, way: str, *, may_lag: bool) -> 
 
 @asks
 def end_action(obs: Observation, running: RunningAction) -> Decision | None:
-    """A long action of this leader waits for a server that cannot serve. If another member is better, a start is
-    cancelled, and a server that does not stop is fenced: the lock would be renewed as long as its disk hangs. None: the
-    action goes on."""
+    """End a long action that waits for a server that cannot serve, if another member is better.
+
+    A start is cancelled. A server that does not stop is killed, because the lock would otherwise be renewed for as long
+    as its disk hangs. Return None to let the action continue."""
     health = obs.memory.health
-    lossy = isinstance(running.procedure, GracefulDemote) and running.procedure.may_lose  # a person has said so
-    if obs.dynamic.unable_mode != "on" or obs.pause or not (health.failing or _ordered_in_vain(obs, running)):
+    lossy = isinstance(running.procedure, GracefulDemote) and running.procedure.may_lose  # The operator accepts a loss.
+    if obs.dynamic.unable_mode != "on" or obs.pause or not (health.failing or _requested_stop_hangs(obs, running)):
         return None
     if _called_off(obs) and not lossy:
         return None
     way = way_for(obs.server, health, standby_cluster=_standby_leader(obs))
     if way == RELEASE and running.kind in (RestartServer, RewindFrom, RecoverCrash, StartStandby):
-        possible = _possible(obs, health, way)  # a standby takes no writes, so the action need not end first
-        return _go(obs, health, way, possible) if possible.ok else None
+        # A standby accepts no writes, so the action need not end first.
+        possible = _check_better_member(obs, health, way)
+        return _step_down(obs, health, way, possible) if possible.ok else None
     stuck = _is_stuck(health, running, way)
-    if not stuck and not _vain(health, running):
+    if not stuck and not _start_is_futile(health, running):
         return None
-    possible = check_candidates(obs, again=True) if stuck and lossy else _possible(obs, health, way)
+    possible = check_candidates(obs, again=True) if stuck and lossy else _check_better_member(obs, health, way)
     if not possible.ok:
         return None
     if not stuck:
@@ -331,21 +337,23 @@ def _is_stuck(health: Health, running: RunningAction, way: str) -> bool:
     if way == FENCE:
         stepping_down = isinstance(running.procedure, GiveWay) and running.procedure.way == CLEAN
         return stepping_down or running.kind in (GracefulDemote, RestartServer, DemoteCluster)
-    return way == ABANDON and health.trouble is not Trouble.CRASHES and _vain(health, running)
+    return way == ABANDON and health.trouble is not Trouble.CRASHES and _start_is_futile(health, running)
 
 
-def _ordered_in_vain(obs: Observation, running: RunningAction) -> bool:
-    """Whether a stop that a person has ordered hangs. Its clients are out already, so patience with a leader that has
-    given way often helps nobody."""
+def _requested_stop_hangs(obs: Observation, running: RunningAction) -> bool:
+    """Return True if a shutdown that the operator requested hangs.
+
+    The timeout is not doubled for recent leader changes, because the clients are already disconnected."""
     health = obs.memory.health
     if running.kind not in (GracefulDemote, RestartServer) or health.since is None or health.healing:
         return False
     return health.ability is not Ability.ABLE and obs.now >= health.since + obs.dynamic.unable_after
 
 
-def _vain(health: Health, running: RunningAction) -> bool:
-    """Whether a server is being started that will not serve. On a full disk it may start read-only; and what a person
-    has ordered may be the remedy for crashes."""
+def _start_is_futile(health: Health, running: RunningAction) -> bool:
+    """Return True if the action starts a server that will not be able to serve.
+
+    A server may start read-only on a full disk, and a restart that the operator requested may cure crashes."""
     if health.trouble is Trouble.CRASHES:
         return running.kind is StartPrimary
     reads = running.kind is StartStandby and (health.no_room or health.proof not in DISKS)
@@ -357,14 +365,15 @@ def _vain(health: Health, running: RunningAction) -> bool:
 
 @asks
 def start_failed(obs: Observation) -> Decision | None:
-    """The leader's server could not be started. If its disk is full, no start as a primary will succeed, and the others
-    may lack WAL that only this member has. None: the lock is released as after any failed start."""
-    if obs.dynamic.unable_mode != "on" or not _may_decide(obs) or _forced(obs):
+    """Decide after the leader's server has failed to start. Return None to release the lock as usual.
+
+    On a full disk no start as a primary will succeed, and the other members may lack WAL that only this member has."""
+    if obs.dynamic.unable_mode != "on" or not _may_decide(obs) or _failover_requested(obs):
         return None
     if remote.configured(obs) or not obs.vitals.tried:
         return None
     if not assessment.full(obs.vitals):
-        return _wait_for_repair(obs) if assessment.disk_fails(obs) else _settling(obs)
+        return _wait_for_repair(obs) if assessment.disk_fails(obs) else _wait_for_probes(obs)
     if obs.answers.renewed is None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
@@ -372,8 +381,8 @@ def start_failed(obs: Observation) -> Decision | None:
     before = obs.memory.health
     unable_at = min(obs.now, before.unable_at) if before.no_room and before.unable_at else obs.now
     now = Health(Ability.UNABLE, *_full_disk(obs), obs.server.state_since, unable_at)
-    way = ABANDON if obs.memory.read_only else READ_ONLY  # it has just tried that
-    possible = _possible(obs, now, way)
+    way = ABANDON if obs.memory.read_only else READ_ONLY  # A read-only start has just failed.
+    possible = _check_better_member(obs, now, way)
     ended = remember(recovering=False, start_timeout=None, failed_starts=obs.memory.failed_starts + 1)
     if possible.ok and (way == ABANDON or not _called_off(obs)):
         reason = Reason("able", f"{now.why}: {WAYS[way]}", warning=True)
@@ -390,7 +399,7 @@ def _wait_for_repair(obs: Observation) -> Decision | None:
 
     The wait ends one `after` later than the server became unable. None: the lock is released."""
     health = assessment.health(obs)
-    needed = _needed(obs, health, ABANDON) if health.proof in DISKS else None
+    needed = _required_position(obs, health, ABANDON) if health.proof in DISKS else None
     if needed is None or not candidates(obs):
         return None
     if obs.answers.renewed is None:
@@ -398,7 +407,7 @@ def _wait_for_repair(obs: Observation) -> Decision | None:
     possible = check_candidates(obs, at_least=needed) if obs.answers.renewed else Verdict(True)
     if possible.ok:
         return None
-    left = (health.unable_at or obs.now) + _patience(obs) - obs.now
+    left = (health.unable_at or obs.now) + _second_timeout(obs) - obs.now
     text = (
         f"{health.why}, and no other member has all WAL: the leader lock is kept for {left:.0f} more seconds. Repair "
         "the disk, or accept the loss with patronictl failover"
@@ -416,8 +425,8 @@ def replay_timed_out(obs: Observation) -> bool:
     return sync.covered(obs) or any((member.lsn or 0) >= published > 0 for member in candidates(obs))
 
 
-def _settling(obs: Observation) -> Decision | None:
-    """Wait a moment for what the disks say after the failed start."""
+def _wait_for_probes(obs: Observation) -> Decision | None:
+    """Wait a moment for the disk probes that follow a failed start."""
     since = obs.server.state_since
     disks = [tried for proof, tried in obs.vitals.tried.items() if proof in DISKS]
     settled = all(tried.succeeded_at is not None and tried.succeeded_at >= since for tried in disks)
@@ -433,17 +442,17 @@ def _full_disk(obs: Observation) -> tuple[Proof, Trouble]:
 
 
 def kept_down(obs: Observation) -> Decision | None:
-    """No standby is started on a disk that hangs or is broken: the start would hang, too. The leader tries it."""
+    """Do not start a standby on a hung or broken disk, because the start would hang too. The leader does try."""
     if obs.dynamic.unable_mode != "on" or obs.owner or not assessment.disk_fails(obs):
         return None
     return done(f"PostgreSQL is not started while its disk fails ({assessment.disk_fails(obs)})")
 
 
-# ------------------------------------------------------------------------------------------ for people
+# ------------------------------------------------------------------------------------------ for the operator
 
 
 def described(status: NodeStatus, now: float) -> tuple[str, ...]:
-    """What `explain` tells of this member's trouble; nothing while it can serve and each tablespace has room."""
+    """Return what `explain` reports about this member's fault and its full tablespaces."""
     health, dynamic = status.health, status.dynamic
     rooms = {where: room for where, room in status.vitals.rooms.items() if where not in PLACES}
     spaces = [

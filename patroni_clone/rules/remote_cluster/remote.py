@@ -1,4 +1,4 @@
-"""The outside server that a standby cluster follows: section `standby_cluster` of the dynamic configuration."""
+"""The remote server that a standby cluster follows, as the dynamic configuration's `standby_cluster` describes it."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from ..model import Observation
 
 
 def configured(obs: Observation) -> bool:
-    """Whether this is a standby cluster: none of its members may ever be a primary."""
+    """Return True if this is a standby cluster, in which no member may be a primary."""
     return obs.dynamic.standby_cluster is not None
 
 
 def member(obs: Observation) -> Upstream:
-    """The remote server. Without host and port it has no address, and all WAL comes from the archive."""
+    """Return the remote server. Without a host and a port it has no address, and all WAL comes from the archive."""
     section = obs.dynamic.standby_cluster or {}
     host, port = _text(section, "host"), _text(section, "port")
     demotion = obs.cluster.status.demotion
     conn: dict[str, Any] = {}
     if host or port:
-        # a port alone is that of a server on this machine
+        # A port without a host refers to a server on this machine.
         conn = {"host": host or "localhost", "port": port or "5432"}
     return Upstream(
         f"remote_member:{uuid5(NAMESPACE_URL, f'{host}:{port}')}",
@@ -40,7 +40,7 @@ def member(obs: Observation) -> Upstream:
 
 
 def with_archive(obs: Observation, target: Upstream | None) -> Upstream | None:
-    """A member to follow (None: none), with the archive that all members of a standby cluster may restore from."""
+    """Add the standby cluster's archive, from which all members may restore, to `target`. `target` may be None."""
     outside = member(obs)
     if target is None and not (outside.restore_command or outside.archive_cleanup_command):
         return None
@@ -53,7 +53,7 @@ def with_archive(obs: Observation, target: Upstream | None) -> Upstream | None:
 
 
 def clone_source(obs: Observation, source: Upstream) -> Upstream:
-    """A member to clone from: in a standby cluster by the methods that its section names."""
+    """Return `source` with the clone methods that `standby_cluster` names, if it names any."""
     methods = member(obs).create_replica_methods if configured(obs) else None
     return replace(source, remote=True, create_replica_methods=methods) if methods else source
 

@@ -1,4 +1,4 @@
-"""What the holder of the lock does in a standby cluster: follow the remote server, and never become a primary."""
+"""The duties of the leader of a standby cluster: follow the remote server, and never become a primary."""
 
 from __future__ import annotations
 
@@ -30,10 +30,11 @@ NO_PRIMARY = "cannot be a real primary in standby cluster"
 
 
 def lead(obs: Observation, message: str, *, idle: bool = False) -> Decision:
-    """I hold the lock of a standby cluster. `message`: for when nothing is to be done; `idle`: it says so."""
+    """Decide for the holder of the lock. `message` is used if there is nothing to do, and `idle` marks it as
+    routine."""
     server = obs.server
     if server.primary and obs.pause:
-        return done(NO_PRIMARY)  # it is demoted when the pause ends
+        return done(NO_PRIMARY)  # It is demoted when the pause ends.
     if server.role is Role.PROMOTED and not server.primary:
         return done("waiting for the end of the promotion before demoting to a standby cluster")
     decision = follow(obs, NO_PRIMARY, message, idle=idle)
@@ -65,23 +66,25 @@ def _compare_with_remote(obs: Observation, decision: Decision) -> Decision:
 
 
 def lead_again(obs: Observation) -> Decision:
-    """I held the lock before, and hold it now."""
+    """Decide for a member that has renewed the lock of a standby cluster."""
     sync = obs.cluster.sync
     if sync.active and obs.server.in_recovery and not obs.answers.sync_done:
-        # it names those that could replace the last primary; after a promotion of this cluster nobody else might lead
+        # The key names the successors of the last primary, and would exclude all others after a promotion of this
+        # cluster.
         return ask(DeleteSync(sync.revision))
     if obs.server.role is Role.STANDBY_LEADER:
         decision = lead(obs, f"no action. I am ({obs.name}), the standby leader with the lock", idle=True)
         rows = obs.cluster.history
         drilled = rows is not None and rows.timeline > obs.server.timeline > 0 and obs.server.receiving
-        # it was a primary cluster for a while: by that history no member could lead the next time
+        # The cluster was a primary cluster for a while. With that history, no member could become the next leader.
         return replace(decision, steps=(UpdateHistory(), *decision.steps)) if drilled and decision.message else decision
     return lead(obs, "promoted self to a standby leader because i had the session lock")
 
 
 def keeps_lock_in_pause(obs: Observation) -> bool:
-    """Whether this member takes back in pause the lock that it has lost, as after the store was wiped or unreachable
-    for longer than ttl. That promotes no server."""
+    """Return True if this standby leader takes its lost lock again while paused, which promotes no server.
+
+    The lock is lost if the DCS was wiped, or was unreachable for longer than `ttl`."""
     server = obs.server
     return (
         remote.configured(obs)

@@ -1,4 +1,4 @@
-"""Who streams from whom by the tag `replicatefrom`."""
+"""Resolve cascading replication, which the tag `replicatefrom` configures."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from ...domain.tags import Tags
 
 
 def source(cluster: Cluster, name: str, tags: Tags) -> Member | None:
-    """The member that this one streams from; None: from the leader. Members that name each other in a circle would get
-    no WAL at all, so each of them streams from the leader."""
+    """Return the member that the named one streams from, or None if it streams from the leader.
+
+    Members that name each other in a circle would receive no WAL, so each of them streams from the leader."""
     found = _named(cluster, name, tags) if tags.replicatefrom else None
     return None if found is None or in_circle(cluster, name, tags) else found
 
@@ -25,7 +26,7 @@ def _named(cluster: Cluster, name: str, tags: Tags) -> Member | None:
 
 
 def in_circle(cluster: Cluster, name: str, tags: Tags) -> bool:
-    """Whether the WAL of this member would come from itself."""
+    """Return True if the chain of `replicatefrom` tags leads back to this member."""
     seen = set[str]()
     found = _named(cluster, name, tags)
     while found is not None and found.name not in seen:

@@ -1,4 +1,4 @@
-"""Whom to follow, and how a node that does not lead is kept a standby of the one that does."""
+"""Decide which server a standby follows, and keep it following that server."""
 
 from __future__ import annotations
 
@@ -30,8 +30,10 @@ from . import cascade
 
 
 def whom(obs: Observation) -> Upstream | None:
-    """The server to stream from: the member that the tag `replicatefrom` names, else the leader. None with the tag
-    `nostream`. In a standby cluster the leader streams from the remote server, and without a leader all members do."""
+    """Return the server to stream from: the member that the tag `replicatefrom` names, or else the leader.
+
+    With the tag `nostream` there is none. In a standby cluster the leader streams from the remote server, and so do all
+    members while there is no leader."""
     if not remote.configured(obs):
         return None if obs.tags.nostream else _member_to_follow(obs)
     if obs.tags.nostream:
@@ -43,7 +45,7 @@ def whom(obs: Observation) -> Upstream | None:
 
 
 def role_for(obs: Observation, target: Upstream | None) -> Role:
-    """The role of a standby that follows `target`."""
+    """Return the role of a standby that follows `target`."""
     return Role.STANDBY_LEADER if obs.owner and target is not None and target.remote else Role.REPLICA
 
 
@@ -51,11 +53,11 @@ def _member_to_follow(obs: Observation) -> Upstream | None:
     named = cascade.source(obs.cluster, obs.name, obs.tags) or obs.cluster.leader_member
     vote = obs.memory.vote
     if vote is not None and obs.now < vote.binding_until and obs.cluster.leader_name != vote.candidate:
-        named = None  # the view may still show the former primary
+        named = None  # The view may still show the former primary.
     source = named or _furthest(obs)
     if source is None or source.name == obs.name or not source.conn_kwargs:
         return None
-    # one that cannot lead may have no slots for others: versions up to 73cc3a5 keep none if it is nofailover
+    # The source may have no slots for others. Versions up to 73cc3a5 keep none on a member with `nofailover`.
     return replace(upstream_of(source), slotless=True) if named is None else upstream_of(source)
 
 
@@ -68,7 +70,7 @@ def _furthest(obs: Observation) -> Member | None:
         return None
     mine, former = obs.server, obs.memory.former
     waited = precedence.patience(obs) <= 0 or (clean_stop.lacks_commits(obs) and not mine.replaying)
-    newest = max(mine.timeline, history.newest(obs.cluster))  # a later one was begun by hand
+    newest = max(mine.timeline, history.newest(obs.cluster))  # Any later timeline was begun by a manual promotion.
     sources = []
     for name, answer in obs.answers.peers.items():
         member = obs.cluster.member(name) or (former.member(name) if former else None)
@@ -81,14 +83,15 @@ def _furthest(obs: Observation) -> Member | None:
 
 
 def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: bool = False) -> Decision:
-    """Be a standby of whoever leads. The server is running. `idle`: so is a member with the `follow_message`."""
+    """Make the running server a standby of the leader. `idle` marks `follow_message` as a routine message."""
     server, target = obs.server, whom(obs)
     steps: list[Step] = []
     if server.role is Role.PROMOTED and not server.primary:
-        # the order cannot be taken back: as a replica the server would become a primary that nothing watches
+        # A promotion cannot be revoked. If the server were treated as a standby, it would become an unsupervised
+        # primary.
         if obs.pause:
             return done("waiting for the end of the promotion, without the lock")
-        return done(demote_message, divergence.armed(obs), Demote())
+        return done(demote_message, divergence.request_check(obs), Demote())
     if server.primary:
         return _demote(obs, demote_message)
     if obs.pause and not (divergence.pending(obs) and obs.cluster.leader_name):
@@ -96,7 +99,7 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
             steps.append(SetRole(Role.REPLICA))
         if target is None:
             return done(f"no action. I am ({obs.name})", *steps, idle=True)
-    left_behind = _left_behind(obs)
+    left_behind = _check_ended_timeline(obs)
     if left_behind is not None:
         return left_behind
     diverged = divergence.resolve(obs)
@@ -105,7 +108,7 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
     if server.replay_paused and not obs.pause and server.server_version >= 140000:
         steps.append(ResumeReplay())
     if target is None and not obs.tags.nostream:
-        # without a leader a standby keeps its upstream
+        # Without a leader, a standby keeps its upstream server.
         if remote.configured(obs) and not obs.cluster.unlocked:
             return done("continue following the old known standby leader", *steps)
         return done(follow_message, *steps, idle=idle)
@@ -118,13 +121,13 @@ def _demote(obs: Observation, message: str) -> Decision:
         return done("continue to run as primary without lock", SetRole(Role.PRIMARY))
     if remote.configured(obs):
         return done(message, Begin(DEMOTE_CLUSTER, DemoteCluster()))
-    return done(message, divergence.armed(obs), Demote(examine=divergence.beside_its_leader(obs)))
+    return done(message, divergence.request_check(obs), Demote(examine=divergence.beside_its_leader(obs)))
 
 
 def _point_at(
     obs: Observation, target: Upstream | None, steps: list[Step], follow_message: str, *, idle: bool
 ) -> Decision:
-    """Make the running standby's recovery settings the wanted ones."""
+    """Change the running standby's recovery settings so that it follows `target`."""
     change, role = obs.answers.recovery_change, role_for(obs, target)
     if change is None:
         return ask(CheckRecovery(target, role))
@@ -133,34 +136,36 @@ def _point_at(
         return done(
             name,
             *steps,
-            divergence.armed(obs),
+            divergence.request_check(obs),
             remember(recovering=True),
             Begin(name, StartStandby(target, role)),
         )
     if change is RecoveryChange.RELOAD:
-        steps += [FollowInPlace(target, role), divergence.armed(obs)]
+        steps += [FollowInPlace(target, role), divergence.request_check(obs)]
     elif {obs.server.role, role} == {Role.REPLICA, Role.STANDBY_LEADER}:
-        steps.append(FollowInPlace(target, role))  # nothing to change but the role, which scripts are told
+        steps.append(FollowInPlace(target, role))  # Only the role changes, and callbacks report that.
     elif obs.server.role not in (Role.REPLICA, Role.STANDBY_LEADER):
         steps.append(SetRole(Role.REPLICA))
     return done(follow_message, *steps, idle=idle)
 
 
-def _left_behind(obs: Observation) -> Decision | None:
-    """The timeline that this standby is on has ended, and nothing comes from its upstream: it may have WAL beyond that
-    end, also from a member that it follows and that has been rewound since. Then every upstream refuses it, and no
-    other sign of that is to be seen from here. In a standby cluster it is the remote server that ends a timeline."""
+def _check_ended_timeline(obs: Observation) -> Decision | None:
+    """Request a divergence check if this standby's timeline has ended and it receives nothing.
+
+    The standby may have WAL past the switchpoint, possibly from a member that has been rewound since. Every upstream
+    server then refuses it, and there is no other local sign of the problem."""
     leader = obs.cluster.leader_member
     timeline = (obs.server.timeline if obs.owner else leader.timeline if leader else None) or 0
     if obs.memory.rewind is Rewind.FAILED and obs.server.receiving and obs.server.timeline == timeline:
-        # it gets WAL of the leader's timeline all the same, as when only the rest of a record was beyond the end
+        # It receives WAL of the leader's timeline anyway, for example because only the tail of a record was past the
+        # switchpoint.
         return ask(remember(rewind=Rewind.CHECK)) if obs.answers.divergence is None else None
     settled = obs.memory.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.SUCCESS)
-    if not (timeline and settled) or obs.answers.divergence is not None:  # that was looked at a moment ago
+    if not (timeline and settled) or obs.answers.divergence is not None:  # The check has just been made.
         return None
     if not remote.configured(obs):
         behind = 0 < obs.server.timeline < timeline and not obs.server.receiving
-        return ask(divergence.armed(obs)) if behind else None
+        return ask(divergence.request_check(obs)) if behind else None
     return _remote_timeline_ended(obs, timeline)
 
 
@@ -169,7 +174,7 @@ def _remote_timeline_ended(obs: Observation, timeline: int) -> Decision | None:
     if obs.server.replication_state == "streaming":
         return None
     if not obs.owner and (obs.server.timeline != timeline or (divergence.began_here(obs) and not obs.tags.nostream)):
-        return ask(divergence.armed(obs))  # the leader here was rewound: nobody writes that timeline any more
+        return ask(divergence.request_check(obs))  # The standby leader was rewound, so that timeline is dead.
     if obs.answers.timeline_ended is None:
         return ask(FindTimeline(timeline + 1))
-    return ask(divergence.armed(obs)) if obs.answers.timeline_ended else None
+    return ask(divergence.request_check(obs)) if obs.answers.timeline_ended else None

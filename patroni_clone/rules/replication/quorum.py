@@ -1,15 +1,15 @@
-"""Quorum commit: how the required standbys and the voters are replaced without a moment of doubt.
+"""Quorum commit: change the required standbys and the voters without ever risking an acknowledged commit.
 
-A commit of the primary W is acknowledged when `count` of the required standbys S have it. A standby may take over when,
-with itself, `quorum` + 1 of the voters V and the leader have no more WAL than it. Two conditions keep every
-acknowledged commit, at every moment and wherever this is interrupted:
+The primary W acknowledges a commit when `count` of the required standbys S have it. A standby may be promoted when
+`quorum` + 1 members among the voters V and the leader, including itself, have no more WAL than it has. Two conditions
+protect every acknowledged commit at every moment, wherever the change is interrupted:
 
-* counting: |V u {W} u S| <= quorum + count + 1, so that any such group and any such commit share a member;
-* positions: what is dropped from V may have been the only witness of an older commit, so V shrinks, or `quorum` falls,
+* Counting: |V u {W} u S| <= quorum + count + 1, so every such group shares a member with every such commit.
+* Positions: a member that leaves V may be the only one with an older commit. V may therefore shrink, or `quorum` fall,
   only when `count` of the standbys now required have confirmed all WAL from before they were required.
 
-The plan is therefore always the same: *widen* V so that the new requirement may come, *switch* the requirement, pass
-the *gate* of positions, *narrow* V. It is made again before every step, from what is observed.
+The plan is always the same: *widen* V to allow for the new requirement, *switch* the requirement, wait at the *gate*
+until the positions are confirmed, and *narrow* V. It is derived from the observed state again before every step.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from ...domain.cluster import STRICT_SYNC_PLACEHOLDER
 
 
 class Published(Struct, frozen=True):
-    """`/sync` under my leadership, or what it is to become."""
+    """The current or intended content of `/sync` while this member is the leader."""
 
     voters: frozenset[str] = frozenset()
     quorum: int = 0
 
 
 class Required(Struct, frozen=True):
-    """synchronous_standby_names: this many of these must have a commit. Without names no standby must."""
+    """A value of synchronous_standby_names: `count` of these standbys must have each commit. `names` may be empty."""
 
     names: frozenset[str] = frozenset()
     count: int = 0
 
     @property
     def blocking(self) -> bool:
-        """Nobody can satisfy it: no commit is acknowledged at all."""
+        """True if no standby can satisfy the requirement, so that no commit is acknowledged."""
         return self.names == {STRICT_SYNC_PLACEHOLDER}
 
 
 class Wait(Struct, frozen=True):
-    """The gate: standbys have to confirm first."""
+    """The gate: the standbys must confirm their positions before the next move."""
 
 
 BLOCKING = Required(frozenset({STRICT_SYNC_PLACEHOLDER}), 1)
@@ -49,7 +49,7 @@ Move = Published | Required | Wait | None
 
 
 def counts(published: Published, required: Required | None) -> bool:
-    """The counting condition; a requirement that was not understood (None) may let anything pass."""
+    """Return True if the counting condition holds. `required` is None for a setting that could not be interpreted."""
     if not published.voters or (required is not None and required.blocking):
         return True
     if required is None:
@@ -59,17 +59,16 @@ def counts(published: Published, required: Required | None) -> bool:
 
 
 def settled(required: Required) -> Published:
-    """What belongs to a requirement once it has been in force long enough."""
+    """Return the content of `/sync` that matches a requirement which has been in force long enough."""
     return Published(required.names, len(required.names) - required.count)
 
 
 def next_move(published: Published, required: Required | None, wanted: Required, confirmed: Set[str]) -> Move:
-    """The next single step from what is published and required to the `wanted` requirement; None: it is reached.
+    """Return the next step toward the `wanted` requirement, or None if it has been reached.
 
-    `confirmed`: those of `wanted` that have all WAL from before the requirement in force came into force.
-    """
+    `confirmed` has the standbys of `wanted` that have all WAL from before the current requirement took effect."""
     if not counts(published, required):
-        return Published()  # only this member may lead until the counts fit again
+        return Published()  # Only this member may be the primary until the counting condition holds again.
     if not wanted.names:
         if published != Published():
             return Published()
@@ -87,8 +86,9 @@ def next_move(published: Published, required: Required | None, wanted: Required,
 
 
 def taken_over(published: Published, former: str | None, me: str) -> tuple[Published, Required]:
-    """What a new leader publishes and requires before it is promoted: the same members with itself as the leader,
-    so that the same groups decide as before."""
+    """Return what a new leader publishes and requires before its promotion.
+
+    It swaps places with the former leader, so the same groups of members decide as before."""
     voters = (published.voters | ({former} if former else set())) - {me}
     new = Published(frozenset(voters), published.quorum if voters else 0)
     count = len(voters) - new.quorum

@@ -1,4 +1,4 @@
-"""Which replication slots this server ought to have."""
+"""Decide which replication slots this server should have."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ from . import cascade
 _NAME = re.compile(r"[a-z0-9_]{1,63}")
 _AWAY = (PgState.STOPPING, PgState.STARTING, PgState.RESTARTING)
 _LOGICAL_SINCE = _ADVANCE_SINCE = 110000
-_ROOM_SHARE = 20  # a twentieth of the file system for WAL
-_LITTLE = 5  # a fifth of that: to drop a slot that retains less is of no use
+_ROOM_SHARE = 20  # Slots are dropped when less than a twentieth of the WAL file system is free.
+_LITTLE = 5  # Dropping a slot that retains less than a fifth of that share does not help.
 
 
 # -- who streams from whom
 
 
 def _followers(obs: Observation, members: list[Member]) -> list[Member]:
-    """Members that stream from this node."""
+    """Return the members that stream from this one."""
     if obs.owner:
         return [m for m in members if cascade.source(obs.cluster, m.name, m.tags) is None]
     named = [m for m in members if m.tags.replicatefrom == obs.name and m.name != obs.cluster.leader_name]
@@ -39,8 +39,7 @@ def _followers(obs: Observation, members: list[Member]) -> list[Member]:
 
 
 def _path(obs: Observation, name: str, tags: Tags) -> list[tuple[str, Tags]]:
-    """This member, the one it streams from, and so on to the one that streams from the leader; empty if they go round
-    in a circle."""
+    """Return the cascade from the named member up to the one that streams from the leader, or [] if it is circular."""
     path = [(name, tags)]
     while True:
         source = cascade.source(obs.cluster, path[-1][0], tags)
@@ -53,7 +52,8 @@ def _path(obs: Observation, name: str, tags: Tags) -> list[tuple[str, Tags]]:
 
 
 def _keeps_logical(path: list[tuple[str, Tags]]) -> bool:
-    """Whether the first of a path is to be ready to take over logical slots: what it needs must reach the leader."""
+    """Return True if the first member of the path keeps logical slots. Its feedback must be able to reach the
+    leader."""
     return bool(path) and not path[0][1].nofailover and not any(tags.nostream for _, tags in path)
 
 
@@ -62,7 +62,7 @@ def _keeps_logical(path: list[tuple[str, Tags]]) -> bool:
 
 @dataclass
 class _Permanent:
-    """The permanent slots that concern this cluster, and what is wrong with the configuration of others."""
+    """The permanent slots that apply to this cluster, and the configuration errors of the others."""
 
     physical: list[str] = field(default_factory=list)
     logical: dict[str, Mapping[str, Any]] = field(default_factory=dict)
@@ -110,19 +110,19 @@ def _permanent(obs: Observation) -> _Permanent:
 
 
 def complaints(obs: Observation) -> list[str]:
-    """What is wrong with the slots and their configuration, a sentence each."""
+    """Return a message for each problem with the slots or their configuration."""
     end, room = obs.server.position, obs.vitals.rooms.get("wal")
     given_up = [
         f"The inactive replication slot {slot.name} retains {end - (slot.restart_lsn or 0) >> 20} MB of WAL, and only "
         f"{room.free >> 20} MB are free: it is dropped. Without an archive its member needs patronictl reinit"
-        for slot in _given_up(obs)
+        for slot in _slots_to_drop(obs)
         if room
     ]
     return [*(colliding_members(obs) if obs.owner else []), *_permanent(obs).wrong, *given_up]
 
 
 def idle(obs: Observation) -> Mapping[str, tuple[int, float]]:
-    """What `Memory.slots_idle` is to be. A slot that has moved was in use since, or was advanced by this daemon."""
+    """Return the new value of `Memory.slots_idle`. A slot that has moved was in use, or was advanced by this daemon."""
     found = {}
     for name, slot in obs.server.slots.items():
         if slot.type == "physical" and slot.restart_lsn and not slot.active:
@@ -131,13 +131,15 @@ def idle(obs: Observation) -> Mapping[str, tuple[int, float]]:
     return found
 
 
-def _given_up(obs: Observation) -> list[SlotInfo]:
-    """Members' slots that would fill the disk. A member whose server does not start, while its daemon lives, has WAL
-    retained on all members without a limit, and would be the end of the whole cluster.
+def _slots_to_drop(obs: Observation) -> list[SlotInfo]:
+    """Return the members' slots that must be dropped because they would fill the disk.
 
-    A member that restarts, or is cut off for a moment, keeps its slot: for 10 ttl, or for one when less than half of
-    the share is free. Where it does not stream from, its slot is for a failover only: there one that streams too slowly
-    loses it, too, or the disks of all members were full at once, and nobody could take over."""
+    If a member's daemon runs but its server does not start, all members retain WAL for it without limit, which would
+    eventually stop the whole cluster. A member that restarts or is briefly cut off keeps its slot for 10 `ttl`, or for
+    one `ttl` when less than half of the share is free.
+
+    On a standby that the member does not stream from, its slot only serves a failover. That slot is also dropped if the
+    member streams too slowly. Otherwise the disks of all members would fill at once, and none could be promoted."""
     room, end = obs.vitals.rooms.get("wal"), obs.server.position
     if room is None or obs.pause or room.free >= (share := room.total // _ROOM_SHARE):
         return []
@@ -145,9 +147,11 @@ def _given_up(obs: Observation) -> list[SlotInfo]:
     members = {*obs.memory.slots_seen, *(slot_name(m.name) for m in obs.cluster.members)} - obs.dynamic.slots.keys()
     later = members & _failover_only(obs)
     unused = [name for name, (_, at) in idle(obs).items() if name in later or (at <= since and name in members)]
-    much = min(share, max(room.free, share // _LITTLE))  # a disk may have less than the share free at rest
+    much = min(share, max(room.free, share // _LITTLE))  # A disk may normally have less than the share free.
     found = [obs.server.slots[name] for name in unused]
-    kept = [_kept_later(obs, slot) if slot.name in later else end - (slot.restart_lsn or 0) for slot in found]
+    kept = [
+        _retained_after_advance(obs, slot) if slot.name in later else end - (slot.restart_lsn or 0) for slot in found
+    ]
     return [slot for slot, size in zip(found, kept, strict=True) if size > much]
 
 
@@ -159,9 +163,10 @@ def _failover_only(obs: Observation) -> set[str]:
     return {slot_name(m.name) for m in obs.cluster.members if m.running} - followers
 
 
-def _kept_later(obs: Observation, slot: SlotInfo) -> int:
-    """How much WAL the slot of a member that streams from somebody else keeps here once this daemon has moved it. One
-    that was just made begins at the last restartpoint, and none moves beyond what is replayed: this server needs the
+def _retained_after_advance(obs: Observation, slot: SlotInfo) -> int:
+    """Return how much WAL a failover-only slot will retain once this daemon has advanced it.
+
+    A new slot begins at the last restartpoint. No slot advances past the replay position, because this server needs the
     rest itself."""
     member = next((m for m in obs.cluster.members if slot_name(m.name) == slot.name), None)
     position = _position(obs, member, slot.name) if member else None
@@ -170,7 +175,7 @@ def _kept_later(obs: Observation, slot: SlotInfo) -> int:
 
 
 def colliding_members(obs: Observation) -> list[str]:
-    """Members whose names map to one slot name, a sentence for each pair."""
+    """Return a message for each pair of members whose names map to the same slot name."""
     seen: dict[str, str] = {}
     found = []
     for member in obs.cluster.members:
@@ -187,7 +192,7 @@ def colliding_members(obs: Observation) -> list[str]:
 
 
 def plan(obs: Observation) -> SlotPlan:
-    """The slots for the members that follow this node, or may follow it after a failover, and the permanent ones."""
+    """Return the permanent slots, and the slots for members that follow this one or may do so after a failover."""
     permanent = _permanent(obs)
     found = SlotPlan(
         _permanent_physical(obs, permanent.physical),
@@ -225,7 +230,7 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
     followers = {slot_name(m.name) for m in _followers(obs, others)} - {mine}
     physical = {**found.physical, **_member_slots(obs, others, followers)}
     living = {mine, *(slot_name(m.name) for m in others)}
-    given_up = {slot.name for slot in _given_up(obs)}
+    given_up = {slot.name for slot in _slots_to_drop(obs)}
     for name in given_up:
         physical.pop(name, None)
     retained = obs.memory.slots_seen.keys() - physical.keys() - living - given_up if can_advance(obs) else frozenset()
@@ -254,12 +259,12 @@ def _replaced_as_primary(obs: Observation) -> bool:
 
 
 def can_advance(obs: Observation) -> bool:
-    """Before 11 a standby cannot advance a slot, so an unused one would hold back WAL indefinitely."""
+    """Return False before PostgreSQL 11, where a standby cannot advance a slot and would retain WAL indefinitely."""
     return not 0 < obs.server.server_version < _ADVANCE_SINCE
 
 
 def _permanent_physical(obs: Observation, names: list[str]) -> dict[str, int | None]:
-    """On a member that may lead later they follow the leader's."""
+    """Return the permanent physical slots. On a standby that may be promoted, they track the leader's."""
     if not names:
         return {}
     leads = obs.owner or obs.server.role is Role.STANDBY_LEADER
@@ -270,7 +275,8 @@ def _permanent_physical(obs: Observation, names: list[str]) -> dict[str, int | N
 
 
 def _logical(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
-    """A standby's copies are of use only if the leader keeps what they need, and that takes a slot of the standby."""
+    """Return the logical slots. A standby's copies are useful only if it has a slot that makes the leader keep their
+    rows."""
     if not configured:
         return {}
     ready = obs.dynamic.use_slots and _keeps_logical(_path(obs, obs.name, obs.tags))
@@ -281,7 +287,8 @@ def _logical(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> d
 
 
 def _feedback(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> bool:
-    """Whether this node, or one that streams from it directly or not, keeps logical slots."""
+    """Return True if this member keeps logical slots, or if a member that streams from it directly or
+    indirectly does."""
     if not configured or remote.configured(obs):
         return False
     others = [(m.name, m.tags) for m in obs.cluster.members if m.name != obs.name]
@@ -290,14 +297,16 @@ def _feedback(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> 
 
 
 def _position(obs: Observation, member: Member, name: str) -> int | None:
-    """Up to where a member that streams from somebody else has the WAL, as far as all agree: the leader's slot may have
-    been made anew while the member was away, and the member may have told of a timeline that it had to leave."""
+    """Return the position to which the slot of a member that streams from another server may be advanced.
+
+    It is the smaller of the member's report and the leader's slot. That slot may have been recreated while the member
+    was down, and the member may have reported a position on a timeline that it had to leave."""
     if member.upgrade:
-        return None  # it has told of the WAL of another major version, or is about to give that up
+        return None  # Its position belongs to another major version, or is about to be discarded.
     known, leader = (obs.cluster.status.slots or {}).get(name), obs.cluster.leader_member
     if not member.lsn:
-        return known if member.running else None  # it streams, though its daemon cannot ask the server how far it is
-    # the slots of a leader before 4.0, and those for members that stream from others, stand still
+        return known if member.running else None  # It streams, but its daemon cannot query the position.
+    # Slots do not move on a leader before version 4.0, or if their member streams from another standby.
     old = leader is not None and leader.version is not None and leader.version < (4, 0)
     moving = known and not (obs.owner or old or member.tags.replicatefrom)
     return min(known, member.lsn) if known and moving else member.lsn
@@ -307,8 +316,10 @@ def _position(obs: Observation, member: Member, name: str) -> int | None:
 
 
 def copy(obs: Observation, wanted: SlotPlan, missing: frozenset[str]) -> Decision | None:
-    """Get logical slots from the leader. The server is restarted for it, so never in pause, and not while another
-    standby is away for a moment, perhaps for the same reason."""
+    """Copy the missing logical slots from the leader.
+
+    That restarts the server, so it is not done while the cluster is paused, or while another standby is restarting,
+    perhaps for the same reason."""
     idle = obs.action is None and obs.dcs_error is None and not obs.pause
     names = sorted(missing & wanted.logical.keys())
     if not names or not idle or wanted.leader is None or obs.server.replication_state != "streaming":

@@ -1,9 +1,9 @@
-"""Synchronous replication: which standbys must confirm a commit, and which may take over.
+"""Synchronous replication: decide which standbys must confirm a commit, and which may be promoted.
 
-`/sync` names the members that may take over. In synchronous mode each of them has every acknowledged commit. So a name
-is added to synchronous_standby_names before it is added to `/sync`, and removed from `/sync` first. Quorum mode
-weakens "each" to "enough of them"; its steps stand in `quorum`. One step at a time is decided here, from what is
-observed, so that nothing depends on how far an earlier leader or an earlier cycle got.
+`/sync` names the members that may be promoted. In synchronous mode each of them has every acknowledged commit. A name
+is therefore added to synchronous_standby_names before it is added to `/sync`, and is removed from `/sync` first. Quorum
+mode weakens "each" to "enough of them"; see `quorum`. This module decides one step at a time from the observed state,
+so nothing depends on how far an earlier leader or an earlier cycle got.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ from . import cascade, name_conflicts, quorum, sync_standbys
 from .quorum import BLOCKING, Move, Published, Required, Wait
 from .sync_memory import SyncMemory
 
-WATCH_SECONDS = 1.0  # between two looks at the standbys: for so long a lost one may hold up commits unnoticed
-HURRY_SECONDS = 0.15  # the same while a change of the standbys is in progress: commits may be waiting for its end
-RETRY_SECONDS = 5.0  # until the server is given a setting again that it has not applied
+WATCH_SECONDS = 1.0  # The interval between checks of the standbys. A failed one can block commits for this long.
+HURRY_SECONDS = 0.15  # The interval while the standbys are being changed, because commits may be waiting.
+RETRY_SECONDS = 5.0  # The delay before a setting that the server has not applied is written again.
 UPGRADED_SECONDS = 60.0  # see `_just_upgraded`
-_CHECKPOINT_SECONDS = 300.0  # the loop waits for this shutdown, so it must end even if the checkpointer hangs
+_CHECKPOINT_SECONDS = 300.0  # The loop waits for this shutdown, so it must end even if the checkpointer hangs.
 _STANDBY = ("shut down in recovery", "in archive recovery")
 POSTPONED = "Postponing promotion because synchronous replication state was updated by somebody else"
 DEAF = "Postponing promotion until the running checkpoint has ended: commits would not wait for a standby before that"
@@ -53,7 +53,7 @@ DELAYED = (
 
 
 class Plan(Struct, frozen=True):
-    """What one look gives: the memory, what to do now (None: nothing), and whether something is being waited for."""
+    """The result of one check: the new memory, the next step if there is one, and whether a change is pending."""
 
     memory: SyncMemory
     step: Step | None = None
@@ -65,7 +65,7 @@ class Plan(Struct, frozen=True):
 
 
 def keep(obs: Observation) -> Decision | tuple[Step, ...]:
-    """What a primary that holds the lock is to do next, or, when that is nothing, what it is to note."""
+    """Return the primary's next change as a decision. If there is none, return the steps that only remember and log."""
     if obs.server.in_recovery is not False or obs.answers.sync_done:
         return ()
     if obs.dynamic.synchronous_mode == "off":
@@ -81,13 +81,13 @@ def keep(obs: Observation) -> Decision | tuple[Step, ...]:
 
 
 def watched(obs: Observation) -> bool:
-    """Whether this node is to look at its standbys between two cycles."""
+    """Return True if this member must check its standbys between cycles."""
     leads = obs.owner and obs.dcs_error is None and obs.server.in_recovery is False
     return leads and obs.action is None and obs.dynamic.synchronous_mode != "off"
 
 
 def look(obs: Observation) -> Plan:
-    """The same, for looking between two cycles too."""
+    """Check the standbys and return the next change. The loop also calls this between cycles."""
     sync, me = obs.cluster.sync, obs.name
     if obs.now < obs.memory.sync.retry_at:
         return Plan(obs.memory.sync, waiting=True)
@@ -100,7 +100,7 @@ def look(obs: Observation) -> Plan:
     if conflicts != obs.memory.sync.conflicts:
         obs = replace(obs, memory=replace(obs.memory, sync=replace(obs.memory.sync, conflicts=conflicts)))
     senders = sync_standbys.Senders(obs)
-    memory = sync_standbys.noticed(obs, senders, counting)
+    memory = sync_standbys.update_memory(obs, senders, counting)
     probe = sync_standbys.to_probe(obs, memory, counting)
     if probe:
         return Plan(memory, AskPeers(probe))
@@ -112,18 +112,18 @@ def look(obs: Observation) -> Plan:
     if memory.warned is not strict:
         memory = replace(memory, warned=strict)
     move = _move(obs, senders, memory, published, required, wanted)
-    return _planned(obs, memory, published, move, log)
+    return _plan_for(obs, memory, published, move, log)
 
 
 def covered(obs: Observation) -> bool:
-    """Whether other members have every commit that this leader has acknowledged, and one of them may take over."""
+    """Return True if other members have every commit that this leader has acknowledged, and one may be promoted."""
     published = obs.cluster.sync
     mine = published.active and published.leader == obs.name
     return mine and obs.dynamic.synchronous_mode != "off" and any(name != obs.name for name in published.voters)
 
 
 def in_force(obs: Observation) -> Required | None:
-    """The requirement of the running server; None when it cannot be relied on."""
+    """Return the running server's synchronous_standby_names, or None if the value cannot be relied on."""
     names = parse_standby_names(obs.server.synchronous_standby_names)
     if names is None or names.star:
         return None
@@ -131,7 +131,7 @@ def in_force(obs: Observation) -> Required | None:
 
 
 def _wanted(obs: Observation, senders: sync_standbys.Senders, memory: SyncMemory, counting: Set[str]) -> Required:
-    """The standbys that ought to be required now."""
+    """Return the standbys that commits should wait for now."""
     count, by_quorum = obs.dynamic.synchronous_node_count, obs.dynamic.synchronous_mode == "quorum"
     if count <= 0:
         return Required()
@@ -158,7 +158,8 @@ def _move(
     voters = frozenset([name for name in published.voters if not _without_data(obs.cluster.member(name))])
     voters -= name_conflicts.confirmed(obs)
     if voters != published.voters:
-        return Published(voters, published.quorum if voters else 0)  # the others need as many votes as before
+        # The remaining voters need as many votes as before.
+        return Published(voters, published.quorum if voters else 0)
     if not wanted.names and (obs.dynamic.synchronous_mode_strict or _just_upgraded(obs)):
         stand_ins = Required(name_conflicts.stand_ins(obs), 1)
         if stand_ins.names:
@@ -168,21 +169,23 @@ def _move(
         wanted = _with_predecessors(obs, senders, memory, published, wanted)
     have = sync_standbys.confirmed(senders, memory, wanted.names)
     move = (quorum.next_move if by_quorum else one_by_one)(published, required, wanted, have)
-    if move is None and obs.server.synchronous_standby_names != (_text(obs, wanted) or ""):
-        return wanted  # the same, in other words
+    if move is None and obs.server.synchronous_standby_names != (_setting_for(obs, wanted) or ""):
+        return wanted  # The setting is equivalent, but is spelled differently.
     return move
 
 
 def _without_data(member: Member | None) -> bool:
-    """Whether its data have gone, or are being replaced: a backup may lack commits that the former ones had."""
+    """Return True if the member's data are gone or being replaced. A backup may lack commits that the old data had."""
     return member is not None and (member.state == PgState.CREATING_REPLICA or member.role == Role.UNINITIALIZED)
 
 
 def _with_predecessors(
     obs: Observation, senders: sync_standbys.Senders, memory: SyncMemory, published: Published, wanted: Required
 ) -> Required:
-    """Standbys that are to be replaced stay until `/sync` names their successors: if the leader died in between, nobody
-    could take over. One that does not confirm goes at once, because commits wait for it."""
+    """Keep requiring the standbys that are being replaced until `/sync` names their successors.
+
+    Otherwise no member could be promoted if the leader failed in between. A standby that does not confirm is removed at
+    once, because commits wait for it."""
     if wanted.names <= published.voters:
         return wanted
     confirm = [n for n in published.voters if sync_standbys.confirms(senders, memory, n, obs.now)]
@@ -191,8 +194,10 @@ def _with_predecessors(
 
 
 def _just_upgraded(obs: Observation) -> bool:
-    """After an upgrade to another major version this leader is alone for some seconds: whatever it acknowledged then
-    would be lost with it. So commits wait for the first member that gets the new version, a minute at most."""
+    """Return True if commits must wait for the first standby after a major upgrade, which they do for at most a minute.
+
+    The leader is alone for some seconds after the upgrade, and any commit it acknowledged then would be lost with it.
+    """
     key, began = obs.cluster.upgrade, obs.server.postmaster_start_time
     if key is None or not key.committed or not began or obs.dynamic.synchronous_node_count <= 0:
         return False
@@ -202,20 +207,21 @@ def _just_upgraded(obs: Observation) -> bool:
         return False
     try:
         age = (obs.wall - datetime.fromisoformat(began)).total_seconds()
-        return 0 <= age < UPGRADED_SECONDS  # a clock that was set back must not hold up commits
+        return 0 <= age < UPGRADED_SECONDS  # A clock that was set back must not block commits.
     except (ValueError, TypeError):
         return False
 
 
 def one_by_one(published: Published, required: Required | None, wanted: Required, confirmed: Set[str]) -> Move:
-    """Synchronous mode, `published.quorum` being 0: the next step towards everybody in `wanted` being required, and
-    published as soon as it is known to have all commits."""
+    """Return the next move in synchronous mode, where `published.quorum` is 0.
+
+    The goal is that every standby in `wanted` is required, and is published as soon as it is known to have all commits.
+    """
     voters = published.voters
     sure = _all_required(published, required)
     if not voters <= sure:
-        return Published(
-            voters & sure
-        )  # the server's setting was changed by hand: trust only standbys that were required all the time
+        # The setting was changed by hand, so trust only the standbys that were required all the time.
+        return Published(voters & sure)
     if not voters <= wanted.names:
         return Published(voters & wanted.names)
     if required != wanted:
@@ -226,7 +232,7 @@ def one_by_one(published: Published, required: Required | None, wanted: Required
 
 
 def _all_required(published: Published, required: Required | None) -> frozenset[str]:
-    """Those without whom no commit is acknowledged."""
+    """Return the standbys without which no commit is acknowledged."""
     if required is None:
         return frozenset()
     if required.blocking:
@@ -235,7 +241,7 @@ def _all_required(published: Published, required: Required | None) -> frozenset[
 
 
 def _hold(published: Published, required: Required | None, by_quorum: bool) -> Move:
-    """Strict mode without a standby: commits wait for the members in `/sync`, which stays as it is."""
+    """Return the move for strict mode without a standby: `/sync` is kept, and commits wait for the members in it."""
     if by_quorum and not quorum.counts(published, required):
         return Published()
     sure = _all_required(published, required)
@@ -246,8 +252,8 @@ def _hold(published: Published, required: Required | None, by_quorum: bool) -> M
     return None if required == wanted else wanted
 
 
-def _planned(obs: Observation, memory: SyncMemory, published: Published, move: Move, log: Log | None) -> Plan:
-    """A move as a step of the loop."""
+def _plan_for(obs: Observation, memory: SyncMemory, published: Published, move: Move, log: Log | None) -> Plan:
+    """Convert a move to a step for the loop."""
     sync = obs.cluster.sync
     if move is None:
         return Plan(memory, log=log)
@@ -256,17 +262,17 @@ def _planned(obs: Observation, memory: SyncMemory, published: Published, move: M
     if isinstance(move, Published):
         return Plan(memory, WriteSync(obs.name, tuple(sorted(move.voters)), move.quorum, sync.revision), log=log)
     if sync.revision is None or sync.revision != memory.proven:
-        # what the server requires may change only for a `/sync` that surely is what the view shows
+        # The server's setting may change only if `/sync` is known to be what the view shows.
         same = tuple(sorted(published.voters))
         return Plan(memory, WriteSync(obs.name, same, published.quorum, sync.revision), log=log)
-    text = _text(obs, move)
+    text = _setting_for(obs, move)
     if memory.asked is not None and memory.asked[0] == text and obs.now < memory.asked[1] + RETRY_SECONDS:
-        return Plan(memory, waiting=True, log=log)  # the server has been told, and has not taken it (yet)
+        return Plan(memory, waiting=True, log=log)  # The setting was written, but the server has not applied it yet.
     return Plan(memory, SetSyncNames(text), log=log)
 
 
-def _text(obs: Observation, required: Required) -> str | None:
-    """synchronous_standby_names for a requirement in the current mode."""
+def _setting_for(obs: Observation, required: Required) -> str | None:
+    """Return the value of synchronous_standby_names for a requirement in the current mode."""
     if not required.names:
         return None
     by_quorum = obs.dynamic.synchronous_mode == "quorum"
@@ -278,31 +284,24 @@ def _text(obs: Observation, required: Required) -> str | None:
 
 
 def before_promotion(obs: Observation) -> Decision | None:
-    """What must stand in `/sync` and in the server before it is promoted. None: promote."""
+    """Prepare `/sync` and synchronous_standby_names for a promotion. Return None when both are ready."""
     if obs.dynamic.synchronous_mode == "off":
         if not obs.cluster.sync.active:
             return None
-        # if the mode is switched on again at once, `/sync` must not name standbys that commits do not wait for
+        # If the mode is turned on again at once, `/sync` must not name standbys that commits do not wait for.
         return done(POSTPONED) if obs.answers.sync_done else ask(DeleteSync(obs.cluster.sync.revision), ReloadView())
     if obs.answers.sync_done:
         return done(POSTPONED)
     sync, memory = obs.cluster.sync, obs.memory.sync
     mine = sync.active and sync.leader == obs.name
     if sync.active and not mine and memory.unproven:
-        return _forced(obs)
+        return _prepare_forced_failover(obs)
     published, required = _taking_over(obs)
-    settled = (
-        mine
-        and sync.revision == memory.proven
-        and (frozenset(sync.voters), sync.quorum)
-        == (
-            published.voters,
-            published.quorum,
-        )
-    )
+    up_to_date = Published(frozenset(sync.voters), sync.quorum) == published
+    settled = mine and sync.revision == memory.proven and up_to_date
     if not settled:
         if sync.active and not mine and memory.raced != sync.revision:
-            # whom the former leader relied on in the end is not whom the election was about
+            # The election was based on other standbys than those the former leader relied on last.
             return done(
                 POSTPONED,
                 released(obs),
@@ -313,15 +312,18 @@ def before_promotion(obs: Observation) -> Decision | None:
 
 
 def released(obs: Observation) -> Step:
-    """The release of the lock by a standby. If a timeline beyond its own was announced, the daemon before this one may
-    have told the server to promote: it is stopped first, as it would become a primary behind our back."""
+    """Return the step with which a standby releases the leader lock.
+
+    If a later timeline was announced, the previous daemon may have signalled the server to promote. The server is then
+    stopped first, because it would otherwise become a primary unnoticed."""
     told = (obs.cluster.status.announced or 0) > obs.server.timeline and not obs.memory.promoting_timeline
     return Demote(release=True) if told else ReleaseLock(voluntary=True)
 
 
 def give_back(obs: Observation) -> tuple[Step, ...]:
-    """Before a member releases the lock because it could not be promoted: those who could lead before may lead again.
-    Only while its server is still the standby that it was then: a primary may have acknowledged commits."""
+    """Restore the previous `/sync` before a member that could not be promoted releases the lock.
+
+    This is safe only while its server is still the same standby, because a primary may have acknowledged commits."""
     sync, memory, server = obs.cluster.sync, obs.memory.sync, obs.server
     former = memory.former
     if former is None or not former.sync.leader or sync.revision is None or sync.revision != memory.proven:
@@ -333,9 +335,10 @@ def give_back(obs: Observation) -> tuple[Step, ...]:
 
 
 def never_led(obs: Observation) -> tuple[Step, ...]:
-    """The server has ended. If that was before it had become a primary, it has acknowledged nothing, and those who
-    could lead before may lead again: the former leader has every commit, and perhaps no promotion here can succeed.
-    Else what this member has replaced in `/sync` is of no interest any more."""
+    """Restore the previous `/sync` if the server has stopped before it became a primary.
+
+    It has then acknowledged nothing. The former leader has every commit, and a promotion of this member may never
+    succeed. If the server did become a primary, forget the previous `/sync` instead."""
     sync, memory, control = obs.cluster.sync, obs.memory.sync, obs.server.control
     former = memory.former
     if former is None or control is None or not control.state or obs.answers.sync_done:
@@ -347,23 +350,25 @@ def never_led(obs: Observation) -> tuple[Step, ...]:
     return (WriteSync(former.sync.leader, former.sync.voters, former.sync.quorum, sync.revision),)
 
 
-def _forced(obs: Observation) -> Decision | None:
-    """A failover on request to a node that may lack acknowledged commits. They are lost when it is promoted, not
-    before: until then `/sync` names those who have them, and who take over if this promotion does not complete. The
-    server acknowledges nothing before `/sync` names this node as the leader, which `keep` sees to."""
+def _prepare_forced_failover(obs: Observation) -> Decision | None:
+    """Prepare a requested failover to a member that may lack acknowledged commits.
+
+    Those commits are lost only with the promotion. Until then `/sync` names the members that have them, so that one of
+    those is promoted if this promotion does not complete. The server acknowledges nothing until `keep` has written this
+    member to `/sync` as the leader."""
     return _require(obs, BLOCKING)
 
 
 def _require(obs: Observation, required: Required) -> Decision | None:
-    """The last thing before a promotion: the server, still a standby, knows whom its commits will wait for."""
-    text, memory = _text(obs, required), obs.memory.sync
+    """Set synchronous_standby_names on the standby. This is the last preparation for a promotion."""
+    text, memory = _setting_for(obs, required), obs.memory.sync
     if obs.server.synchronous_standby_names == (text or ""):
         if text and sync_standbys.unread(obs) and not _waited_for_checkpointer(obs):
             return done(DEAF)
         if not (memory.mark or memory.absent):
             return None
         fresh = replace(memory, mark=None, absent={}, owing={}, silent_since={}, warned=False, asked=None, retry_at=0.0)
-        return ask(remember(sync=fresh))  # what was noticed of standbys belongs to an earlier time as the primary
+        return ask(remember(sync=fresh))  # The notes on standbys date from an earlier time as the primary.
     if obs.answers.sync_set:
         return done("Postponing promotion because PostgreSQL does not apply synchronous_standby_names")
     return ask(SetSyncNames(text))
@@ -395,7 +400,7 @@ def _taking_over(obs: Observation) -> tuple[Published, Required]:
     sync, dynamic = obs.cluster.sync, obs.dynamic
     strict = dynamic.synchronous_mode_strict
     if sync_standbys.unread(obs) and (not strict or _waited_for_checkpointer(obs)):
-        return Published(), BLOCKING if strict else Required()  # no standby is certain to get the first commits
+        return Published(), BLOCKING if strict else Required()  # No standby is certain to receive the first commits.
     if not strict and dynamic.synchronous_mode == "on" and not sync.quorum:
         # Nothing depends on this requirement, so a server that does not apply it is promoted without.
         names = obs.memory.sync.next_standbys if _postponed_for(obs) < WATCH_SECONDS else frozenset()
@@ -410,10 +415,10 @@ def _taking_over(obs: Observation) -> tuple[Published, Required]:
 
 
 def at_birth(obs: Observation) -> SetSyncNames | None:
-    """What a new cluster's server must require before it is published."""
+    """Return the step that sets synchronous_standby_names before a new cluster is published, or None."""
     if obs.dynamic.synchronous_mode == "off":
         return None
-    text = _text(obs, BLOCKING) if obs.dynamic.synchronous_mode_strict else None
+    text = _setting_for(obs, BLOCKING) if obs.dynamic.synchronous_mode_strict else None
     return None if obs.server.synchronous_standby_names == (text or "") else SetSyncNames(text)
 
 
@@ -421,7 +426,7 @@ def names_on_standby(obs: Observation) -> str | None:
     """Return the synchronous_standby_names of a standby. In strict mode it is never empty, so that commits wait from
     the moment of a promotion, even if the checkpointer is too busy to read the configuration then."""
     strict = obs.dynamic.synchronous_mode != "off" and obs.dynamic.synchronous_mode_strict
-    return _text(obs, BLOCKING) if strict else None
+    return _setting_for(obs, BLOCKING) if strict else None
 
 
 def keep_on_standby(obs: Observation) -> tuple[Step, ...]:
@@ -445,13 +450,14 @@ def note_checkpointer(obs: Observation) -> tuple[Step, ...]:
 
 
 def must_leave(obs: Observation, view: Cluster) -> bool:
-    """Whether another node leads and counts on this one: it is to be asked for release before the server stops."""
+    """Return True if another leader relies on this standby, and must be asked to release it before the server stops."""
     other = view.leader_name not in (None, obs.name)
     return obs.dynamic.synchronous_mode != "off" and other and view.sync.lists(obs.name)
 
 
 def stop_timeout(obs: Observation | None) -> float | None:
-    """Seconds that a fast stop may take before an immediate one follows; only where the standbys have all commits."""
+    """Return the seconds after which a fast stop becomes an immediate one. This applies only in the
+    synchronous modes."""
     if obs is None or obs.dynamic.synchronous_mode == "off" or obs.dynamic.primary_stop_timeout <= 0:
         return None
     return float(obs.dynamic.primary_stop_timeout)

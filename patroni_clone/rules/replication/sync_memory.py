@@ -1,4 +1,4 @@
-"""What the leader remembers about its synchronous standbys from one look to the next. Times are monotonic seconds."""
+"""What the leader remembers about its synchronous standbys between checks. Times are monotonic seconds."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ from ...domain.cluster import SyncState
 
 
 class Mark(Struct, frozen=True):
-    """A value of synchronous_standby_names in force."""
+    """A value of synchronous_standby_names that is in force."""
 
     text: str
     server: str
-    """Start time of the postmaster."""
+    """The start time of the postmaster."""
     since: float
     flushed: int | None = None
-    """End of the local WAL, in bytes, at a moment when every process had read the value. All later commits wait for
-    these standbys. None: not sampled yet."""
+    """The end of the local WAL at a moment when every process had read the value, or None before that. All later
+    commits wait for these standbys."""
     bound: bool = False
-    """Commits waited for other standbys before."""
+    """Commits already waited for other standbys before this value."""
 
 
 class Owing(Struct, frozen=True):
     """A streaming standby that has not confirmed all WAL."""
 
     since: float
-    """When it was first seen at this `lsn`."""
+    """When the standby was first seen at this `lsn`."""
     lsn: int
     age: float | None = None
-    """Seconds since its last reply, at that moment."""
+    """The seconds since its last reply at that moment."""
     silent: bool = False
-    """Neither it nor its daemon has answered."""
+    """Neither the server nor its daemon has answered."""
     unanswered_since: float | None = None
     """Its daemon has answered, but its server has not replied since this time."""
 
@@ -50,47 +50,47 @@ class NameConflict(Struct, frozen=True):
 
 
 class Former(Struct, frozen=True):
-    """The members that could lead before this one wrote its own name to `/sync`."""
+    """The content of `/sync` before this member wrote its own name there."""
 
     sync: SyncState
     server: str | None
-    """Start time of the local postmaster, a standby then."""
+    """The start time of the local postmaster, which was a standby then."""
 
 
 class SyncMemory(Struct, frozen=True):
     """What the leader remembers about its synchronous standbys."""
 
     proven: int | None = None
-    """Revision of `/sync` as this member last wrote it. A view with this revision is certainly current; None: this
-    member has not written it."""
+    """The revision of `/sync` that this member wrote last, if any. A view with this revision is certainly current."""
     mark: Mark | None = None
     absent: Mapping[str, float] = field(default_factory=dict)
-    """Names that are in `/sync` or required, and since when they have not been streaming."""
+    """The names in `/sync` or synchronous_standby_names that do not stream, and since when."""
     owing: Mapping[str, Owing] = field(default_factory=dict)
-    """By name."""
+    """The standbys that have not confirmed all WAL, by name."""
     raced: int | None = None
-    """Revision of `/sync` that decided the election which this member won; None: there was no `/sync`."""
+    """The revision of `/sync` on which this member won its election, or None if there was no `/sync`."""
     unproven: bool = False
-    """This member leads by a requested failover, and may lack acknowledged commits."""
+    """This member became the leader through a requested failover, and may lack acknowledged commits."""
     warned: bool = False
-    """The log says already that commits wait."""
+    """The warning that commits wait has been logged."""
     asked: tuple[str | None, float] | None = None
     """The value of synchronous_standby_names that the server was last given, and when."""
     retry_at: float = 0.0
-    """`/sync` is left alone until then; 0: no wait."""
+    """`/sync` is not written before this time."""
     former: Former | None = None
-    """What this member has replaced in `/sync` when it took over."""
+    """The `/sync` that this member replaced before its promotion."""
     demoted: bool = False
     """Unused. Recordings of earlier releases contain it."""
     conflicts: Mapping[str, NameConflict] = field(default_factory=dict)
-    """By member name."""
+    """The suspected and the confirmed name conflicts, by member name."""
     silent_since: Mapping[str, float] = field(default_factory=dict)
     """Standbys that have stopped answering without closing their connection, and since when."""
     next_standbys: frozenset[str] = frozenset()
     """The standbys that were running when this member won the election. Its first commits wait for them."""
 
     def written(self, before: SyncState, new: SyncState, me: str, server: str | None) -> SyncMemory:
-        """The same after this member has replaced `before` by `new`; `server`: start time of its postmaster."""
+        """Return the memory after this member has replaced `before` with `new`. `server` is its postmaster's start
+        time."""
         former = self.former if new.leader == me else None
         if new.leader == me and before.leader not in (None, me):
             former = Former(before, server)

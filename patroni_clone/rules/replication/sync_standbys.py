@@ -1,4 +1,4 @@
-"""Which standbys may acknowledge commits, in order of preference, and which of them have to be given up."""
+"""Decide which standbys may confirm commits, in which order they are preferred, and which must be given up."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from ..model import Observation
 from . import cascade, name_conflicts
 from .sync_memory import Mark, Owing, SyncMemory
 
-SETTLE_SECONDS = 0.1  # all processes of the server have read a new configuration by then
-ABSENT_SECONDS = 2.0  # a standby that counts may be gone for this long: a lost connection is often back at once
-SILENT_SECONDS = 1.0  # without a reply to WAL that it owes a confirmation for, a standby is asked by other means
+SETTLE_SECONDS = 0.1  # All server processes have read a new configuration by then.
+ABSENT_SECONDS = 2.0  # A synchronous standby may be disconnected for this long, because it often reconnects at once.
+SILENT_SECONDS = 1.0  # If a standby does not confirm WAL for this long, its daemon is asked.
 _FAR = 2**64
 _UNTAGGED = Tags()
 _COLUMNS = {"remote_apply": "replay_lsn", "remote_write": "write_lsn"}
 
 
 class Standby(Struct, frozen=True):
-    """A member that may acknowledge. `lsn` None: it counted until now and is away for a moment."""
+    """A member that may confirm commits. `lsn` is None for a synchronous standby that is briefly disconnected."""
 
     name: str
     lsn: int | None
@@ -34,14 +34,15 @@ class Standby(Struct, frozen=True):
 
 
 class Sender(Struct, frozen=True):
-    """A streaming standby: the position it has confirmed (None: none), its sync_state, seconds since its reply."""
+    """A streaming standby: its confirmed position if it has one, its sync_state, and the seconds since its
+    last reply."""
 
     lsn: int | None
     state: str
     age: float | None
 
     def joined(self, other: Sender) -> Sender:
-        """Two connections of one name, of which the worse one counts."""
+        """Combine two connections of one name, taking the worse value of each field."""
         lsn = None if self.lsn is None or other.lsn is None else min(self.lsn, other.lsn)
         ages = [age for age in (self.age, other.age) if age is not None]
         return Sender(lsn, min(self.state, other.state), max(ages, default=None))
@@ -51,9 +52,9 @@ _NOBODY = Sender(None, "", None)
 
 
 class Senders:
-    """pg_stat_replication by member: names compare as PostgreSQL compares them, without regard to case.
+    """The rows of pg_stat_replication by member. Names are compared without regard to case, as PostgreSQL does.
 
-    `kind`: sync_state of a standby that is required at the moment."""
+    `kind` is the sync_state that a currently required standby has."""
 
     def __init__(self, obs: Observation) -> None:
         required = parse_standby_names(obs.server.synchronous_standby_names)
@@ -71,23 +72,23 @@ class Senders:
         return standby_name(name).lower() in self._rows
 
     def __getitem__(self, name: str) -> Sender:
-        """An empty one for who does not stream."""
+        """Return the member's row, or an empty one if it does not stream."""
         return self._rows.get(standby_name(name).lower(), _NOBODY)
 
 
 def canonical(obs: Observation, names: Iterable[str]) -> frozenset[str]:
-    """The names as the members spell them."""
+    """Return the names in the spelling that the members use."""
     spelled = obs.cluster.spelled
     return frozenset([spelled.get(name.lower(), name) for name in names])
 
 
-def noticed(obs: Observation, senders: Senders, counting: Iterable[str]) -> SyncMemory:
-    """The memory with what this look adds. `counting`: names that are voters or required."""
+def update_memory(obs: Observation, senders: Senders, counting: Iterable[str]) -> SyncMemory:
+    """Return the memory, updated with this observation. `counting` has the names that are in `/sync` or required."""
     memory = obs.memory.sync
     absent = {n: memory.absent.get(n, obs.now) for n in sorted(counting) if not _present(obs, senders, n)}
     mark, owing = _mark(obs), _owing(obs, senders)
     if mark.flushed is not None and memory.absent.keys() - absent.keys():
-        mark = replace(mark, flushed=obs.server.flush_lsn)  # a standby that is back may have older data than before
+        mark = replace(mark, flushed=obs.server.flush_lsn)  # A returning standby may have older data than before.
     silent = _silent_since(obs, owing, absent.keys())
     if mark is memory.mark and (absent, owing, silent) == (memory.absent, memory.owing, memory.silent_since):
         return memory
@@ -127,7 +128,7 @@ def unread(obs: Observation) -> bool:
 
 
 def _owing(obs: Observation, senders: Senders) -> Mapping[str, Owing]:
-    """Standbys that have not confirmed all WAL, since when, and whether they are silent."""
+    """Return the standbys that have not confirmed all WAL, with the time since when and whether they are silent."""
     result: dict[str, Owing] = {}
     for member in obs.cluster.members:
         sender = senders[member.name]
@@ -150,17 +151,17 @@ def _owing(obs: Observation, senders: Senders) -> Mapping[str, Owing]:
 
 
 def _replied(before: Owing, age: float | None, now: float) -> bool:
-    """Whether there was a reply meanwhile: else its age would have grown by the time that has passed."""
+    """Return True if the standby has replied since `before`. Otherwise its reply age would have grown with the time."""
     return age is not None and before.age is not None and age - before.age < (now - before.since) / 2
 
 
 def doubtful(owing: Owing | None, now: float) -> bool:
-    """Whether the standby has said nothing for so long that something else has to be asked."""
+    """Return True if the standby has not replied for so long that its daemon must be asked."""
     return owing is not None and (owing.silent or now >= owing.since + SILENT_SECONDS)
 
 
 def to_probe(obs: Observation, memory: SyncMemory, counting: Iterable[str]) -> tuple[Member, ...]:
-    """Members whose daemons are to be asked because their servers are silent."""
+    """Return the members whose daemons must be asked because their servers do not reply."""
     return (
         ()
         if not memory.owing
@@ -187,16 +188,16 @@ def candidates(obs: Observation, senders: Senders, memory: SyncMemory, counted: 
         else:
             sender = senders[name]
             lsn, state = sender.lsn, sender.state
-            away = lsn is None or _hopeless(memory.owing.get(name), name in counted, obs.now)
+            away = lsn is None or _is_silent(memory.owing.get(name), name in counted, obs.now)
         if (away and not _still_awaited(obs, memory, name)) or name.lower() == obs.name.lower():
             continue
         member = obs.cluster.by_name.get(name)
-        if member is None or _willing(obs, member, senders):
+        if member is None or _is_eligible(obs, member, senders):
             tags = _UNTAGGED if member is None else member.tags
             mismatch = member is not None and member.collation_mismatch
             standby = Standby(name, lsn, state, tags.sync_priority, tags.nofailover, mismatch)
             (silent if away else found).append(standby)
-    found = _near(obs, sorted(found, key=_worth, reverse=True))
+    found = _without_lagging(obs, sorted(found, key=_preference, reverse=True))
     return found if len(found) >= obs.dynamic.synchronous_node_count else found + silent
 
 
@@ -205,18 +206,18 @@ def _still_awaited(obs: Observation, memory: SyncMemory, name: str) -> bool:
     return since is not None and obs.cluster.sync.lists(name) and obs.now < since + timeout
 
 
-def _worth(standby: Standby) -> tuple[bool, bool, int, str, int]:
+def _preference(standby: Standby) -> tuple[bool, bool, int, str, int]:
     lsn = _FAR if standby.lsn is None else standby.lsn
     return not standby.nofailover, not standby.collation_mismatch, standby.priority, standby.state, lsn
 
 
-def _hopeless(owing: Owing | None, counts: bool, now: float) -> bool:
-    """Silent; one that does not count yet is not worth a probe."""
+def _is_silent(owing: Owing | None, counts: bool, now: float) -> bool:
+    """Return True if the standby is silent. One that is not synchronous yet is given up without asking its daemon."""
     return owing is not None and (owing.silent or (not counts and doubtful(owing, now)))
 
 
-def _willing(obs: Observation, member: Member, senders: Senders) -> bool:
-    """Running, allowed to be synchronous, and meant to stream from me rather than from another standby of mine."""
+def _is_eligible(obs: Observation, member: Member, senders: Senders) -> bool:
+    """Return True if the member runs, may be synchronous, and should stream from this server instead of a standby."""
     if not member.running or member.tags.nosync or member.tags.nostream:
         return False
     if cascade.in_circle(obs.cluster, member.name, member.tags):
@@ -233,8 +234,10 @@ def _willing(obs: Observation, member: Member, senders: Senders) -> bool:
     return True
 
 
-def _near(obs: Observation, found: list[Standby]) -> list[Standby]:
-    """Without those that lag more than maximum_lag_on_syncnode behind the best one (a single one: behind me)."""
+def _without_lagging(obs: Observation, found: list[Standby]) -> list[Standby]:
+    """Remove the standbys that lag more than `maximum_lag_on_syncnode` behind the best one.
+
+    A single standby is compared with this server."""
     limit = obs.dynamic.maximum_lag_on_syncnode
     if limit <= 0:
         return found
@@ -244,12 +247,12 @@ def _near(obs: Observation, found: list[Standby]) -> list[Standby]:
 
 
 def confirms(senders: Senders, memory: SyncMemory, name: str, now: float) -> bool:
-    """Whether commits can count on this standby at the moment."""
+    """Return True if commits can currently rely on this standby."""
     return senders[name].lsn is not None and not doubtful(memory.owing.get(name), now)
 
 
 def confirmed(senders: Senders, memory: SyncMemory, names: Iterable[str]) -> frozenset[str]:
-    """Those that are required, and have all WAL from before the requirement in force came into force."""
+    """Return the required standbys that have all WAL from before the current setting took effect."""
     flushed = memory.mark.flushed if memory.mark else None
     if flushed is None:
         return frozenset()

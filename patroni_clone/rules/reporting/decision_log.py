@@ -1,6 +1,7 @@
-"""What a decision changes and what led to it, in sentences for the journal and for replay.
+"""Describe what a decision changes and what led to it, for the decision log and for replay.
 
-The reasons of a decision are lines of the log, too. These are not: the log tells such things when they are done.
+Unlike a decision's own reasons, these sentences do not appear in the daemon's log, which reports each change when it is
+made.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from ..model import Observation
 
 
 def account(obs: Observation, decision: s.Decision) -> tuple[s.Reason, ...]:
-    """Extra reasons for the journal: what the steps of the decision change, and what keeps the member from its work."""
+    """Return additional reasons for the decision log: what the steps change, and what hinders this member."""
     found = [_SENTENCES[type(step)](step, obs) for step in decision.steps if type(step) in _SENTENCES]
     if decision.message is not None:
         found.append(_trouble(obs))
@@ -22,7 +23,7 @@ def account(obs: Observation, decision: s.Decision) -> tuple[s.Reason, ...]:
 
 
 def _trouble(obs: Observation) -> s.Reason | None:
-    """What keeps this member from its work."""
+    """Return what keeps this member from doing its work, if anything does."""
     if obs.dcs_error is not None:
         return s.Reason("store", f"DCS does not answer: {obs.dcs_error}")
     return None if obs.server.running or obs.action is not None else _server(obs)
@@ -43,7 +44,7 @@ def _fatal(step: s.Fatal, _: Observation) -> s.Reason:
 
 
 def _requested(_: s.Step, obs: Observation) -> s.Reason | None:
-    """Who was to take over from whom."""
+    """Describe the requested switchover or failover."""
     request = obs.cluster.failover
     if request is None or request.empty:
         return None
@@ -54,9 +55,9 @@ def _requested(_: s.Step, obs: Observation) -> s.Reason | None:
 
 
 def _begun(step: s.Begin, obs: Observation) -> s.Reason | None:
-    """What was found that calls for a long action."""
+    """Describe the finding that calls for a long action."""
     if isinstance(step.procedure, s.GiveWay):
-        return None  # the decision itself says why
+        return None  # The decision has its own reasons.
     return _requested(step, obs) if isinstance(step.procedure, s.GracefulDemote) else _server(obs)
 
 

@@ -1,6 +1,6 @@
-"""Why the cluster is as it is, and what would happen next: the election, asked of the very rules that will decide it.
+"""Explain the state of the cluster and what would happen next, by evaluating the same rules that run the election.
 
-Everything is worked out from one view of the store and one round of answers of the members; nothing is written.
+The explanation uses one view of the DCS and one round of answers from the members. Nothing is written.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from ..failover import candidates, election
 from ..model import Answers, Memory, Observation, Rewind
 from ..steps import Reason
 
-POLL_SECONDS = 2  # a candidate waits as long for members that give no answer
-_COMPARISONS = ("position", "timeline", "priority", "able", "candidate")  # tests that are about somebody else
+POLL_SECONDS = 2  # A candidate waits this long for members that do not answer.
+_COMPARISONS = ("position", "timeline", "priority", "able", "candidate")  # These tests concern another member.
 _THIRD_PERSON = tuple(
     (re.compile(rf"(?<![\w.-]){first}(?![\w-]|\.\w)"), third)
     for first, third in (
@@ -38,15 +38,20 @@ _THIRD_PERSON = tuple(
         ("this (?:node|member)", "{}"),
     )
 )
-"""The rules speak as the member that decides, and its log says so; here somebody else tells it. Parts of a name, as in
-`my-db-1` or `us-east`, are none of these words."""
+"""The rules phrase their reasons in the first person for the member's own log, and these patterns convert them to the
+third person. They do not match parts of a name such as `my-db-1` or `us-east`.
+"""
 
 
 class Facts(Struct, frozen=True):
-    """What is known. `answers`: of every member that was asked, also of the leader; `age`: seconds since the view was
-    read; `silent`: the store has given no answer since; `request`: a switchover or failover to judge instead of the
-    loss of the leader; `told_by`: whose view it is, and `decided` what that one has decided last; `published_age`:
-    seconds since the leader's position was last seen to move in the store."""
+    """The input of an explanation.
+
+    * `answers`: the answer of every member that was asked, including the leader.
+    * `age`: the seconds since the view was read. `silent` means that the DCS has not answered since.
+    * `request`: a switchover or failover to evaluate instead of a failure of the leader.
+    * `told_by`: the member whose view this is. `decided` is its last decision.
+    * `published_age`: the seconds since the leader's position was last seen to move in the DCS.
+    """
 
     scope: str
     cluster: Cluster
@@ -64,10 +69,13 @@ class Facts(Struct, frozen=True):
 
 
 class Candidacy(Struct, frozen=True):
-    """Whether a member would take the free lock, and every test that said something. `yields_to`: it could, but for
-    this one, which is further or preferred. `lag_bytes`: how far it is behind the leader; None where one of the two
-    positions is not known. `stale`: its timeline is older than the leader's, and it would take the cluster back to
-    where that one ended; `lag_bytes` counts from there."""
+    """Whether a member would take the free leader lock, with the reasons.
+
+    * `yields_to`: the member that keeps it from doing so, because that one has more WAL or is preferred.
+    * `lag_bytes`: how far it is behind the leader, or None if either position is unknown.
+    * `stale`: its timeline is older than the leader's, so it would take the cluster back to the end of that timeline.
+      `lag_bytes` then counts from there.
+    """
 
     name: str
     able: bool
@@ -80,16 +88,19 @@ class Candidacy(Struct, frozen=True):
 
     @property
     def verdict(self) -> str:
-        """In a word or two."""
+        """The result as a short phrase."""
         if self.able and self.stale:
             return "only with the loss of what the leader has written on its timeline"
         return "yes" if self.able else f"would yield to {self.yields_to}" if self.yields_to else "no"
 
 
 class Guarantees(Struct, frozen=True):
-    """What holds at this moment. `loss_bytes`: WAL that would be missing if the leader vanished now, or after the
-    request; 0: nothing that was acknowledged; None: not known, or nobody could take over. `takeover_seconds`: until a
-    lost leader has a successor; None: it would have none."""
+    """What the cluster guarantees at this moment.
+
+    * `loss_bytes`: the WAL that would be lost if the leader failed now, or through the request. It is 0 if no
+      acknowledged commit would be lost, and None if the amount is unknown or no member could be promoted.
+    * `takeover_seconds`: the time until a failed leader has a successor, or None if it would have none.
+    """
 
     loss_bytes: int | None
     takeover_seconds: int | None
@@ -97,7 +108,7 @@ class Guarantees(Struct, frozen=True):
 
 
 class Explanation(Struct, frozen=True):
-    """`refusal`: why the leader would not carry out the request, if one is judged; `silent`: the store is away."""
+    """The result. `refusal` says why the leader would reject the request, and `silent` that the DCS is unreachable."""
 
     scope: str
     leader: str | None
@@ -115,11 +126,11 @@ class Explanation(Struct, frozen=True):
 
     @property
     def able(self) -> tuple[str, ...]:
-        """Members that could take over."""
+        """The names of the members that could be promoted."""
         return tuple(c.name for c in self.candidates if c.able)
 
     def document(self) -> dict[str, Any]:
-        """As JSON."""
+        """Return the explanation as a JSON document."""
         content: dict[str, Any] = msgspec.to_builtins(self)
         if not self.trouble:
             del content["trouble"]
@@ -129,10 +140,10 @@ class Explanation(Struct, frozen=True):
 
 
 def explain(facts: Facts) -> Explanation:
-    """The whole explanation. A request that is refused changes nothing: then it is about the cluster as it is."""
+    """Return the whole explanation. If the request would be refused, it describes the cluster without the request."""
     refusal = _refusal(facts) if facts.request else ()
     judged = replace(facts, request=None) if refusal else facts
-    field = _field(judged)
+    field = _candidacies(judged)
     return Explanation(
         facts.scope,
         facts.cluster.leader_name,
@@ -180,7 +191,7 @@ def _why(facts: Facts) -> str:
 
 
 def _source(facts: Facts) -> str:
-    """Whom a standby cluster follows; empty for any other cluster."""
+    """Describe the server that a standby cluster follows. Return an empty string for any other cluster."""
     settings = facts.dynamic.standby_cluster
     if settings is None:
         return ""
@@ -194,7 +205,7 @@ def _only_here(facts: Facts) -> str:
 
 
 def _without_store(facts: Facts, leader: str | None) -> str:
-    """What the outage has led to."""
+    """Describe the consequences of the DCS outage."""
     if leader is None:
         return "nobody held the leader key then; whether somebody has taken it since is not known here"
     answer = facts.answers.get(leader)
@@ -214,7 +225,8 @@ def _without_store(facts: Facts, leader: str | None) -> str:
 
 
 def _answers(facts: Facts, members: tuple[str, ...], *, gone: str | None) -> dict[str, PeerAnswer]:
-    """One for everybody, so that the rules have nothing left to ask; the leader is gone by then."""
+    """Return an answer for every member, so that the rules need not ask. The member `gone` is assumed to have
+    failed."""
     known = {n: facts.answers.get(n) or PeerAnswer(n, "no answer") for n in members}
     if gone is not None:
         known[gone] = PeerAnswer(gone, "taken for lost")
@@ -226,7 +238,7 @@ def _names(facts: Facts) -> tuple[str, ...]:
 
 
 def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Cluster, gone: str | None) -> Observation:
-    """What the member would see."""
+    """Return the observation that the member would have."""
     server = ServerSnapshot(
         state=PgState.RUNNING,
         role=Role.REPLICA if answer.in_recovery else Role.PRIMARY,
@@ -249,14 +261,14 @@ def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Clus
         dynamic=facts.dynamic,
         tags=member.tags,
         memory=Memory(former=facts.cluster, optime_since=-facts.age, health=_health(answer), rewind=rewind),
-        answers=Answers(peers=_answers(facts, _names(facts), gone=gone), history=_ends(cluster)),
+        answers=Answers(peers=_answers(facts, _names(facts), gone=gone), history=_timeline_ends(cluster)),
         watchdog_healthy=not answer.watchdog_failed,
         vitals=Vitals(rooms=answer.rooms),
     )
 
 
 def _health(answer: PeerAnswer) -> Health:
-    """As far as the member tells: one that cannot serve lets others go first."""
+    """Return the health that the member reports. A member that cannot serve lets others go first."""
     if answer.able is not False:
         return Health()
     return Health(Ability.UNABLE, Proof.SERVER, Trouble.SILENT, error=answer.trouble)
@@ -273,7 +285,7 @@ def _candidacy(facts: Facts, member: Member) -> Candidacy:
         return Candidacy(member.name, False, (Reason("upgrade", text, member.name),), answer.position, answer.timeline)
     leader = facts.cluster.leader_name
     free = replace(facts.cluster, leader=None, failover=facts.request or _due(facts))
-    if facts.request and facts.request.leader:  # which stops cleanly, once the member has received everything
+    if facts.request and facts.request.leader:  # The leader stops cleanly once the member has received all WAL.
         stop = CleanStop(answer.position, answer.timeline, (facts.request.leader, member.name))
         free = replace(free, status=replace(free.status, clean_stop=stop))
     try:
@@ -304,38 +316,38 @@ def _in_third_person(text: str, name: str) -> str:
     return text
 
 
-def _ends(cluster: Cluster) -> tuple[HistoryLine, ...]:
-    """Where the cluster's timelines have ended, as far as it tells: the key may have been damaged."""
+def _timeline_ends(cluster: Cluster) -> tuple[HistoryLine, ...]:
+    """Return where the cluster's timelines ended, skipping damaged rows of `/history`."""
     heads = [row[:2] for row in (cluster.history.rows if cluster.history else ())]
     return tuple(HistoryLine(*head) for head in heads if len(head) == 2 and all(isinstance(n, int) for n in head))
 
 
 def _shared(cluster: Cluster, answer: PeerAnswer) -> int | None:
-    """The last position of a member on an older timeline that is in the leader's history as well; None: unknown."""
-    ended = next((line.lsn for line in _ends(cluster) if line.timeline == answer.timeline), None)
+    """Return the last position that a member on an older timeline shares with the leader, or None if it is unknown."""
+    ended = next((line.lsn for line in _timeline_ends(cluster) if line.timeline == answer.timeline), None)
     return None if ended is None else min(answer.position, ended)
 
 
-def _field(facts: Facts) -> tuple[Candidacy, ...]:
+def _candidacies(facts: Facts) -> tuple[Candidacy, ...]:
     field = [_candidacy(facts, m) for m in facts.cluster.members if m.name != facts.cluster.leader_name]
     able = {c.name for c in field if c.able}
     return tuple(c if c.able else replace(c, yields_to=_preferred(c, able)) for c in field)
 
 
 def _preferred(candidacy: Candidacy, able: Set[str]) -> str | None:
-    """Who stands in the way of a member that nothing else speaks against."""
+    """Return the eligible member to which this candidate would yield."""
     against = [r for r in candidacy.reasons if r.test in _COMPARISONS]
     return next((r.about for r in against if r.about in able), None)
 
 
 def _due(facts: Facts) -> Failover | None:
-    """A request in the store that waits for its time does not take part in the election."""
+    """Return the request in the DCS, unless it is scheduled for later and so has no effect on the election."""
     request = facts.cluster.failover
     return request if request is not None and request.scheduled_at is None else None
 
 
 def _refusal(facts: Facts) -> tuple[Reason, ...]:
-    """What the leader would say to the request, by the test it makes before it steps down."""
+    """Return why the leader would reject the request, using the test that it makes before it steps down."""
     cluster, request = facts.cluster, facts.request
     leader = cluster.leader_member
     if facts.silent:
@@ -348,7 +360,8 @@ def _refusal(facts: Facts) -> tuple[Reason, ...]:
         return (Reason("leader", f"{request.leader} is not the leader, {leader.name} is"),)
     if request.candidate == leader.name:
         return (Reason("candidate", f"{leader.name} is the leader already", leader.name),)
-    if facts.dynamic.pause and facts.dynamic.standby_cluster is not None:  # it would act on the request after the pause
+    # It would act on the request after the pause.
+    if facts.dynamic.pause and facts.dynamic.standby_cluster is not None:
         return (Reason("pause", "in pause the leader of a standby cluster stays: patronictl resume first"),)
     if facts.dynamic.pause and not request.candidate:
         return (Reason("pause", "in pause only a named candidate can take over"),)
@@ -367,14 +380,14 @@ def _refusal(facts: Facts) -> tuple[Reason, ...]:
 # ------------------------------------------------------------------------------------------ what is awaited, what holds
 
 
-def _coming_along(member: Member) -> str:
+def _pending_upgrade(member: Member) -> str:
     if member.upgrade == upgrade.KEPT:
         return f"`patronictl upgrade --finish`, or `--back`: {member.name} keeps the data from before the upgrade"
     return f"the new version on {member.name} ({member.upgrade})"
 
 
 def _all_old(cluster: Cluster) -> bool:
-    """Whether all members that are there have data from before an upgrade."""
+    """Return True if all present members have data from before an upgrade."""
     return all(member.upgrade for member in cluster.members)
 
 
@@ -420,7 +433,7 @@ def _awaited(facts: Facts) -> tuple[str, ...]:
             f"the upgrade to PostgreSQL {key.to_version} ({key.phase}). If {key.leader} is lost meanwhile, another "
             f"member leads with {key.from_version}, and the upgrade is cancelled"
         )
-    found += [_coming_along(m) for m in cluster.members if m.upgrade]
+    found += [_pending_upgrade(m) for m in cluster.members if m.upgrade]
     request = cluster.failover
     if request is not None:
         when = f" at {request.scheduled_at.isoformat()}" if request.scheduled_at else ""
@@ -452,7 +465,7 @@ def _guarantees(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
         return Guarantees(0, seconds, (text, *takeover[:1]))
     leader = facts.answers.get(facts.cluster.leader_name or "")
     if leader is not None and leader.error:
-        takeover = takeover[:1]  # the other way to lose a leader takes its daemon
+        takeover = takeover[:1]  # The second case applies only while the leader's daemon runs.
     if dynamic.synchronous_mode != "off" and facts.cluster.sync.active and facts.cluster.sync.voters:
         voters = facts.cluster.sync.voters
         where = voters[0] if len(voters) == 1 else f"at least one of {', '.join(voters)}"
@@ -479,7 +492,7 @@ def _asynchronous_guarantees(
 
 
 def _after_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | None:
-    """What the requested switchover or failover would cost; None: nothing is requested, or nobody could take over."""
+    """Return what the requested switchover or failover would lose, or None if there is no request or no candidate."""
     able = [c for c in field if c.able]
     if facts.request is None or not able:
         return None
@@ -489,7 +502,7 @@ def _after_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | N
         return Guarantees(0, seconds, (text,))
     names, mode, sync = " or ".join(c.name for c in able), facts.dynamic.synchronous_mode, facts.cluster.sync
     listed = sync.active and all(sync.lists(c.name) for c in able)
-    if mode == "on" and listed:  # in quorum mode each has a part of the votes, and may lack what others confirmed
+    if mode == "on" and listed:  # In quorum mode, a listed member may lack commits that others confirmed.
         return Guarantees(0, seconds, (f"acknowledged commits are not lost: they are on {names}",))
     lags = [c.lag_bytes for c in able]
     loss = None if None in lags else max(lag for lag in lags if lag is not None)
@@ -502,13 +515,13 @@ def _after_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | N
 
 
 def _takeover(dynamic: Dynamic) -> tuple[int, tuple[str, ...]]:
-    """Within how many seconds a lost leader has a successor, and what that depends on."""
+    """Return within how many seconds a failed leader has a successor, and sentences that explain the figure."""
     timing, backoff, patience = dynamic.timing, dynamic.primary_race_backoff, dynamic.primary_start_timeout
     parts = [("ttl", timing.ttl), ("loop_wait", timing.loop_wait)]
     if backoff and dynamic.standby_cluster is None:
         parts.append(("primary_race_backoff", backoff))
         if backoff < timing.loop_wait:
-            parts.append(("loop_wait", timing.loop_wait))  # so short a one ends with the cycle after it
+            parts.append(("loop_wait", timing.loop_wait))  # Such a short backoff ends with the following cycle.
     seconds = sum(value for _, value in parts) + POLL_SECONDS
     sums = " + ".join(f"{name} {value}" for name, value in parts)
     crash = f"has up to {patience} s (primary_start_timeout) to start again before another member takes over"
@@ -519,7 +532,7 @@ def _takeover(dynamic: Dynamic) -> tuple[int, tuple[str, ...]]:
     )
 
 
-# ------------------------------------------------------------------------------------------ for people
+# ------------------------------------------------------------------------------------------ as text
 
 
 def _line(candidacy: Candidacy) -> list[str]:
@@ -539,7 +552,7 @@ def _reason(reason: Reason) -> str:
 
 
 def text(found: Explanation) -> str:
-    """The explanation as people read it."""
+    """Return the explanation as text for the operator."""
     lines = [f"Cluster {found.scope}: {found.why}."]
     if found.decided:
         lines.append(f"This is the view of {found.told_by}. Its last decision: {found.decided}.")

@@ -1,4 +1,4 @@
-"""The member key: what this member publishes about itself."""
+"""Build the member key, in which this member publishes its state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _WITH_POSITION = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
 
 
 class Identity(Struct, frozen=True):
-    """Addresses of this node as others reach it, and what its daemon has to report."""
+    """The addresses at which others reach this member, and its daemon's remarks."""
 
     conn_url: str
     api_url: str
@@ -28,12 +28,12 @@ class Identity(Struct, frozen=True):
 
 
 def pending_restart(changes: dict[str, PendingChange] | Any) -> dict[str, dict[str, str]]:
-    """Parameters waiting for a restart as they are published."""
+    """Return the parameters that need a restart, in their published form."""
     return {name: {"old_value": c.old_value, "new_value": c.new_value} for name, c in changes.items()}
 
 
 def record(obs: Observation, identity: Identity) -> dict[str, Any]:
-    """Content of the member key."""
+    """Return the content of the member key."""
     server = obs.server
     data: dict[str, Any] = {
         "conn_url": identity.conn_url,
@@ -46,7 +46,7 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["proxy_url"] = identity.proxy_url
     if identity.remarks:
         data["remarks"] = list(identity.remarks)
-    # also without the lock: in the moment in which it takes that, others see the key from before
+    # This applies even without the lock, because others still see the earlier key just after it is taken.
     if server.role in (Role.PRIMARY, Role.PROMOTED) and obs.memory.checkpoint is not Checkpoint.DONE:
         data["checkpoint_after_promote"] = False
     if obs.memory.leaving:
@@ -81,15 +81,16 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
 
 
 def _add_trouble(data: dict[str, Any], obs: Observation) -> None:
-    """Nothing while the server can serve and has not crashed. `unable_at` and the like are times of this machine's
-    clock; a later daemon of this member reads `crashes` and `gave_way`."""
+    """Add the server's faults and recent crashes, if there are any.
+
+    The times refer to this machine's clock. A later daemon of this member reads `crashes` and `gave_way` back."""
     health, wall = obs.memory.health, obs.wall.timestamp()
     if health.proof is not None and health.since is not None:
         trouble: dict[str, Any] = {"why": health.why, "since": round(wall - (obs.now - health.since))}
         if not health.unable and health.unable_at is not None:
             trouble["unable_at"] = round(wall - (obs.now - health.unable_at))
             if health.trouble is Trouble.SILENT:
-                trouble["late"] = True  # perhaps only slow
+                trouble["late"] = True  # It may only be slow.
         if health.no_room:
             trouble["room"] = True
         if obs.owner and obs.memory.outlook.text:
@@ -100,7 +101,7 @@ def _add_trouble(data: dict[str, Any], obs: Observation) -> None:
         data["crashes"] = list(seen)
     gave_way = assessment.gave_way(obs)
     if 0 <= wall - gave_way < assessment.STAND_BACK_SECONDS:
-        data["gave_way"] = int(gave_way)  # rounded up, it would be in the future for a moment, and not count
+        data["gave_way"] = int(gave_way)  # Rounded up, the time would briefly be in the future and not count.
 
 
 def _add_position(data: dict[str, Any], obs: Observation) -> None:

@@ -1,4 +1,4 @@
-"""What the leader publishes in `/status`, and which slots it keeps for absent members."""
+"""Build the leader's `/status`, and track which slots it keeps for absent members."""
 
 from __future__ import annotations
 
@@ -14,24 +14,25 @@ from ..remote_cluster import demotion, remote
 
 
 def slots_seen(obs: Observation) -> Mapping[str, float]:
-    """When the slot of each member was last wanted: by a living member key, or on a standby by the leader, which tells
-    whose it retains, and whose no longer. So a new leader gives everybody the whole time again. Where nothing tells,
-    perhaps because the store was emptied, the slots that are here were wanted when the daemon started.
-    """
+    """Return when each member's slot was last needed.
+
+    A slot is needed while its member key exists. On a standby it is also needed while the leader lists it as retained,
+    so a new leader gives every member the whole `member_slots_ttl` again. If there is no such list, perhaps because the
+    DCS was wiped, the existing slots count as needed at the daemon's start."""
     ttl = obs.dynamic.member_slots_ttl
     if not ttl:
         return {}
     known, retained = obs.memory.slots_seen, obs.cluster.status.retain_slots
     away = obs.now - known.get(slot_name(obs.name), obs.now)
-    if away > obs.dynamic.timing.ttl:  # the store was, and not the members
+    if away > obs.dynamic.timing.ttl:  # The DCS was unreachable, not the members.
         known = {name: at + away for name, at in known.items()}
     if retained is None:
         found = [slot.name for slot in obs.server.slots.values() if slot.type == "physical"]
         known = {**dict.fromkeys(found, obs.memory.started_at), **known}
     elif obs.owner and known:
-        retained = None  # it is what this node has written
+        retained = None  # This member has written the list itself.
     elif not obs.cluster.unlocked:
-        known = {name: at for name, at in known.items() if name in retained}  # the leader has given up the others
+        known = {name: at for name, at in known.items() if name in retained}  # The leader has dropped the others.
     seen = {name: at for name, at in known.items() if obs.now - at < ttl}
     names = [slot_name(m.name) for m in obs.cluster.members if not m.tags.nostream]
     seen.update(dict.fromkeys([*names, *(retained or ()), slot_name(obs.name)], obs.now))
@@ -41,12 +42,12 @@ def slots_seen(obs: Observation) -> Mapping[str, float]:
 
 
 def expired(obs: Observation, seen: Mapping[str, float]) -> list[str]:
-    """Slots of absent members that are not kept any longer, `seen` being the present `slots_seen`."""
+    """Return the slots of absent members that are no longer kept. `seen` is the current result of `slots_seen`."""
     return sorted(obs.memory.slots_seen.keys() - seen.keys() - obs.dynamic.slots.keys())
 
 
 def publishable(obs: Observation) -> Status | None:
-    """Position and slots of this server; None when the position is not known."""
+    """Return this server's position and slots for `/status`, or None if the position is unknown."""
     server = obs.server
     position = server.position
     if not position or server.in_recovery is None:
@@ -65,29 +66,33 @@ def publishable(obs: Observation) -> Status | None:
 
 
 def _optime(obs: Observation) -> int:
-    """The position that a successor is measured by. A standby on a timeline that has ended does not raise it: if it is
-    lost before its promotion, the member with the newest timeline would lag, and all others would wait for that one."""
+    """Return the position against which a successor's lag is measured.
+
+    A standby on a timeline that has ended does not raise it. If that standby failed before its promotion, the member
+    with the newest timeline would seem to lag, and all others would wait for that member."""
     server = obs.server
     ended = server.in_recovery and not remote.configured(obs) and 0 < server.timeline < obs.cluster.timeline
     return min(server.position, obs.cluster.status.optime or server.position) if ended else server.position
 
 
 def _followed(obs: Observation) -> Followed | None:
-    """How far this member has followed the remote server, if it certainly does; None: what is known stays."""
+    """Return how far this member has certainly followed the remote server, or None to keep the published value."""
     server, last = obs.server, obs.cluster.status.followed
     if server.in_recovery is False and last is not None and 0 < server.timeline_begun < last.position:
-        return replace(last, position=server.timeline_begun)  # it was promoted by hand, and has not announced that
+        return replace(last, position=server.timeline_begun)  # It was promoted by hand, without an announcement.
     if not (remote.configured(obs) and server.in_recovery and server.receiving and server.timeline):
         return None
     if server.role is not Role.STANDBY_LEADER:
-        return None  # it has just taken the lock, and may still stream this site's own WAL from another member
+        return None  # It has just taken the lock, and may still stream this cluster's own WAL from another member.
     return Followed(server.timeline, server.replay_lsn, server.timeline_begun)
 
 
 def _clean_stop(obs: Observation) -> CleanStop | None:
-    """Where the last leader stopped counts until this one is a primary, or has followed a remote server to another
-    timeline: should it be gone before, its successor needs the same WAL. One from a time when this standby cluster was
-    a primary one does not count: its members may be gone."""
+    """Return the last leader's clean stop if it must stay in `/status`.
+
+    It stays until this server is a primary or has followed a remote server to another timeline, because a successor
+    would need the same WAL if this member failed first. A stop from when this standby cluster was a primary cluster is
+    dropped, because the members that it names may be gone."""
     if remote.configured(obs) and obs.server.receiving:
         return None
     stop = obs.cluster.status.clean_stop

@@ -1,4 +1,4 @@
-"""From nothing: winning the right to create the cluster, finishing it, and joining an existing one."""
+"""Decide for a member without data: win the right to create the cluster and finish it, or clone an existing one."""
 
 from __future__ import annotations
 
@@ -40,16 +40,19 @@ _IDLE = (PgState.STOPPED, "unknown")
 _CREATING = (PgState.INITDB, PgState.CUSTOM_BOOTSTRAP, PgState.BOOTSTRAP_STARTING)
 
 
-def _trusted(obs: Observation) -> bool:
-    """Whether this member may take over because `/sync` says that it has what was acknowledged."""
+def _listed_in_sync(obs: Observation) -> bool:
+    """Return True if `/sync` lists this member, so that it could be promoted on the assumption that it has every
+    commit."""
     return obs.dynamic.synchronous_mode != "off" and obs.cluster.sync.lists(obs.name, with_leader=True)
 
 
 def clone_sources(obs: Observation) -> list[Member]:
-    """Members tagged `clonefrom` that can serve a base backup instead of the leader. None while `/sync` lists this
-    member: it may take over, so it must have every acknowledged commit, and only the leader certainly has. Nor one that
-    does not have the cluster's major version yet, or gets no WAL: a copy of it might never catch up."""
-    if _trusted(obs):
+    """Return the members with the tag `clonefrom` that can serve a base backup instead of the leader.
+
+    There are none while `/sync` lists this member, because it then needs every acknowledged commit, and only the leader
+    is certain to have them. A member that lacks the cluster's major version or receives no WAL is omitted, because its
+    clone might never catch up."""
+    if _listed_in_sync(obs):
         return []
     return [
         m
@@ -60,18 +63,21 @@ def clone_sources(obs: Observation) -> list[Member]:
 
 
 def _gets_wal(member: Member) -> bool:
-    """As far as it tells, which Patroni before 3.0.4 does not. With an archive at hand a standby always recovers
-    from that, also if it lacks the next segment; with the tag `nostream` there is nothing else."""
+    """Return True if the member reports that it receives WAL, or is a Patroni before 3.0.4, which does not report that.
+
+    A standby with an archive always reports archive recovery, even if the next segment is missing. That state therefore
+    counts only with the tag `nostream`, where there is no other."""
     old = member.version is not None and member.version < (3, 0, 4)
     return old or member.replication_state == "streaming" or (member.tags.nostream and bool(member.replication_state))
 
 
 def missing_data(obs: Observation) -> Decision:
-    """The data directory is empty or cannot be read."""
+    """Decide for a data directory that is empty or unreadable."""
     server = obs.server
     steps: list[Step] = []
     empty = server.data_dir is DataDir.EMPTY
-    role = Role.UNINITIALIZED if empty else Role.DEMOTED  # the others wait for data that cannot be read just now
+    # The other members wait for data that are only unreadable for now.
+    role = Role.UNINITIALIZED if empty else Role.DEMOTED
     if server.role is not role:
         steps.append(SetRole(role))
     if server.postmaster_alive:
@@ -94,30 +100,30 @@ def missing_data(obs: Observation) -> Decision:
 
 
 def create(obs: Observation) -> Decision:
-    """Fill the empty data directory in the way that fits the cluster."""
+    """Fill the empty data directory by cloning, or by creating a new cluster."""
     leader = obs.cluster.leader_member
     if leader is not None:
         sources = clone_sources(obs)
         if sources:
-            # members start in any order: spread the load by name instead of by chance, so that a replay is a replay
+            # Spread the load by name instead of at random, so that a recording replays identically.
             source = sources[sum(obs.name.encode()) % len(sources)]
             label = f"replica '{source.name}'"
         elif leader.conn_kwargs:
             source, label = leader, f"leader '{leader.name}'"
         else:
-            return done(_waiting(obs))
+            return done(_waiting_message(obs))
         return done(
             f"trying to bootstrap from {label}",
             Begin(f"bootstrap from {label}", _clone(obs, source, f"from {label}")),
         )
-    if _all_lost(obs):
+    if _must_clone_remote(obs):
         name, copy = "bootstrap from the remote member", Clone(remote.member(obs), "from the remote member")
         return done(f"trying to {name}", Begin(name, copy))
     if left_by_us(obs) and obs.memory.orphan:
-        return _begin_anew(obs, *obs.memory.orphan)
+        return _remove_orphaned_key(obs, *obs.memory.orphan)
     if obs.cluster.initialize is None and not obs.tags.nofailover and obs.options.has_bootstrap_section:
         if lost := _keys_lost(obs):
-            return done(_waiting(obs), reasons=(lost,))
+            return done(_waiting_message(obs), reasons=(lost,))
         if remote.configured(obs):
             return standby_cluster.create(obs)
         if obs.answers.acquired is None:
@@ -132,20 +138,22 @@ def create(obs: Observation) -> Decision:
         )
     without = obs.options.can_create_replica_without_leader and not upgrade.only_by_basebackup(obs)
     if without and obs.cluster.initialize != "":
-        if _trusted(obs):
+        if _listed_in_sync(obs):
             text = (
                 "Not created from the archive, which may lack acknowledged commits: /sync lists this member, so it "
                 "would take over. If nobody has them any more, switch synchronous_mode off until there is a leader"
             )
-            return done(_waiting(obs), reasons=(Reason("sync", text, warning=True),))
+            return done(_waiting_message(obs), reasons=(Reason("sync", text, warning=True),))
         message = "trying to bootstrap (without leader)"
         return done(message, Begin("bootstrap (without leader)", Clone(None, "(without leader)")))
-    return done(_waiting(obs))
+    return done(_waiting_message(obs))
 
 
-def _all_lost(obs: Observation) -> bool:
-    """Whether nobody in this standby cluster has led for some minutes, as where no member has data that can follow the
-    remote server. That has them all. After a boot the volumes may only be mounted late."""
+def _must_clone_remote(obs: Observation) -> bool:
+    """Return True if this standby cluster has had no leader for some minutes, and should clone the remote server.
+
+    That happens if no member has data that can follow the remote server. The delay allows for volumes that are mounted
+    late after a reboot."""
     follows = remote.configured(obs) and bool(remote.member(obs).conn_kwargs)
     return clean_stop.volumes_awaited(obs) and follows and obs.cluster.initialized and not obs.tags.nofailover
 
@@ -155,7 +163,7 @@ def _clone(obs: Observation, source: Member, label: str) -> Clone:
 
 
 def _keys_lost(obs: Observation) -> Reason | None:
-    """The cluster has existed, and the store has no trace of it: members with its data come first."""
+    """Return a reason to wait if the DCS has lost the keys of an existing cluster. Members with its data go first."""
     ttl, since = obs.dynamic.timing.ttl, obs.memory.unlocked_since
     existed = obs.memory.identified or bool(obs.memory.fellows) or obs.server.unfinished is Unfinished.COPY
     if not existed or since is None or obs.now >= since + ttl:
@@ -164,22 +172,25 @@ def _keys_lost(obs: Observation) -> Reason | None:
     return Reason("initialize key", text, value=round(obs.now - since), limit=ttl)
 
 
-def _begin_anew(obs: Observation, revision: int, since: float) -> Decision:
-    """The empty initialize key is left over from this member. That is certain of the first one that is found beside
-    half a bootstrap; the creator of any other may be back in a moment, or say only now that it is one."""
+def _remove_orphaned_key(obs: Observation, revision: int, since: float) -> Decision:
+    """Remove an empty `/initialize` that this member has left behind.
+
+    Its origin is certain only for the first such key that is found beside an unfinished bootstrap. Any other key is
+    removed after `ttl`, because its creator may return in a moment or may not have published its state yet."""
     ttl = obs.dynamic.timing.ttl
     certain = obs.server.unfinished is Unfinished.BOOTSTRAP and not obs.memory.begun_anew
     if not certain and obs.now < since + ttl:
         text = f"the initialize key may be left over from this member: removing it after {ttl} s without a bootstrap"
-        return done(_waiting(obs), reasons=(Reason("initialize key", text, limit=ttl),))
+        return done(_waiting_message(obs), reasons=(Reason("initialize key", text, limit=ttl),))
     text = "this member left the initialize key behind when its bootstrap was interrupted: removing the key"
     begun = remember(begun_anew=True)
     return done("starting the interrupted bootstrap again", Log(text, "warning"), begun, DropInitialize(revision))
 
 
 def left_by_us(obs: Observation) -> bool:
-    """Whether the empty initialize key may be what this member has left (its daemon was killed, or was never told that
-    it had won), while no other member is seen to be creating the cluster."""
+    """Return True if this member may have left the empty `/initialize`, and no other member is creating the cluster.
+
+    The daemon may have been killed, or may never have learned that it had won the key."""
     if obs.cluster.initialize != "" or obs.server.unfinished not in (Unfinished.BOOTSTRAP, Unfinished.KEY):
         return False
     others = [m for m in obs.cluster.members if m.name != obs.name]
@@ -187,14 +198,15 @@ def left_by_us(obs: Observation) -> bool:
 
 
 def founded_here(obs: Observation) -> bool:
-    """Whether this standby has the data with which this member has created the cluster, and the store knows nothing of
-    them: the daemon was killed before, or the store did not take the initialize key."""
+    """Return True if this standby has the data with which this member created the cluster, but the DCS has no record of
+    them. The daemon was killed first, or the write of `/initialize` failed."""
     return left_by_us(obs)
 
 
-def awaited(obs: Observation) -> Decision | None:
-    """A stopped server with data of its own, while another member creates the cluster. A running primary does not wait:
-    it takes the lock, and what is being created is given up."""
+def wait_for_creator(obs: Observation) -> Decision | None:
+    """Keep a stopped server with existing data down while another member creates the cluster.
+
+    A running primary does not wait. It takes the lock, and the other member abandons its bootstrap."""
     others = [m for m in obs.cluster.members if m.name != obs.name]
     creating = [m.name for m in others if m.state in _CREATING or (m.running and primary_role(m.role or ""))]
     if obs.cluster.initialize != "" or obs.server.postmaster_alive or not creating:
@@ -204,14 +216,14 @@ def awaited(obs: Observation) -> Decision | None:
     )
 
 
-def _waiting(obs: Observation) -> str:
+def _waiting_message(obs: Observation) -> str:
     return f"waiting for {'standby_leader' if remote.configured(obs) else 'leader'} to bootstrap"
 
 
 def finish(obs: Observation) -> Decision:
-    """The data directory I created: end the bootstrap or give it up."""
+    """Complete or abandon the bootstrap of the data directory that this member has created."""
     server, state = obs.server, obs.memory.post_bootstrap
-    if _in_the_store(obs):
+    if _already_published(obs):
         return ask(remember(bootstrapping=False, post_bootstrap=PostBootstrap.NOT_BEGUN, identified=True))
     if _outrun(obs):
         who = obs.cluster.leader_name or "somebody else"
@@ -220,7 +232,7 @@ def finish(obs: Observation) -> Decision:
             "cancelled the bootstrap because the cluster exists already", Log(text, "error"), AbandonBootstrap()
         )
     if not server.postmaster_alive or state in (PostBootstrap.FAILED, PostBootstrap.RUNNING):
-        # what still is `RUNNING` although no action is in progress has met something unexpected
+        # If the state is still `RUNNING` although no action is in progress, the action has failed unexpectedly.
         log = Log("removing initialize key after failed attempt to bootstrap the cluster", "error")
         return done("failed to bootstrap the cluster", log, FailBootstrap())
     if state is PostBootstrap.NOT_BEGUN:
@@ -240,7 +252,7 @@ def finish(obs: Observation) -> Decision:
         return done("failed to bootstrap the cluster", log, FailBootstrap())
     born = sync.at_birth(obs)
     if born is not None:
-        if obs.answers.sync_set or obs.answers.sync_done:  # done is also said of a step that has failed
+        if obs.answers.sync_set or obs.answers.sync_done:  # A failed step sets `sync_done` too.
             return done("PostgreSQL does not apply synchronous_standby_names yet: the new cluster is not published")
         return ask(born)
     if obs.answers.acquired is None:
@@ -263,9 +275,11 @@ def _why_in_recovery(obs: Observation) -> tuple[Reason, ...]:
     return (Reason("bootstrap", text),)
 
 
-def _in_the_store(obs: Observation) -> bool:
-    """Whether the server has gone, or may not lead, when others know of the cluster already, because the answer to the
-    taking of its lock was lost: its data may hold commits, and are treated like those of any member."""
+def _already_published(obs: Observation) -> bool:
+    """Return True if the cluster is already published, but its server has stopped or has no watchdog.
+
+    That happens if the reply to taking the lock was lost. The data may contain commits, so they are treated like those
+    of any member."""
     mine = obs.server.system_identifier
     known = obs.owner or (valid_system_identifier(mine) and obs.cluster.initialize == mine)
     ended = not obs.server.postmaster_alive or obs.answers.watchdog is False
@@ -273,7 +287,7 @@ def _in_the_store(obs: Observation) -> bool:
 
 
 def _outrun(obs: Observation) -> bool:
-    """Whether another member that has data of this cluster took the lock first, as after the store was wiped."""
+    """Return True if a member with data of this cluster has taken the lock first, as after the DCS was wiped."""
     theirs, mine = obs.cluster.initialize, obs.server.system_identifier
     other = obs.cluster.initialized and valid_system_identifier(mine) and theirs != mine
     return other or obs.cluster.leader_name not in (None, obs.name)

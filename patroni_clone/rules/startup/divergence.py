@@ -1,4 +1,4 @@
-"""Whether the local WAL has left the leader's history, and what follows from it."""
+"""Find out whether the local WAL has diverged from the leader's history, and decide what to do about it."""
 
 from __future__ import annotations
 
@@ -27,9 +27,11 @@ from ..steps import (
 WAITS = "this server has run on its own, and waits to be reinitialized (patronictl reinit)"
 
 
-def armed(obs: Observation) -> Remember:
-    """Look for divergence at the next opportunity. Never forgets that the data are known to have diverged: the others
-    must know it, too, when they have no leader to compare them with."""
+def request_check(obs: Observation) -> Remember:
+    """Return the step that requests a divergence check at the next opportunity.
+
+    A known divergence is never forgotten, because the other members must learn of it even when there is no leader to
+    compare with."""
     state = obs.memory.rewind
     if state is Rewind.FAILED:
         return remember(rewind_again=True)
@@ -37,8 +39,9 @@ def armed(obs: Observation) -> Remember:
 
 
 def departed(obs: Observation) -> bool:
-    """Whether the data are known to have left the cluster's history for good, or on a timeline that the cluster never
-    had: that of a former remote primary, or of a server somebody has promoted. Such WAL is no merit."""
+    """Return True if the data have diverged beyond repair, or are on a timeline that the cluster never had.
+
+    Such a timeline comes from a former remote primary or a manual promotion. Its WAL does not count in an election."""
     if obs.memory.rewind in (Rewind.FAILED, Rewind.FOREIGN):
         return True
     unknown = 0 < history.newest(obs.cluster) < obs.server.timeline and not remote.configured(obs)
@@ -46,14 +49,14 @@ def departed(obs: Observation) -> bool:
 
 
 def pending(obs: Observation) -> bool:
-    """Whether a rewind is known to be needed and possible, or might be after a check."""
+    """Return True if a rewind is needed and possible, or may turn out to be after a check."""
     return obs.memory.rewind in (Rewind.CHECK, Rewind.NEED) and (
         obs.rewind_support.usable or not obs.rewind_support.known or obs.options.remove_on_diverged_timelines
     )
 
 
 def verdict(facts: DivergenceFacts) -> tuple[Rewind, str]:
-    """NEED, NOT_NEED, or CHECK when nothing can be concluded yet; and why."""
+    """Return NEED, NOT_NEED, or CHECK if nothing can be concluded yet, together with the reason."""
     local, remote = facts.local, facts.remote
     if local is None or local.crashed:
         return Rewind.CHECK, "the local WAL position is not known yet"
@@ -79,14 +82,16 @@ def verdict(facts: DivergenceFacts) -> tuple[Rewind, str]:
     if not local.was_primary:
         return (Rewind.NEED if local.lsn > end else Rewind.NOT_NEED), where
     if local.lsn >= end or local.checkpoint_end != end:
-        # a former primary has not diverged only if its shutdown checkpoint is the last record the leader took over
+        # A former primary has diverged unless its shutdown checkpoint is the last record before the switchpoint.
         return Rewind.NEED, where
     return Rewind.NOT_NEED, where
 
 
 def _fork(local: LocalPosition, remote: RemotePosition) -> str | None:
-    """Where the histories of both servers contradict each other: two isolated servers may have given the same number
-    to different timelines, so equal numbers alone prove nothing."""
+    """Describe where the histories of the two servers contradict each other, or return None.
+
+    Equal timeline numbers prove nothing, because two isolated servers may have given one number to different timelines.
+    """
     theirs = {line.timeline: line.lsn for line in remote.history}
     for line in local.history:
         if line.timeline < local.timeline and theirs.get(line.timeline) != line.lsn:
@@ -95,24 +100,27 @@ def _fork(local: LocalPosition, remote: RemotePosition) -> str | None:
 
 
 def _rewindable_fork(facts: DivergenceFacts) -> bool:
-    """Whether the WAL differs because both have given a timeline the same number, and the leader has left its own.
-    pg_rewind finds where they parted by the histories; of the present timelines it compares only the numbers."""
+    """Return True if the WAL differs because both servers used one timeline number, and the leader has left that
+    timeline.
+
+    pg_rewind can then find the divergence point in the history files. For the current timelines it compares only the
+    numbers."""
     local, remote = facts.local, facts.remote
     if local is None or remote is None or local.timeline == remote.timeline:
         return False
     return _fork(local, remote) is not None
 
 
-def _may_go_on(facts: DivergenceFacts) -> bool:
-    """Whether a standby that is not beyond the end of its timeline yet may still get there by the WAL that it has."""
+def _may_pass_switchpoint(facts: DivergenceFacts) -> bool:
+    """Return True if a standby may still pass the switchpoint by replaying WAL that it already has."""
     local, remote = facts.local, facts.remote
     return local is not None and remote is not None and local.unreplayed and local.timeline < remote.timeline
 
 
 def resolve(obs: Observation) -> Decision | None:
-    """Carry the check and its consequences one step further. None: go on following the leader."""
+    """Return the next step of the divergence check or of the repair, or None to continue following the leader."""
     state = obs.memory.rewind
-    again = state is Rewind.FAILED and obs.memory.rewind_again  # which lasts until there is a result
+    again = state is Rewind.FAILED and obs.memory.rewind_again  # The flag lasts until there is a result.
     if state not in (Rewind.CHECK, Rewind.NEED) and not again:
         return None
     source = compared_with(obs)
@@ -121,7 +129,8 @@ def resolve(obs: Observation) -> Decision | None:
     if state is Rewind.CHECK or again:
         facts = obs.answers.divergence
         if remote.configured(obs) and obs.server.receiving and (obs.owner or not began_here(obs)):
-            # its upstream has accepted its position; "streaming" is shown of a receiver that is about to be refused too
+            # The upstream server has accepted its position. "streaming" would not prove that, because a walreceiver
+            # also shows it just before it is refused.
             return Decision((remember(rewind=Rewind.NOT_NEED),))
         if not _can_tell(obs):
             return None
@@ -129,23 +138,24 @@ def resolve(obs: Observation) -> Decision | None:
             return ask(CheckDivergence(source))
         found, why = verdict(facts)
         if facts.same_wal is False and not _rewindable_fork(facts):
-            return _foreign(obs, source)
-        if found is Rewind.CHECK or (found is Rewind.NOT_NEED and _may_go_on(facts)):
+            return _handle_foreign_wal(obs, source)
+        if found is Rewind.CHECK or (found is Rewind.NOT_NEED and _may_pass_switchpoint(facts)):
             return None
         if found is Rewind.NEED and demotion.forbids_rewind(obs, facts.remote):
-            return None  # the check is repeated in the next cycle
-        return _conclude(obs, found, why, _own_end(facts))
-    return _act(obs, source)
+            return None  # The check is repeated in the next cycle.
+        return _conclude(obs, found, why, _checkpoint_warning(facts))
+    return _repair(obs, source)
 
 
 def began_here(obs: Observation) -> bool:
-    """Whether this cluster, when it was a primary one, began a timeline of that number. Then the leader here may be
-    about to be rewound, and that it sends WAL proves nothing."""
+    """Return True if this cluster began a timeline with this number while it was a primary cluster.
+
+    The standby leader may then be about to be rewound, so receiving WAL from it proves nothing."""
     return 1 < obs.server.timeline <= history.newest(obs.cluster)
 
 
 def compared_with(obs: Observation) -> Upstream | None:
-    """The primary to compare with: the leader, for all members of a standby cluster the remote server."""
+    """Return the primary to compare with: the leader, or in a standby cluster the remote server."""
     if remote.configured(obs):
         outside = remote.member(obs)
         return outside if outside.conn_kwargs else None
@@ -154,13 +164,16 @@ def compared_with(obs: Observation) -> Upstream | None:
 
 
 def beside_its_leader(obs: Observation) -> bool:
-    """Whether another member leads on the timeline that this server is on, so nobody has been promoted since. If this
-    server is or was a primary, its data are a copy of the leader's disk, or have run on their own."""
+    """Return True if another member is the primary on this server's timeline, so that there has been no promotion
+    since.
+
+    If this server is or was a primary, its data are then a snapshot of the leader's disk, or have run as a separate
+    server."""
     leader, timeline = obs.cluster.leader_member, obs.server.timeline
     if leader is None or leader.name == obs.name or not primary_role(leader.role or ""):
         return False
     if not leader.checkpoint_after_promote:
-        return False  # for a moment it may publish the timeline from before its promotion
+        return False  # For a moment it may still publish the timeline from before its promotion.
     if not obs.server.postmaster_alive:
         labels = obs.server.control.labels if obs.server.control else {}
         timeline = parse_int(labels.get("Latest checkpoint's TimeLineID", "")) or 0
@@ -171,14 +184,15 @@ def _can_tell(obs: Observation) -> bool:
     if remote.configured(obs):
         return True
     leader = obs.cluster.leader_member
-    # while the promotion is not finished nothing can be concluded: look again when it is
+    # Nothing can be concluded until the leader's promotion has finished.
     return leader is not None and (leader.role is None or primary_role(leader.role))
 
 
-def _own_end(facts: DivergenceFacts) -> str:
-    """A warning if the WAL here ends with a shutdown checkpoint on the timeline that the leader still writes, and could
-    not be compared with the leader's. In a copy of the stopped leader they are the same. Else crash recovery has added
-    it, for a rewind to a former leader that did not take place. Only the attempt to stream shows which."""
+def _checkpoint_warning(facts: DivergenceFacts) -> str:
+    """Return a warning if the local WAL ends with an unverified shutdown checkpoint on the leader's current timeline.
+
+    In a copy of the stopped leader, the leader has the same record. Otherwise crash recovery has added it, in
+    preparation for a rewind that did not take place. Only the attempt to stream shows which is the case."""
     local, remote = facts.local, facts.remote
     own = local is not None and local.was_primary and not facts.same_wal
     if local is None or remote is None or not own or local.timeline != remote.timeline:
@@ -198,7 +212,7 @@ def _conclude(obs: Observation, found: Rewind, why: str, warning: str = "") -> D
         return Decision(steps, reasons=(Reason("divergence", why),))
     diverged = Log(f"Diverged from the leader: {why}", "warning")
     if not obs.rewind_support.known:
-        return _undecided(obs)
+        return _wait_for_rewind_support(obs)
     removal = obs.options.remove_on_diverged_timelines and not remote.configured(obs)
     if not obs.rewind_support.usable and not removal:
         text = (
@@ -207,13 +221,14 @@ def _conclude(obs: Observation, found: Rewind, why: str, warning: str = "") -> D
         )
         return Decision((diverged, Log(text, "error"), remember(rewind=Rewind.FAILED, rewind_again=False)))
     later = (Log("This member does not follow the leader before the end of the pause", "warning"),)
-    steps = (diverged, *(later if _put_off(obs) else ()), remember(rewind=Rewind.NEED, rewind_again=False))
+    steps = (diverged, *(later if _postponed_by_pause(obs) else ()), remember(rewind=Rewind.NEED, rewind_again=False))
     return Decision(steps, reasons=(Reason("divergence", why),))
 
 
-def _foreign(obs: Observation, source: Upstream) -> Decision:
-    """A copy of the cluster that somebody has run as a server of its own, or WAL that crash recovery has added. The
-    member neither streams nor leads: it would pass for the one with the most WAL when the leader is lost."""
+def _handle_foreign_wal(obs: Observation, source: Upstream) -> Decision:
+    """Handle data that have run as a separate server, or to which crash recovery has added WAL.
+
+    The member neither streams nor races, because it would seem to have the most WAL if the leader failed."""
     why = f"The last WAL here is not that of {source.name}: this server has run on its own"
     if obs.options.remove_on_diverged_timelines and not obs.pause:
         name = "reinitializing due to diverged timelines"
@@ -222,26 +237,30 @@ def _foreign(obs: Observation, source: Upstream) -> Decision:
     return Decision((Log(text, "error"), remember(rewind=Rewind.FOREIGN)), reasons=(Reason("divergence", why),))
 
 
-def _undecided(obs: Observation) -> Decision:
-    """What could not be read a moment ago may be read the next: nothing is removed or given up for that."""
+def _wait_for_rewind_support(obs: Observation) -> Decision:
+    """Wait until it is known whether pg_rewind can be used. A temporary read error must not cause data to be
+    removed."""
     return done(f"waiting until it is known whether pg_rewind can be used: {obs.rewind_support.reason}")
 
 
-def _put_off(obs: Observation) -> bool:
-    """In pause somebody works by hand. Should the wrong member have been promoted, what it lacks may be only here."""
+def _postponed_by_pause(obs: Observation) -> bool:
+    """Return True if a pause postpones the rewind.
+
+    The operator may have promoted the wrong member by hand, and the commits that it lacks may exist only here."""
     return obs.pause and not obs.memory.rewind_in_pause
 
 
-def _act(obs: Observation, source: Upstream) -> Decision | None:
-    if _put_off(obs):
+def _repair(obs: Observation, source: Upstream) -> Decision | None:
+    """Rewind or clone a server that is known to have diverged."""
+    if _postponed_by_pause(obs):
         return None
     if not obs.rewind_support.known:
-        return _undecided(obs)
+        return _wait_for_rewind_support(obs)
     if obs.rewind_support.usable:
         control, server = obs.server.control, obs.server
         crashed = control is not None and control.state == "in archive recovery"
         if crashed and not server.postmaster_alive and not obs.memory.crash_recovery_done:
-            # it adds a record of its own, which only the rewind removes: not before that is possible
+            # Crash recovery adds a record that only a rewind removes, so it must wait until the rewind is possible.
             if obs.answers.divergence is None:
                 return ask(CheckDivergence(source))
             found, why = verdict(obs.answers.divergence)

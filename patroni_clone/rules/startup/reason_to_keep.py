@@ -1,4 +1,4 @@
-"""Whether a data directory that is to be replaced may be the only good copy of something."""
+"""Decide whether a data directory that is about to be replaced may hold the only good copy of some data."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ _STANDBY = ("shut down in recovery", "in archive recovery")
 def reason_to_keep(
     control: ControlData, facts: DivergenceFacts, *, standby_cluster: bool, before: ServerSnapshot | None = None
 ) -> str:
-    """Why it must not simply be removed; '' for the directory of a stopped standby if its leader, asked just now, has
-    the same cluster and everything that is in it. `before`: the server before its stop; after an immediate one
-    pg_control may tell of much less than it had."""
+    """Return why the directory must not be deleted, or '' if it may be.
+
+    It may be deleted if it belongs to a stopped standby whose leader, queried just now, has the same cluster and all of
+    its WAL. `before` is the server's state before the stop, because pg_control may show a much earlier position after
+    an immediate stop."""
     local, remote = facts.local, facts.remote
     if not control.labels:
         return "its pg_control cannot be read"
@@ -30,13 +32,13 @@ def reason_to_keep(
     if remote.system_identifier and remote.system_identifier != control.system_identifier:
         return f"the leader has another system identifier ({remote.system_identifier})"
     if standby_cluster:
-        remote = replace(remote, in_recovery=False)  # whoever leads it is a standby itself
+        remote = replace(remote, in_recovery=False)  # The leader of a standby cluster is itself a standby.
     if local and before and before.in_recovery and before.timeline == local.timeline:
         local = replace(local, lsn=max(local.lsn, before.position))
     found, why = divergence.verdict(DivergenceFacts(local, remote))
     if found is not Rewind.NOT_NEED:
         return f"it has diverged or may have diverged: {why}"
     if local and local.timeline == remote.timeline and 0 < remote.position < local.lsn:
-        # as in a standby cluster that has changed its leader while its source was lost
+        # This happens if a standby cluster has changed its leader while its remote server was down.
         return f"it has WAL up to {format_lsn(local.lsn)}, and the leader only up to {format_lsn(remote.position)}"
     return ""

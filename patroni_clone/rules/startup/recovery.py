@@ -1,4 +1,4 @@
-"""The server is down although it should not be: what to start it as, and what comes first."""
+"""Decide how to start a server that is down although it should be running."""
 
 from __future__ import annotations
 
@@ -33,21 +33,21 @@ from ..steps import (
 from . import divergence
 
 _PAUSES = (10.0, 20.0, 40.0, 60.0)
-"""Seconds between failed starts in a row, after the first retry."""
+"""The seconds between consecutive failed starts, after the first retry."""
 _CRASHED_PRIMARY = ("in production", "in crash recovery", "shutting down", "shut down", "")
-"""The last one: pg_control cannot be read now, as on a disk that is slow to answer."""
+"""The empty state means that pg_control cannot be read at the moment, for example because the disk is slow."""
 _STANDBY = ("shut down in recovery", "in archive recovery")
 _UNCLEAN = ("in production", "shutting down", "in crash recovery")
 
 
 def attempt_ended(obs: Observation) -> Decision | None:
-    """A start begun by a recovery has ended. None: it came up (or a rewind is due), go on."""
+    """Evaluate the outcome of an attempt to start the server."""
     if obs.server.postmaster_alive:
         steps: list[Step] = [remember(recovering=False, crash_recovery_done=False, start_timeout=None, failed_starts=0)]
         if obs.memory.rewind is Rewind.SUCCESS:
             steps.append(remember(rewind=Rewind.INITIAL))
         if obs.quorum_store and obs.cluster.unlocked:
-            # the store has just started too: let its quorum settle before anybody races
+            # The DCS has just started too, so let its quorum settle before the leader race.
             return done("started as a secondary", *steps)
         return ask(*steps)
     if obs.memory.rewind is Rewind.NEED and divergence.pending(obs) and divergence.compared_with(obs) is not None:
@@ -61,13 +61,15 @@ def attempt_ended(obs: Observation) -> Decision | None:
         if obs.server.role in (Role.PRIMARY, Role.PROMOTED, Role.STANDBY_LEADER):
             steps.append(SetRole(Role.DEMOTED))
         return done("removed leader key after trying and failing to start postgres", *steps, ReleaseLock())
-    text = f"PostgreSQL did not start: next try in {_pause(obs, failed):.0f} s, or at once after `patronictl reload`"
+    text = (
+        f"PostgreSQL did not start: next try in {_retry_delay(obs, failed):.0f} s, or at once after `patronictl reload`"
+    )
     return done("failed to start postgres", *steps, reasons=(Reason("start", text, value=failed),))
 
 
 @asks
 def recover(obs: Observation) -> Decision:
-    """No postmaster, not in pause."""
+    """Decide what to do about a server that has no postmaster."""
     if obs.server.state in (PgState.RUNNING, PgState.STARTING):
         return ask(SetState(PgState.CRASHED))
     returned = sync.never_led(obs)
@@ -79,7 +81,8 @@ def recover(obs: Observation) -> Decision:
     if obs.memory.rewind is Rewind.FOREIGN and not obs.owner:
         request = obs.cluster.failover
         if obs.cluster.unlocked and request and not request.leader and request.candidate == obs.name:
-            return ask(remember(rewind=Rewind.INITIAL))  # a person wants these data: no others may be left
+            # The operator wants these data, which may be the only ones left.
+            return ask(remember(rewind=Rewind.INITIAL))
         return done(f"not started: {divergence.WAITS}")
     if obs.owner and obs.answers.renewed is None:
         return ask(renewal(obs))
@@ -96,7 +99,7 @@ def recover(obs: Observation) -> Decision:
                 Demote(release=True),
                 reasons=possible.reasons,
             )
-        # no member can take over: the fastest way back is to start the server again
+        # No member can be promoted, so the fastest remedy is to start the server again.
         timeout, reasons = 300, possible.reasons
     return _start(obs, timeout, leads, reasons)
 
@@ -110,8 +113,8 @@ def _start(obs: Observation, timeout: float | None, leads: bool, reasons: tuple[
         name = "starting primary after failure"
         return done(name, remember(recovering=True), Begin(name, StartPrimary(timeout)), reasons=reasons)
     recoverable = obs.cluster.unlocked or obs.rewind_support.usable
-    # a recovery would end a snapshot of the leader's disk with a record of its own and the next segment: this member
-    # could not stream any more, and would pass for the one with the most WAL when the leader is lost
+    # Crash recovery on a snapshot of the leader's disk would write a record of its own and switch to the next segment.
+    # This member could then no longer stream, and would seem to have the most WAL if the leader failed.
     copied = divergence.beside_its_leader(obs)
     if state in _UNCLEAN and not obs.memory.crash_recovery_done and recoverable and not copied:
         return done(
@@ -127,19 +130,19 @@ def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> D
     if not obs.answers.reloaded:
         return ask(WatchdogOff(), ReloadView())
     if obs.owner and leads and not remote.configured(obs):
-        if _pausing(obs):
+        if _retry_pending(obs):
             return done("failed to start postgres")
         message, target = "starting as readonly because i had the session lock", None
         first: Step = remember(rewind=Rewind.INITIAL)
     else:
         if obs.memory.rewind is Rewind.INITIAL:
-            return ask(divergence.armed(obs))
+            return ask(divergence.request_check(obs))
         diverged = divergence.resolve(obs)
         if diverged is not None:
             return diverged
-        if _pausing(obs):
+        if _retry_pending(obs):
             return done("failed to start postgres")
-        message, target = _as_whom(obs, leads), whom(obs)
+        message, target = _start_message(obs, leads), whom(obs)
         first = remember(recovering=True)
     name, control = "restarting after failure", obs.server.control
     return done(
@@ -151,29 +154,32 @@ def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> D
 
 
 def retry_at(obs: Observation) -> float | None:
-    """When a server that did not start is started again, in monotonic seconds. None: at once, as it has not failed, or
-    the reason may have gone since: see `Memory.failed_starts`."""
+    """Return the monotonic time of the next attempt after a failed start, or None if there is no delay.
+
+    There is none if the cause of the failure may have been removed; see `Memory.failed_starts`."""
     failed = obs.memory.failed_starts
     if obs.server.state is not PgState.START_FAILED or not failed:
         return None
-    return obs.server.state_since + _pause(obs, failed)
+    return obs.server.state_since + _retry_delay(obs, failed)
 
 
-def _pause(obs: Observation, failed: int) -> float:
-    """Seconds after so many failures in a row. The first retry is fast, and a leader starts read-only at once; but a
-    failure wakes the loop, and the next start would fail the same way. Pauses grow only while another member leads:
-    else people wait for this server."""
+def _retry_delay(obs: Observation, failed: int) -> float:
+    """Return the delay in seconds after `failed` consecutive failures.
+
+    The first retry is quick, and a leader starts read-only at once. Later ones need a delay, because each failure wakes
+    the loop. The delay grows only while another member is the leader, because otherwise clients wait for this server.
+    """
     if failed == 1:
         return 0.0 if obs.owner else obs.dynamic.timing.loop_wait / 2
     return _PAUSES[0] if obs.owner or obs.cluster.unlocked else _PAUSES[min(failed - 2, len(_PAUSES) - 1)]
 
 
-def _pausing(obs: Observation) -> bool:
+def _retry_pending(obs: Observation) -> bool:
     at = retry_at(obs)
     return at is not None and obs.now < at
 
 
-def _as_whom(obs: Observation, leads: bool) -> str:
+def _start_message(obs: Observation, leads: bool) -> str:
     if remote.configured(obs) and obs.owner and leads:
         return "starting as a standby leader because i had the session lock"
     if remote.configured(obs) and obs.cluster.unlocked:
