@@ -37,7 +37,7 @@ _TARGET = "recovery_target_timeline"
 
 
 class Follower:
-    """Makes the server follow an upstream. Reports beforehand whether that needs a reload or a restart."""
+    """Makes the server follow an upstream, and reports in advance whether that needs a reload or a restart."""
 
     def __init__(self, runtime: Runtime, configuration: Configuration, starter: Starter, monitor: Monitor) -> None:
         self.runtime = runtime
@@ -45,16 +45,16 @@ class Follower:
         self.starter = starter
         self.monitor = monitor
         self.upstream: Upstream | None = None
-        self._timeline = 0  # the number that the running standby was started with, 0: the latest
+        self._timeline = 0  # the target timeline of the running standby; 0 means the latest
         self._rows: tuple[tuple[Any, ...], Sequence[SettingRow]] | None = None
         self._as_wanted: tuple[Any, ...] | None = None
-        """All that the last comparison was made of, if there was nothing to change."""
+        """The inputs of the last comparison, if it found nothing to change."""
         self.login = ReplicationLogin(runtime)
 
     # -- whether a reload or a restart is needed
 
     def change(self, upstream: Upstream | None, role: Role) -> RecoveryChange:
-        """What `follow` would have to do to the running standby."""
+        """Return what `follow` would have to do to the running standby."""
         runtime = self.runtime
         self.monitor.replication.upstream_at(upstream.position if upstream else 0)
         major = runtime.known_major if self.monitor.readable else runtime.major
@@ -80,12 +80,12 @@ class Follower:
         return change
 
     def _running_rows(self, major: int, key: tuple[Any, ...]) -> Sequence[SettingRow]:
-        """The recovery settings the server runs with, read again when a file or the postmaster has changed (`key`)."""
+        """Return the server's recovery settings. They are read again when `key` shows a changed file or postmaster."""
         if self._rows and self._rows[0] == key:
             return self._rows[1]
         rows = self._read_rows(major)
         if rows is None:
-            # during crash recovery it does not answer, and runs with the settings that were written last
+            # During crash recovery the server does not answer, and uses the settings that were written last.
             return recovery.remembered_rows(self.configuration.recovery or {}, major)
         self._rows = (key, rows)
         return rows
@@ -111,7 +111,7 @@ class Follower:
         postmaster = self.runtime.postmaster()
         return (postmaster and postmaster.pid, *map(_changed_at, paths))
 
-    # -- doing it
+    # -- following
 
     def follow(
         self, upstream: Upstream | None, role: Role, timeout: float | None, task: CriticalTask | None
@@ -140,7 +140,7 @@ class Follower:
         return result
 
     def _role_changes(self, role: Role) -> bool:
-        """Whether scripts get on_role_change instead of on_start, on_restart or on_reload."""
+        """Return True if the callback is on_role_change instead of on_start, on_restart or on_reload."""
         old = self.runtime.role
         if not self.runtime.callbacks.fired:
             return False
@@ -213,7 +213,7 @@ class Follower:
         change = self.change(upstream, role)
         found = self.monitor.cut_off
         if change is RecoveryChange.RESTART:
-            if found is not None and not self._mended(found):
+            if found is not None and not self._repair_cut_off(found):
                 return StartResult.FAILED
             return self.restart(role, wanted, timeout, task, None if role_change else "on_restart")
         runtime.set_role(role)
@@ -228,7 +228,7 @@ class Follower:
             self.configuration.reload_server(announce=not role_change)
         return StartResult.UP if runtime.state is PgState.RUNNING else StartResult.STARTING
 
-    def _mended(self, found: cut_off.CutOff) -> bool:
+    def _repair_cut_off(self, found: cut_off.CutOff) -> bool:
         try:
             cut_off.repair(found)
         except OSError as error:
@@ -250,8 +250,8 @@ class Follower:
         callback: Action | None = "on_restart",
         between: Callable[[], None] | None = None,
     ) -> StartResult:
-        """Stop (fast) and start with these recovery settings (None: as a primary); `between` is called when no server
-        is left."""
+        """Do a fast shutdown, call `between`, and start with these recovery settings, or as a primary if they are
+        None."""
         runtime = self.runtime
         with self.monitor.acting():
             was_starting = runtime.starting

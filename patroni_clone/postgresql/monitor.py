@@ -1,4 +1,4 @@
-"""Observing the server: one statement a cycle, and the changes of state that only looking reveals."""
+"""Observes the server with one statement per cycle, and detects the changes of state that the daemon did not cause."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ from .server.status import CONNECTIONS_QUERY, StatusRow, monitoring_statement
 logger = logging.getLogger(__name__)
 
 _REFUSALS = ("authentication", "password", "pg_hba.conf", "role ")
-"""In messages of libpq and the server about a login. An error of a new connection has no SQLSTATE."""
-_PROMPT_SECONDS = 1.0  # that are left when a server has answered, and does not hang
+"""Words in messages about a refused login. An error of a new connection has no SQLSTATE."""
+_PROMPT_SECONDS = 1.0  # at least this much of the timeout remains if the server refused promptly instead of hanging
 _UP = (PgState.RUNNING, PgState.STARTING, PgState.BOOTSTRAP_STARTING)
 
 
 class Monitor:
-    """`observe` is for the loop's thread, `live_status` for all others."""
+    """Reads the server's state. The loop's thread calls `observe`, and all other threads call `live_status`."""
 
     def __init__(
         self,
@@ -55,26 +55,26 @@ class Monitor:
         self.replication = ReplicationMonitor(runtime, on_stream)
         self.receiver: Receiver | None = None
         self.cut_off: cut_off.CutOff | None = None
-        """Why the standby is refused by its upstream, if it is for that."""
+        """The incomplete WAL record that keeps this standby from streaming, if there is one."""
         self._acting = 0
         self._lock = threading.Lock()
         self._adopting = False
         self._identified: tuple[tuple[int, int, int], int] | None = None
         self._begun: tuple[tuple[int, int], int] | None = None
         self._version = 0
-        self._at_end = (0, 0)  # pid of the postmaster, and a position after which its WAL has no complete record
+        self._at_end = (0, 0)  # pid of the postmaster, and an LSN after which its WAL has no complete record
         self._replayed = (0, 0)  # pid of the postmaster, and its replay position at the last observation
-        self._latest_timeline = (0, 0)  # pid of the postmaster, and the latest timeline that it has had WAL of
+        self._latest_timeline = (0, 0)  # pid of the postmaster, and the latest timeline of which it has had WAL
         self._control: tuple[tuple[int, int], ControlData] | None = None
         self._identifier: tuple[int, str] = (0, "")
         self._directory = (DataDir.UNREADABLE, "it has not answered yet")
-        self._complained = ""
-        self._examined = 0  # pid of the postmaster that was asked `_first_questions`
+        self._logged_error = ""
+        self._examined = 0  # pid of the postmaster for which `_run_startup_checks` has run
         self._collations = collations.CollationCheck(runtime)
 
     @contextmanager
     def acting(self) -> Iterator[None]:
-        """While an action starts or stops the server, an observation must not change its state."""
+        """Keep observations from changing the state while an action starts or stops the server."""
         with self._lock:
             self._acting += 1
         try:
@@ -85,26 +85,26 @@ class Monitor:
 
     @property
     def readable(self) -> bool:
-        """Whether the last observation has found the data directory in order."""
+        """True if the last observation found the data directory present and readable."""
         return self._directory[0] is DataDir.PRESENT
 
     # -- the loop's view
 
     def observe(self) -> ServerSnapshot:
         """See `Server.observe`."""
-        snapshot = self._observed()
-        return replace(snapshot, closing=True) if self._closing(snapshot) else snapshot
+        snapshot = self._observe()
+        return replace(snapshot, closing=True) if self._is_shutting_down(snapshot) else snapshot
 
-    def _closing(self, snapshot: ServerSnapshot) -> bool:
+    def _is_shutting_down(self, snapshot: ServerSnapshot) -> bool:
         if self._acting or not snapshot.running or not snapshot.postmaster_alive or self.runtime.disk_silent():
             return False
         pid_file = read_pid_file(self.runtime.settings.data_dir)
         return pid_file is not None and pid_file.status == "stopping"
 
-    def _observed(self) -> ServerSnapshot:
+    def _observe(self) -> ServerSnapshot:
         self.runtime.ask_disk()
         if not self._acting:
-            self._notice()
+            self._detect_state_change()
         snapshot = self._facts()
         if not snapshot.postmaster_alive:
             self.receiver = self.runtime.positions = self.cut_off = None
@@ -115,16 +115,16 @@ class Monitor:
             return snapshot
         deadline = Deadline(self.runtime.query_seconds)
         try:
-            row = self._ask(self.runtime.heartbeat, monitoring_statement(self.runtime.known_major), deadline)
+            row = self._query_status(self.runtime.heartbeat, monitoring_statement(self.runtime.known_major), deadline)
         except QueryError as error:
             if self.runtime.positions is not None:
                 self.runtime.positions = replace(self.runtime.positions, answered=False)
-            return self._without_answer(error, deadline)
-        self._complained, self.runtime.positions, self._version = "", row.positions(), row.server_version
+            return self._handle_query_error(error, deadline)
+        self._logged_error, self.runtime.positions, self._version = "", row.positions(), row.server_version
         self.receiver = Receiver(*row.receiver_conninfo()) if row.in_recovery else None
         filled = row.fill(self._facts(look=False))
         if self._adopting:
-            self._adopted(row)
+            self._finish_adoption(row)
             filled = replace(filled, role=self.runtime.role)
         elif self.configuration.outdated and not self._acting and not self.runtime.bootstrapping:
             self.configuration.apply()
@@ -137,7 +137,7 @@ class Monitor:
         self.cut_off = self._find_cut_off(filled)
         self._look_for_wal_end(filled)
         filled = self._with_wal_end(filled)
-        return self._with_beginning(self._with_timeline(_without_claim(filled, self.cut_off), deadline))
+        return self._with_timeline_start(self._with_timeline(_without_false_position(filled, self.cut_off), deadline))
 
     def _look_for_wal_end(self, snapshot: ServerSnapshot) -> None:
         """Check in pg_wal whether a standby whose replay stands still has reached the end of its own WAL.
@@ -157,12 +157,14 @@ class Monitor:
         return replace(snapshot, replaying=False) if reached else snapshot
 
     def _open_session(self) -> None:
-        """Have the session of `live_status` ready: to open it takes ten times as long as an answer, and in an election
-        all members wait for each other's."""
-        try_start_thread("rest session", self._first_questions)  # no more threads: then the first request opens it
+        """Open the session of `live_status` in advance.
 
-    def _first_questions(self) -> None:
-        """What is asked once after a start, and holds up nobody."""
+        Connecting takes ten times as long as a query, and in an election all members wait for each other's status.
+        """
+        try_start_thread("rest session", self._run_startup_checks)  # no more threads: then the first request opens it
+
+    def _run_startup_checks(self) -> None:
+        """Run the checks that are due once after each start. This runs in the background."""
         snapshot = self.live_status(published=True)
         if self._examined == self._pid() or snapshot.in_recovery is None or self.runtime.known_major < 100000:
             return
@@ -185,12 +187,12 @@ class Monitor:
             return "lc_monetary" not in str(error)
         return True
 
-    def _notice(self) -> None:
-        """Notice servers that came up, ended, or were started outside of the daemon."""
+    def _detect_state_change(self) -> None:
+        """Detect that the server has become ready, has exited, or was started outside the daemon."""
         runtime = self.runtime
         if runtime.postmaster() is None:
             if self._adopting:
-                # as if it had been found stopped: what its commits waited for is not known, nor who leads by now
+                # Treat it as found stopped, because neither its synchronous standbys nor the current primary are known.
                 self._adopting = False
                 runtime.set_role(Role.DEMOTED, only_from=Role.PRIMARY)
             if runtime.starting:
@@ -202,48 +204,49 @@ class Monitor:
                 if runtime.killed:
                     return
                 logger.error("PostgreSQL terminated unexpectedly")
-                if runtime.disk_silent() or not self._stopped_in_order():
+                if runtime.disk_silent() or not self._stopped_cleanly():
                     runtime.crashed()
             return
         if runtime.state not in _UP:
             self.adopt()
         self.starter.look()
 
-    def _stopped_in_order(self) -> bool:
+    def _stopped_cleanly(self) -> bool:
         return controldata.read_head(self.runtime.settings.data_dir).state.startswith("shut down")
 
     def adopt(self) -> None:
-        """A server is running that we did not start (or have given up): take it over as it is."""
+        """Adopt, without changing it, a running server that this daemon did not start or had given up."""
         runtime = self.runtime
         logger.info("PostgreSQL is running already (pid %s), taking it over", getattr(runtime.postmaster(), "pid", "?"))
         if runtime.role in (Role.UNINITIALIZED, Role.DEMOTED):
             marked = controldata.recovery_marker(runtime.settings.data_dir)
             runtime.set_role(Role.REPLICA if marked else Role.PRIMARY)
         self._adopting, runtime.killed = True, False
-        runtime.pending_callback = None  # fired when the role is known for sure
+        runtime.pending_callback = None  # on_start runs once the role is certain
         runtime.set_state(PgState.STARTING)
 
-    def _adopted(self, row: StatusRow) -> None:
+    def _finish_adoption(self, row: StatusRow) -> None:
         self._adopting = False
         runtime = self.runtime
         if not row.in_recovery:
             runtime.set_role(Role.PRIMARY)
         elif runtime.role is not Role.STANDBY_LEADER:
             runtime.set_role(Role.REPLICA)
-        # in synchronous mode it is not in the configuration, and commits rely on it whatever else can be read
+        # In synchronous mode this value is not in the configuration. Commits rely on it even if nothing else can be
+        # read.
         self.configuration.adopt_standby_names(row.synchronous_standby_names)
         self.configuration.read_back(in_recovery=row.in_recovery)
         runtime.fire("on_start")
 
     def _facts(self, *, look: bool = True) -> ServerSnapshot:
-        """Collect the facts that need no query. `look`: also into the data directory."""
+        """Collect the facts that need no query. With `look`, also examine the data directory."""
         runtime = self.runtime
         state, since = runtime.state_and_since()
         if look and not runtime.disk_silent():
             before, self._directory = self._directory[0], controldata.inspect(runtime.settings.data_dir)
             appeared = before is DataDir.EMPTY and self._directory[0] is DataDir.PRESENT
             if appeared and not (self._acting or runtime.bootstrapping):
-                # a volume that is mounted late brings the notes beside the data, too
+                # A volume that is mounted late also brings the notes beside the data directory.
                 runtime.unfinished = runtime.unfinished or unfinished.find_leftover(runtime.settings.data_dir)
         (where, error), (_, known) = self._directory, self._identifier
         if runtime.unfinished and runtime.unfinished.half_made and where is DataDir.PRESENT:
@@ -264,8 +267,10 @@ class Monitor:
         )
 
     def _system_identifier(self, pid: int) -> str:
-        """The identifier of the data directory. A running server's cannot change, so it is read once. No running
-        primary counts as foreign because pg_control cannot be read (no file descriptors, I/O error)."""
+        """Return the data directory's system identifier, which is read only once for a running server.
+
+        A running primary therefore never counts as foreign because of an I/O error or a lack of file descriptors.
+        """
         known_pid, known = self._identifier
         if self.runtime.disk_silent() or (known and pid and pid == known_pid):
             return known
@@ -274,8 +279,9 @@ class Monitor:
         return found
 
     @staticmethod
-    def _ask(session: Connection, statement: str, deadline: Deadline) -> StatusRow:
-        """The monitoring statement; once more after a broken connection, as the server may just have restarted."""
+    def _query_status(session: Connection, statement: str, deadline: Deadline) -> StatusRow:
+        """Run the monitoring statement. Retry once after a broken connection, because the server may just have
+        restarted."""
         try:
             return _row(session, statement, deadline)
         except Unreachable:
@@ -283,12 +289,12 @@ class Monitor:
                 raise
             return _row(session, statement, deadline)
 
-    def _without_answer(self, error: QueryError, deadline: Deadline) -> ServerSnapshot:
+    def _handle_query_error(self, error: QueryError, deadline: Deadline) -> ServerSnapshot:
         runtime = self.runtime
-        runtime.ask_disk()  # that may be why there was no answer
+        runtime.ask_disk()  # a hanging disk may be the cause
         if not self._acting and isinstance(error, Unreachable):
             if runtime.postmaster() is None:
-                self._notice()
+                self._detect_state_change()
                 return replace(self._facts(), error=str(error))
             if self._rejecting(deadline):
                 logger.info("PostgreSQL is running but rejects connections: it is starting up again")
@@ -296,9 +302,9 @@ class Monitor:
                 runtime.pending_callback = "on_start"
                 runtime.set_state(PgState.STARTING)
                 return replace(self._facts(), error=str(error))
-        if self._complained != str(error):
-            self._complained = str(error)
-            kwargs, refused = runtime.conn_kwargs(), _refused(str(error))
+        if self._logged_error != str(error):
+            self._logged_error = str(error)
+            kwargs, refused = runtime.conn_kwargs(), _is_login_refusal(str(error))
             logger.error(
                 "PostgreSQL at %s:%s does not answer the superuser %s: %s%s",
                 *(kwargs.get("host", "the unix socket"), kwargs["port"], kwargs.get("user", "by default"), error),
@@ -309,11 +315,14 @@ class Monitor:
         return self._by_replication(replace(self._facts(), error=str(error)), deadline)
 
     def _by_replication(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
-        """A standby that refuses the superuser, as somebody has changed the password or pg_hba.conf; else it could not
-        take over. Or one on a full disk: the first session in a database after a start writes a file for the next ones,
-        and is refused if that has no room ("could not write init file"). A replication connection uses no database."""
+        """Read a standby's position over a replication connection if the superuser cannot log in, so that it can still
+        be promoted.
+
+        The password or pg_hba.conf may have been changed. On a full disk, the first session in a database after a start
+        also fails ("could not write init file"). A replication connection uses no database.
+        """
         settings = self.runtime.settings
-        at_once = deadline.remaining() >= _PROMPT_SECONDS  # in whichever language it has refused
+        at_once = deadline.remaining() >= _PROMPT_SECONDS  # detects a refusal in any language
         useful = self.runtime.disk_full() or at_once
         if not useful or self.runtime.disk_silent() or not snapshot.running:
             return snapshot
@@ -340,7 +349,7 @@ class Monitor:
         )
 
     def _rejecting(self, deadline: Deadline) -> bool:
-        """Whether the server is starting up again, after a crash or a stop that was too short to see."""
+        """Return True if the server is starting up again, after a crash or a restart that was too short to be seen."""
         if self.runtime.disk_silent():
             return False
         pid_file = read_pid_file(self.runtime.settings.data_dir)
@@ -359,8 +368,11 @@ class Monitor:
         return cut_off.find(wal_dir, snapshot.replay_lsn, snapshot.receive_lsn)
 
     def _with_timeline(self, snapshot: ServerSnapshot, deadline: Deadline) -> ServerSnapshot:
-        """The timeline of a standby without a wal receiver, by the replication protocol; none that is older than what
-        it has received: members compare who is further."""
+        """Add the timeline of a standby that has no walreceiver, using the replication protocol.
+
+        The result is never older than a timeline that the standby has received, because members compare their positions
+        by it.
+        """
         if snapshot.timeline or not snapshot.in_recovery:
             self._latest_timeline = (self._pid(), snapshot.timeline)
             return snapshot
@@ -370,7 +382,8 @@ class Monitor:
             return replace(snapshot, timeline=max(snapshot.control_timeline, self._known_timeline()))
         known, major = self._known_timeline(), self.runtime.known_major
         if 0 < timelines.newest_segment(controldata.wal_dir(self.runtime.settings.data_dir, major)) <= known:
-            return replace(snapshot, timeline=known)  # right after the leader's end all members wait for this answer
+            # Saves a query while all members wait for this answer in a failover.
+            return replace(snapshot, timeline=known)
         key = (self._pid(), snapshot.replay_lsn, snapshot.control_timeline)
         if self._identified is None or self._identified[0] != key:
             try:
@@ -385,8 +398,8 @@ class Monitor:
         self._latest_timeline = (self._pid(), timeline)
         return replace(snapshot, timeline=timeline)
 
-    def _with_beginning(self, snapshot: ServerSnapshot) -> ServerSnapshot:
-        """Where the timeline began. Of a running server that changes only with the number."""
+    def _with_timeline_start(self, snapshot: ServerSnapshot) -> ServerSnapshot:
+        """Add the LSN at which the timeline began. For a running server it changes only with the timeline."""
         if snapshot.timeline <= 1:
             return snapshot
         key = (self._pid(), snapshot.timeline)
@@ -400,7 +413,7 @@ class Monitor:
         return replace(snapshot, timeline_begun=known[1])
 
     def _known_timeline(self) -> int:
-        """Of the running server, as it was seen last; 0 when it was not."""
+        """Return the last seen timeline of the running server, or 0."""
         pid, timeline = self._latest_timeline
         return timeline if pid == self._pid() else 0
 
@@ -408,11 +421,11 @@ class Monitor:
         postmaster = self.runtime.postmaster()
         return postmaster.pid if postmaster else 0
 
-    # -- others
+    # -- for other threads
 
     def live_status(self, *, published: bool = False) -> ServerSnapshot:
-        """See `Server.live_status`. What the loop has found in the data directory of a running server still holds, and
-        the next look would have to wait for the disk."""
+        """See `Server.live_status`. The loop's findings about a running server's data directory are reused, to avoid
+        disk access."""
         held, (pid, identifier) = self.runtime.held_postmaster, self._identifier
         known = held is not None and held.alive and pid == held.pid and identifier != ""
         if not known:
@@ -423,21 +436,21 @@ class Monitor:
         deadline = Deadline(self.runtime.query_seconds)
         try:
             statement = monitoring_statement(self.runtime.known_major, published=published)
-            row = self._ask(self.runtime.restapi, statement, deadline)
+            row = self._query_status(self.runtime.restapi, statement, deadline)
         except QueryError as error:
             return self._by_replication(replace(snapshot, error=str(error)), deadline)
         filled = row.fill(snapshot)
         if not filled.in_recovery:
             return filled
-        filled = self._with_wal_end(_without_claim(filled, self._find_cut_off(filled)))
+        filled = self._with_wal_end(_without_false_position(filled, self._find_cut_off(filled)))
         if not filled.timeline:
-            return self._with_beginning(replace(filled, timeline=self._known_timeline()))
-        # the upstream may end before the loop looks, and other members judge this one by its timeline
+            return self._with_timeline_start(replace(filled, timeline=self._known_timeline()))
+        # The upstream may fail before the loop's next observation, and other members judge this one by its timeline.
         self._latest_timeline = (self._pid(), max(filled.timeline, self._known_timeline()))
-        return self._with_beginning(filled)
+        return self._with_timeline_start(filled)
 
     def parameters(self) -> Catalogue:
-        """See `Server.parameters`. Former names of parameters count as known: they are translated."""
+        """See `Server.parameters`. Obsolete parameter names count as known, because they are translated."""
         try:
             rows = self.runtime.restapi.query(CATALOGUE_QUERY, timeout=self.runtime.query_seconds)
         except QueryError:
@@ -454,7 +467,7 @@ class Monitor:
         return int(used), int(limit)
 
     def control_data(self) -> ControlData:
-        """Output of pg_controldata, read again only after pg_control has changed."""
+        """Return the output of pg_controldata, which is run again only after pg_control has changed."""
         if self.runtime.state is PgState.CREATING_REPLICA:
             return ControlData()
         if self.runtime.disk_silent():
@@ -474,14 +487,17 @@ class Monitor:
         return control
 
 
-def _refused(error: str | None) -> bool:
-    """Whether the server does not let the daemon's account in."""
+def _is_login_refusal(error: str | None) -> bool:
+    """Return True if the error means that the server refuses the daemon's login."""
     return error is not None and any(word in error for word in _REFUSALS)
 
 
-def _without_claim(snapshot: ServerSnapshot, found: cut_off.CutOff | None) -> ServerSnapshot:
-    """A walreceiver that is refused counts as received what it has asked for, on a timeline of which it has nothing. By
-    that the member would win an election, or be taken for one that has all WAL of a stopped leader."""
+def _without_false_position(snapshot: ServerSnapshot, found: cut_off.CutOff | None) -> ServerSnapshot:
+    """Correct the position of a standby that is stuck at an incomplete record.
+
+    A refused walreceiver reports the LSN that it requested as received, on a timeline of which it has nothing. The
+    member could then win an election, or seem to have all WAL of a stopped primary.
+    """
     if found is None:
         return snapshot
     return replace(snapshot, timeline=found.timeline, received_timeline=0, receive_lsn=found.lsn, latest_end_lsn=0)

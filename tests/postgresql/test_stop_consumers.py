@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.model import ShutdownLsns
-from patroni_clone.postgresql.lifecycle import stop
 from tests.postgresql.test_waiting_stops import silent_consumer
 from tests.support.postgres import member_config, primary
 
@@ -29,7 +28,7 @@ def test_a_stop_that_has_little_time_asks_the_server_nothing(tmp_path: Path) -> 
     log = {"logging_collector": "on", "log_directory": str(tmp_path), "log_filename": "log", "log_statement": "all"}
     with primary(member_config(tmp_path, parameters=log)) as member:
         member.server.observe()
-        assert member.server.stop(timeout=stop._CONSUMER_SECONDS)
+        assert member.server.stop(timeout=member.settings.limits.logical_consumers)
     text = (tmp_path / "log").read_text()
     assert "SELECT" in text
     assert "backend_type = 'walsender'" not in text

@@ -180,7 +180,7 @@ def test_a_program_that_hangs_is_waited_for_once(tmp_path, monkeypatch):
         assert check.connectable(check.accepted(wanted), str(tmp_path)) == wanted
     assert len(asked.read_text()) == 1
     hangs.unlink()
-    monkeypatch.setitem(guc._late, str(program), 0.0)
+    monkeypatch.setitem(guc._timed_out, str(program), 0.0)
     check.accepted(wanted)
     assert len(asked.read_text()) > 1, "what was not checked is not remembered"
 

@@ -1,6 +1,7 @@
-"""The configuration files of the server: postgresql.conf, pg_hba.conf, pg_ident.conf, and their backups.
+"""The server's configuration files and their backups: postgresql.conf, pg_hba.conf and pg_ident.conf.
 
-Each is replaced as a whole or not at all. The original postgresql.conf lives on as the base file that ours includes.
+Each file is replaced completely or not at all. The original postgresql.conf is renamed to the base file, which the
+generated postgresql.conf includes.
 """
 
 from __future__ import annotations
@@ -28,18 +29,19 @@ _LOCAL_HBA = "".join(
 )
 _ASSIGNMENT = re.compile(rb"^\s*([A-Za-z_][A-Za-z0-9_$]*)\s*(?:=|\s)")
 _INCLUDE = re.compile(rb"^\s*include(?:_dir)?\s*=?\s*'([^']+)'", re.IGNORECASE)
-_OF_ONE_SERVER = ("data_directory", "external_pid_file")
+_SERVER_SPECIFIC = ("data_directory", "external_pid_file")
 HBA_QUERY = "SELECT type IS NOT NULL, line_number, error FROM pg_catalog.pg_hba_file_rules"
-"""Whether the server understands each rule in the file as it is now, which it need not have loaded (10 and later)."""
-NEVER_CONF = frozenset(("standby_mode", "trigger_file", "pause_at_recovery_target"))  # no parameters in 12 and later
+"""Shows whether the server can parse each rule in the file on disk, even before a reload (PostgreSQL 10 and later)."""
+# These are not parameters in 12 and later.
+NEVER_CONF = frozenset(("standby_mode", "trigger_file", "pause_at_recovery_target"))
 
 
 class ConfigError(Exception):
-    """A configuration file cannot be read or written; the text names it and the remedy."""
+    """A configuration file cannot be read or written. The message names the file and the remedy."""
 
 
 class ConfigFiles:
-    """Writes the files of one server. Every method may raise ConfigError; the old file is then as it was."""
+    """Writes the files of one server. Every method may raise ConfigError, and then leaves the old file unchanged."""
 
     def __init__(self, settings: PgSettings) -> None:
         self._settings = settings
@@ -51,7 +53,7 @@ class ConfigFiles:
     # -- postgresql.conf
 
     def prepare(self) -> None:
-        """Make sure that the base file is there: the original postgresql.conf under another name."""
+        """Make sure that the base file exists, by renaming the original postgresql.conf."""
         if self._settings.custom_conf or os.path.exists(self.base):
             return
         try:
@@ -68,10 +70,11 @@ class ConfigFiles:
         try:
             os.rename(self.conf, self.base)
         except OSError as error:
-            raise self._not_written(self.base, error) from None
+            raise self._write_error(self.base, error) from None
 
     def _restore_base(self) -> None:
-        """The base file was deleted; our own file must never be taken for it, it would include itself."""
+        """Restore a deleted base file. The generated file must never take its place, because it would include
+        itself."""
         backup = self._backup(self.base)
         content = b""
         with contextlib.suppress(OSError), open(backup, "rb") as stream:
@@ -92,11 +95,11 @@ class ConfigFiles:
         own_hba: bool = False,
         included: str = "",
     ) -> None:
-        """Write the file with checked parameters and (from 12) the recovery settings; None: there are none.
+        """Write the file with checked parameters and, from PostgreSQL 12, any recovery settings.
 
-        `included` stands in for the user's own file. `strip_auto` takes recovery settings out of postgresql.auto.conf,
-        where they would outrank ours. `own_hba` ignores the user's hba_file (while a custom bootstrap runs with
-        `write_trusting_hba`).
+        * `included` is included instead of the user's file.
+        * `strip_auto` removes recovery settings from postgresql.auto.conf, where they would override these.
+        * `own_hba` ignores the user's hba_file, while a custom bootstrap runs with `write_trusting_hba`.
         """
         self.prepare()
         lines = [HEADER, f"{self._include(included)}\n\n"]
@@ -106,7 +109,7 @@ class ConfigFiles:
         for name, path in files.items():
             users = None if own_hba and name == "hba_file" else given.get(name)
             everything[name] = os.path.join(self._settings.config_dir, users) if users else path
-        if self._may_name_another_server(included):
+        if self._may_set_data_directory(included):
             everything["data_directory"] = os.path.abspath(self._settings.data_dir)
         lines += [f"{name} = {quoted(everything[name])}\n" for name in sorted(everything)]
         if recovery and major >= 120000:
@@ -118,14 +121,14 @@ class ConfigFiles:
             self.strip_auto_conf()
 
     def _include(self, path: str = "") -> str:
-        """The line that includes this file, or the user's own one."""
+        """Return the line that includes `path`, by default the user's file."""
         return f"include {quoted(path or self._settings.custom_conf or os.path.basename(self.base))}"
 
-    def _may_name_another_server(self, included: str) -> bool:
-        """Whether the included file may set `data_directory`, as Debian's does. PostgreSQL follows that, not `-D`.
+    def _may_set_data_directory(self, included: str) -> bool:
+        """Return True if the included file may set `data_directory`, as Debian's does. That setting overrides `-D`.
 
-        Our file answers it with the right directory. Where no included file sets it, a file in the data directory must
-        not either: a copy of the directory that somebody starts would run on the original.
+        The generated file then sets the correct directory. In all other cases a file inside the data directory must not
+        set it, because a copy of that directory would then run on the original.
         """
         if os.path.realpath(self._settings.config_dir) != os.path.realpath(self._settings.data_dir):
             return True
@@ -133,22 +136,25 @@ class ConfigFiles:
         return any(_assigns(line, ("data_directory",)) for line in content.splitlines())
 
     def includes_users_file(self) -> bool:
-        """Whether the file as it is includes the user's own one, and no stand-in or former one."""
+        """Return True if postgresql.conf includes the user's current file, and not a substitute or an earlier one."""
         return self._include().encode() in _content(self.conf).splitlines()[:3]
 
     def write_again(self) -> None:
-        """Write the file as it is, to see whether that is possible. Raises ConfigError, OSError."""
+        """Rewrite the file unchanged, to test that it can be written. Raises ConfigError or OSError."""
         self.prepare()
         with contextlib.suppress(FileNotFoundError), open(self.conf, "rb") as stream:
             mode = file_mode(self.conf, self._settings.data_dir) & os.fstat(stream.fileno()).st_mode
             try:
                 write_atomically(self.conf, stream.read(), mode=mode)
             except OSError as error:
-                raise self._not_written(self.conf, error) from None
+                raise self._write_error(self.conf, error) from None
 
     def strip_auto_conf(self, names: Collection[str] = RECOVERY_PARAMETERS) -> bool:
-        """Remove these settings (default: of recovery) from postgresql.auto.conf, which `ALTER SYSTEM` writes.
-        All other lines stay byte for byte. Whether there were any."""
+        """Remove these settings, by default the recovery settings, from postgresql.auto.conf. Return True if there were
+        any.
+
+        All other lines stay exactly as they are.
+        """
         path = os.path.join(self._settings.data_dir, "postgresql.auto.conf")
         try:
             with open(path, "rb") as stream:
@@ -168,16 +174,19 @@ class ConfigFiles:
     # -- pg_hba.conf and pg_ident.conf
 
     def write_hba(self, role: str, *, again: bool = False) -> bool:
-        """Write pg_hba.conf if its lines are configured (for the role: primary, replica, standby_leader) and the
-        parameter hba_file does not point elsewhere. True when the content changed. `again`: also refused lines."""
+        """Write pg_hba.conf if rules are configured for the role and hba_file does not point elsewhere.
+
+        Return True if the content has changed. With `again`, even rules that were refused earlier are written.
+        """
         return self._write_lines("pg_hba", "hba_file", self.hba, role, again=again)
 
     def hba_content(self, *, saved: bool = False) -> bytes:
-        """`saved`: of its backup, while pg_hba.conf itself may be the one of `write_trusting_hba`."""
+        """Return the content of pg_hba.conf or, with `saved`, of its backup, which `write_trusting_hba` does not
+        affect."""
         return _content(self._backup(self.hba) if saved else self.hba)
 
     def write_ident(self, role: str) -> bool:
-        """The same for pg_ident.conf and ident_file."""
+        """Like `write_hba`, for pg_ident.conf and ident_file."""
         return self._write_lines("pg_ident", "ident_file", self.ident, role)
 
     def hba_is_refused(self, role: str) -> bool:
@@ -190,7 +199,7 @@ class ConfigFiles:
         lines = self._settings.role_section(key, role)
         if not isinstance(lines, list) or not lines:
             lines = self._settings.raw.get(key)
-        if not isinstance(lines, list) or not lines or self._elsewhere(parameter, path):
+        if not isinstance(lines, list) or not lines or self._points_elsewhere(parameter, path):
             return ""
         return HEADER + "".join(f"{line}\n" for line in lines)
 
@@ -204,10 +213,11 @@ class ConfigFiles:
         return self._write_if_changed(path, content)
 
     def check_hba(self, former: bytes, rules: Iterable[tuple[bool, int, str | None]]) -> bool:
-        """Whether a server can start with the file that was just written. If not, the `former` content comes back.
+        """Return True if a server can start with the file that was just written. Otherwise restore the `former`
+        content.
 
-        `rules` are the rows of `HBA_QUERY`. A running server keeps its rules if it cannot read new ones, but one that
-        starts with such a file ends at once. Refused lines are kept beside the file: no start uses them.
+        `rules` are the rows of `HBA_QUERY`. A running server keeps its old rules if the new ones are invalid, but a
+        starting one fails. Refused rules are saved beside the file, so that no start uses them.
         """
         rules = list(rules)
         faults = [f"line {line}: {error}" for valid, line, error in rules if not valid]
@@ -224,7 +234,8 @@ class ConfigFiles:
         return False
 
     def refuse_hba(self, former: bytes) -> None:
-        """Keep the lines that were just written beside the file, where no start uses them. The `former` ones return."""
+        """Save the rules that were just written as refused, so that no start uses them, and restore the `former`
+        ones."""
         self._write(self._refused_hba(), _content(self.hba))
         self._write(self.hba, former)
 
@@ -233,28 +244,32 @@ class ConfigFiles:
         self._write(self.hba, former)
 
     def has_refused_hba(self) -> bool:
-        """Whether lines have been refused, and no others accepted since."""
+        """Return True if rules have been refused and none have been accepted since."""
         return os.path.exists(self._refused_hba())
 
     def _refused_hba(self) -> str:
-        """The next major version may accept the lines."""
+        """Return the path of the refused rules. It includes the major version, because the next one may accept them."""
         return f"{self.hba}.refused-{major_version(self._settings.data_dir) // 10000}"
 
     def hba_is_ours(self) -> bool:
-        """Whether the server reads the pg_hba.conf that is written here."""
-        return not self._elsewhere("hba_file", self.hba)
+        """Return True if the server reads the pg_hba.conf that the daemon writes."""
+        return not self._points_elsewhere("hba_file", self.hba)
 
-    def _elsewhere(self, parameter: str, path: str) -> bool:
-        """Whether the user's hba_file or ident_file names another file (relative to the configuration directory)."""
+    def _points_elsewhere(self, parameter: str, path: str) -> bool:
+        """Return True if the user's hba_file or ident_file, relative to the configuration directory, names another
+        file."""
         given = {str(name).lower(): value for name, value in self._settings.parameters.items()}.get(parameter)
         return bool(given) and os.path.realpath(
             os.path.join(self._settings.config_dir, str(given))
         ) != os.path.realpath(path)
 
     def append_hba(self, lines: Iterable[str]) -> None:
-        """Add lines to the pg_hba.conf of a new cluster (bootstrap.pg_hba), unless pg_hba replaces the whole file. A
-        restored copy may lack the file, or have the lines from its first bootstrap."""
-        if self._settings.pg_hba or self._elsewhere("hba_file", self.hba):
+        """Append the lines of `bootstrap.pg_hba` to a new cluster's file, unless `postgresql.pg_hba` replaces that
+        file.
+
+        A restored backup may lack the file, or already have the lines from its original bootstrap.
+        """
+        if self._settings.pg_hba or self._points_elsewhere("hba_file", self.hba):
             return
         try:
             with open(self.hba, encoding="utf-8", errors="surrogateescape") as stream:
@@ -273,7 +288,8 @@ class ConfigFiles:
         self._write(self.hba, f"{old}{separator}\n{added}".encode(errors="surrogateescape"))
 
     def write_trusting_hba(self) -> None:
-        """While a custom bootstrap runs: only this host, without passwords, which the restored roles may not know."""
+        """Admit only local connections, without passwords, because the roles of a custom bootstrap may have other
+        ones."""
         superuser = self._settings.superuser.username or "all"
         replication = self._settings.replication.username or "all"
         lines = [
@@ -288,7 +304,7 @@ class ConfigFiles:
         self._write(self.hba, "".join(lines))
 
     def _local_addresses(self) -> list[str]:
-        """The numeric addresses of the host that local connections by TCP go to."""
+        """Return the IP addresses to which local TCP connections go."""
         host = self._settings.local_host
         try:
             found = resolve(host, self._settings.port, listening=True)
@@ -300,8 +316,11 @@ class ConfigFiles:
     # -- backups
 
     def save_backups(self, *, but: str = "") -> None:
-        """Copy the files into the data directory, for tools that leave out `*.conf` or links; `but` one that is broken.
-        Only logs errors."""
+        """Copy the files into the data directory, for backup tools that skip `*.conf` files or links. Errors are
+        logged.
+
+        `but` names a broken file that is not to be copied.
+        """
         for path in self._backed_up():
             if path == but:
                 continue
@@ -315,7 +334,7 @@ class ConfigFiles:
                 logger.error("Cannot save a backup of %s: %s", path, error)
 
     def restore_backups(self) -> None:
-        """Bring back files that a clone or restore did not. Only logs errors."""
+        """Restore the files that a clone or restore did not include. Errors are logged."""
         with contextlib.suppress(OSError):  # reported when a file is written there
             os.makedirs(self._settings.config_dir, exist_ok=True)
         for path in self._backed_up():
@@ -324,7 +343,7 @@ class ConfigFiles:
             try:
                 with open(self._backup(path), "rb") as stream:
                     content = stream.read()
-                self._write(path, self._portable(content) if path == self.base else _without(content, _OF_ONE_SERVER))
+                self._write(path, self._portable(content) if path == self.base else _without(content, _SERVER_SPECIFIC))
             except FileNotFoundError:
                 if path == self.ident:
                     self._write_logged(path, "")
@@ -332,11 +351,14 @@ class ConfigFiles:
                 logger.error("Cannot restore %s from its backup: %s", path, error)
 
     def _portable(self, content: bytes) -> bytes:
-        """Without what fits only the server that the backup is from, such as one of Debian: its data directory, its pid
-        file, and included files that do not exist here. With any of these the copy would not start."""
+        """Remove the lines that apply only to the backup's source, such as a Debian server, and would prevent a start
+        here.
+
+        These are its data directory, its pid file, and includes of files that do not exist here.
+        """
 
         def fits(line: bytes) -> bool:
-            if _assigns(line, _OF_ONE_SERVER):
+            if _assigns(line, _SERVER_SPECIFIC):
                 return False
             included = _INCLUDE.match(line)
             where = os.path.dirname(self.base)
@@ -345,11 +367,11 @@ class ConfigFiles:
         return b"".join(line for line in content.splitlines(keepends=True) if fits(line))
 
     def complete_new(self) -> None:
-        """Bring what `config_dir` lacks from the data directory, where initdb has made its files."""
+        """Copy the files that `config_dir` lacks from the data directory, where initdb has created them."""
         try:
             os.makedirs(self._settings.config_dir, exist_ok=True)
         except OSError as error:
-            raise self._not_written(self._settings.config_dir, error) from None
+            raise self._write_error(self._settings.config_dir, error) from None
         original = os.path.join(self._settings.data_dir, "postgresql.conf")
         there = self._settings.custom_conf or os.path.exists(self.base) or os.path.exists(self.conf)
         names = [] if there else [(self.conf, original)]
@@ -361,14 +383,16 @@ class ConfigFiles:
                 self._write(path, _content(source))
 
     def complete_copy(self) -> None:
-        """Make the files that a copy lacks because its source has them outside of its data directory, as on Debian. The
-        source's settings are not known here; the configured ones apply. Only logs errors."""
+        """Create the files that a clone lacks because its source keeps them outside the data directory, as on Debian.
+
+        The source's settings are unknown here, so only the configured ones apply. Errors are logged.
+        """
         with contextlib.suppress(OSError):  # reported when a file is written there
             os.makedirs(self._settings.config_dir, exist_ok=True)
         made = []
         if not self._settings.custom_conf and not os.path.exists(self.conf) and not os.path.exists(self.base):
             made.append((self.base, ""))
-        if not os.path.exists(self.hba) and not self._elsewhere("hba_file", self.hba):
+        if not os.path.exists(self.hba) and not self._points_elsewhere("hba_file", self.hba):
             made.append((self.hba, _LOCAL_HBA))
         for path, content in made:
             logger.warning(
@@ -387,7 +411,7 @@ class ConfigFiles:
     def _backed_up(self) -> list[str]:
         files = [self.conf] if self._settings.custom_conf else [self.conf, self.base]
         for path, parameter in ((self.hba, "hba_file"), (self.ident, "ident_file")):
-            if not self._elsewhere(parameter, path):
+            if not self._points_elsewhere(parameter, path):
                 files.append(path)
         return files
 
@@ -405,14 +429,14 @@ class ConfigFiles:
         return True
 
     def _write(self, path: str, content: str | bytes, *, most: int = 0o777) -> None:
-        """`most`: the largest permitted mode."""
+        """Write a file. `most` is the most permissive mode allowed."""
         try:
             write_even_if_full(path, content, mode=file_mode(path, self._settings.data_dir) & most)
         except OSError as error:
-            raise self._not_written(path, error) from None
+            raise self._write_error(path, error) from None
 
     @staticmethod
-    def _not_written(path: str, error: OSError) -> ConfigError:
+    def _write_error(path: str, error: OSError) -> ConfigError:
         return ConfigError(
             f"{path} cannot be written: {error.strerror}. The old file is unchanged; make room, or give the daemon's "
             "account the right to write there (postgresql.data_dir, postgresql.config_dir)"
@@ -420,7 +444,7 @@ class ConfigFiles:
 
 
 def _content(path: str) -> bytes:
-    """Of a file; empty if it cannot be read."""
+    """Return a file's content, which is empty if the file cannot be read."""
     try:
         with open(path, "rb") as stream:
             return stream.read()
@@ -438,5 +462,5 @@ def _assigns(line: bytes, names: Collection[str]) -> bool:
 
 
 def _hba_name(name: str) -> str:
-    """A role in pg_hba.conf; `all` and its like keep their meaning only unquoted."""
+    """Quote a role name for pg_hba.conf. `all` stays unquoted, because only then is it a keyword."""
     return name if name == "all" else '"' + name.replace('"', '""') + '"'

@@ -1,4 +1,4 @@
-"""libpq connection strings of keywords and values: building, reading, and comparing primary_conninfo."""
+"""Builds and parses libpq connection strings, and compares values of primary_conninfo."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ PRIMARY_CONNINFO_KEYS = (
     *("sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "application_name", "krbsrvname", "gssencmode"),
     *("channel_binding", "target_session_attrs", "sslnegotiation"),
 )
-# as conninfo_parse of libpq reads them: a quote within a value is a letter, and one that closes a value ends it
+# This follows conninfo_parse in libpq: a quote inside a value is an ordinary character, and a closing quote ends the
+# value.
 _PAIR = re.compile(
     r"\s*(?P<key>\w+)\s*=\s*(?:'(?P<quoted>(?:[^'\\]|\\.)*)'|(?!')(?P<plain>(?:[^\s\\]|\\.)*\\?))", re.S | re.ASCII
 )
@@ -27,7 +28,7 @@ _DEFAULTS = {"sslmode": "prefer", "gssencmode": "prefer", "channel_binding": "pr
 
 
 def known_to(major: int, conn: Mapping[str, Any]) -> dict[str, Any]:
-    """The keywords that a server of this version knows."""
+    """Return the connection parameters that a server of this version knows."""
     return known_keywords(major, conn)
 
 
@@ -37,17 +38,17 @@ def _value(value: object) -> str:
 
 
 def conninfo(conn: Mapping[str, Any], keys: tuple[str, ...] | None = None) -> str:
-    """`key=value key=value`, in the order of `keys` (default: of the mapping); unset ones (None) are left out."""
+    """Return `key=value key=value` in the order of `keys`, by default that of the mapping. None values are omitted."""
     return " ".join(f"{key}={_value(conn[key])}" for key in keys or conn if conn.get(key) is not None)
 
 
 def public_conninfo(conn: Mapping[str, Any]) -> str:
-    """The same without secrets, for argument lists; `pgpass.secret_environment` supplies them."""
+    """Like `conninfo`, but without secrets, for command lines. `pgpass.secret_environment` supplies those."""
     return conninfo({key: value for key, value in conn.items() if key not in ("password", "sslpassword")})
 
 
 def parse_conninfo(text: str) -> dict[str, str] | None:
-    """The keywords of a connection string or URL; None when it cannot be read."""
+    """Return the parameters of a connection string or URL, or None if it is invalid."""
     try:
         return {str(key): str(value) for key, value in parse_dsn(text).items()} if text.strip() else {}
     except (psycopg2.Error, UnicodeError):
@@ -55,7 +56,7 @@ def parse_conninfo(text: str) -> dict[str, str] | None:
 
 
 def _parse_keywords(text: str) -> dict[str, str] | None:
-    """The same without libpq: the server's may be newer than ours, and know more keywords."""
+    """Parse without libpq, because the server's libpq may be newer than the daemon's and know more keywords."""
     found, position = {}, 0
     while match := _PAIR.match(text, position):
         value = match["quoted"] if match["quoted"] is not None else match["plain"]
@@ -65,13 +66,13 @@ def _parse_keywords(text: str) -> dict[str, str] | None:
 
 
 def source_conn(source: Upstream, login: Credentials, major: int = 999999, **more: Any) -> dict[str, Any]:
-    """Parameters of a connection to another server: its address, our login, and whatever else is given."""
+    """Return the parameters of a connection to another server: its address, the login, and `more`."""
     address = {key: value for key, value in source.conn_kwargs.items() if key in ("host", "port", "dbname") and value}
     return {**address, **known_to(major, login.conn_kwargs()), **more}
 
 
 def primary_conninfo(settings: PgSettings, upstream: Upstream, major: int, *, standby_leader: bool) -> dict[str, str]:
-    """Connection parameters of a standby of `upstream`, with the password, which `recovery` moves to a file."""
+    """Return the connection parameters for a standby of `upstream`. `recovery` moves the password to a file."""
     conn = source_conn(upstream, settings.replication)
     conn = {key: conn[key] for key in conn if key != "dbname"}
     conn = {**_DEFAULTS, **conn, "dbname": settings.database, "application_name": standby_name(settings.name)}
@@ -83,7 +84,7 @@ def primary_conninfo(settings: PgSettings, upstream: Upstream, major: int, *, st
 
 
 def same_conninfo(wanted: Mapping[str, str], running: Mapping[str, str], major: int) -> bool:
-    """Whether a running primary_conninfo has every wanted key with its value; further keys do not matter."""
+    """Return True if a running primary_conninfo has every wanted key and value. Additional keys are ignored."""
     for key, value in wanted.items():
         if not value or key == "password" or (key == "dbname" and major < 170000):
             continue

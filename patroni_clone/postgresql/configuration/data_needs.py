@@ -1,6 +1,7 @@
-"""What the data directory demands of the parameters: with less, PostgreSQL ends its start.
+"""Raises parameters to the values that the content of the data directory requires for a start.
 
-A running server takes a lower value without a word until its next start, which is that of all members.
+A running server silently accepts a value that is too low. It fails only at its next start, and so does every other
+member.
 """
 
 from __future__ import annotations
@@ -18,18 +19,19 @@ from ..server.settings import PgSettings
 
 logger = logging.getLogger(__name__)
 
-# the head of a slot's state file (src/backend/replication/slot.c), the same in all versions: magic number, checksum,
-# version, length; then its name, the database of a logical slot, and 0 for a slot that outlives the server
+# The start of a slot's state file (src/backend/replication/slot.c) is the same in all versions: magic number, checksum,
+# version and length, then the name, the database of a logical slot, and 0 for a persistent slot.
 _SLOT = struct.Struct("=16x64sIi")
 # pg_logical/replorigin_checkpoint (origin.c): a magic number, a record for each subscription, a checksum
 _ORIGINS_FRAME, _ORIGIN = 8, 16
-_ORIGINS_APART = 180000  # before, max_replication_slots limits them, too
-_ORIGINS_UNSET, _ORIGINS_ROOM = "10", 1000  # PostgreSQL's default; and room for more, as the user's own file may give
-_LOGICAL_BY_ITSELF = 190000  # from then on the server raises the level for logical slots
+_ORIGINS_APART = 180000  # in earlier versions, max_replication_slots also limits the origins
+# PostgreSQL's default, and a generous value in case the user's own file sets a higher one.
+_ORIGINS_UNSET, _ORIGINS_ROOM = "10", 1000
+_LOGICAL_BY_ITSELF = 190000  # from this version, the server raises wal_level for logical slots itself
 
 
 def _slots(data_dir: str) -> Iterator[tuple[str, bool]]:
-    """The slots that the server takes up when it starts, and whether each is logical."""
+    """Yield the name of each slot that the server restores at its start, and whether the slot is logical."""
     directory = os.path.join(data_dir, "pg_replslot")
     with contextlib.suppress(OSError):
         for name in os.listdir(directory):
@@ -47,8 +49,10 @@ def _origins(data_dir: str) -> int:
 
 
 def _prepared(settings: PgSettings, control: ControlData) -> int:
-    """After a clean stop each prepared transaction has a file. After a crash the WAL may have as many as the server had
-    room for."""
+    """Return the number of prepared transactions to allow for.
+
+    After a clean shutdown each has a file. After a crash the WAL may contain as many as the server allowed.
+    """
     if controldata.read_head(settings.data_dir).state in ("shut down", "shut down in recovery"):
         with contextlib.suppress(OSError):
             return len(os.listdir(os.path.join(settings.data_dir, "pg_twophase")))
@@ -60,9 +64,9 @@ def _prepared(settings: PgSettings, control: ControlData) -> int:
 def raised_for_data(
     parameters: Mapping[str, str], control: ControlData, settings: PgSettings, major: int
 ) -> tuple[dict[str, str], dict[str, PendingChange]]:
-    """The parameters with which a stopped server can start, and those that therefore differ from what is configured.
+    """Return parameters with which the stopped server can start, and the resulting differences from the configuration.
 
-    `control`: what pg_control says, if that has been read.
+    `control` is the content of pg_control, or empty if that has not been read.
     """
     slots = dict(_slots(settings.data_dir))
     logical = sorted(name for name, is_logical in slots.items() if is_logical)

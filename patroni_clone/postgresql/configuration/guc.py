@@ -1,17 +1,17 @@
-"""Checking parameters with the server's own program, so that no value keeps PostgreSQL from starting.
+"""Checks parameters with the server's own program, so that no value keeps PostgreSQL from starting.
 
-`postgres -C` reads a file and starts nothing. So the answer is right for every version, build and minor release without
-a table of our own. Two questions are asked:
+`postgres -C` reads a file and starts nothing. Its answer is correct for every version, build and minor release, so the
+daemon needs no table of parameters. There are two checks:
 
-* Before a file is written: does the program accept the names and values (`accepted`)?
-* Before a start: does it get as far as the allocation of shared memory (`startable`)? This finds missing libraries and
-  values that contradict each other. From 15 on it tells how much memory that would be, and the machine is asked for as
-  much. Before 15 `-C` does not look that far. There a start is begun that must end at the
-  socket, which comes after the libraries and before anything is written to the data.
+* `accepted`, before a file is written: the program must accept the names and values.
+* `startable`, before a start: the program must get as far as sizing shared memory. This finds missing libraries and
+  contradictory values. From PostgreSQL 15 the program reports the size, and the daemon tries to map that much. Before
+  15, `-C` does not get that far, so a real start is made to fail at the socket, which comes after loading the libraries
+  and before any write to the data.
 
-Mostly the program names the parameter that it refuses. If not, `_culprit` finds it by leaving parameters out. The file
-is in memory: a full disk prevents no check. Beside a running server the second question needs a few kilobytes
-somewhere (`_stand_in`).
+The program usually names the parameter that it refuses. Otherwise `_culprit` finds it by bisection. The checked file is
+in memory, so a full disk prevents no check. While a server is running, the second check needs a few kilobytes for a
+scratch directory.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ from .shared_memory import no_huge_pages, unavailable
 
 logger = logging.getLogger(__name__)
 
-_ROUNDS = 4  # unknown names are reported first, bad values in the next round, then what a clamped value upsets
-_MOST_LEFT_OUT = 20  # parameters without a name in the refusal; each takes some runs of 20 ms
-# a name as guc-file.l reads it: an identifier, or two with a dot between them
+_ROUNDS = 4  # one each for unknown names, invalid values, and the effects of a clamped value
+_MOST_LEFT_OUT = 20  # refused parameters that the error does not name; each takes several runs of 20 ms
+# A name as guc-file.l reads it: one identifier, or two separated by a dot.
 _WORD = r"[A-Za-z_\u0080-\U0010ffff][A-Za-z0-9_$\u0080-\U0010ffff]*"
 _NAME = re.compile(rf"{_WORD}(?:\.{_WORD})?")
 _REFUSAL = re.compile(r"^.*?\b(?:LOG|FATAL|ERROR):  (?!configuration file |skipping missing)(.*)$", re.MULTILINE)
@@ -52,15 +52,15 @@ _ASSIGNMENT = re.compile(r"\s*([\w.]+)\s*=?\s*'?([^'#\s]*)")
 _LIBRARIES = "shared_preload_libraries"
 _LIBRARY_PATH = "dynamic_library_path"
 _SESSION_LIBRARIES = {"session_preload_libraries": "", "local_preload_libraries": "$libdir/plugins/"}
-"""What each new session loads, and where PostgreSQL looks for a name without a directory."""
+"""The libraries that each new session loads, and where PostgreSQL looks for a name without a directory."""
 _LOGIN_MS = 100
-"""A login may take that long on a busy machine. It counts as a transaction."""
+"""A login counts as a transaction, and may take this long on a busy machine."""
 _NO_LOGIN = "PostgreSQL would end logins, too, so nobody could connect. A number without a unit means milliseconds"
 _WAL_SEGMENTS = 'must be at least twice "wal_segment_size"'
 _SHARED_MEMORY = "shared_memory_size"
 _IN_MEMORY = "/dev/shm"
 _NO_SOCKET = "/dev/null/none"
-"""No socket can be there. A server that says so has accepted all that comes before."""
+"""No socket can be created here. A server that reports this has passed all earlier checks."""
 _COMPLAINT = re.compile(
     r'^LOG:  (?P<text>.*\bparameter "(?P<name>[^"]+)".*)$(?:\n(?:DETAIL|HINT):  (?P<hint>.*)$)?', re.MULTILINE
 )
@@ -68,7 +68,7 @@ _RANGE = re.compile(
     r"^(?P<value>\S+)(?: \S+)? is outside the valid range for parameter \S+ "
     r"\((?P<low>\S+)(?: \S+)? \.\. (?P<high>\S+?)(?: \S+)?\)$"
 )
-# where and how the program complains; on its command line these outrank the file that is checked
+# These fix where and how the program reports errors. On its command line they override the checked file.
 _REPORTING = {
     "log_destination": "stderr",
     "logging_collector": "off",
@@ -83,18 +83,18 @@ SETTINGS_QUERY = (
     "SELECT name, setting, unit, vartype, context, sourcefile FROM pg_catalog.pg_settings"
     " WHERE pg_catalog.lower(name) = ANY(%s)"
 )
-"""Takes a list of lower-case names; the rows make `SettingRow`s."""
+"""Takes a list of lower-case names, and returns `SettingRow`s."""
 
 
 CATALOGUE_QUERY = """
 SELECT pg_catalog.lower(name), vartype, unit, min_val, max_val, enumvals, context = 'postmaster'
   FROM pg_catalog.pg_settings
 """
-"""The rows make `Parameter`s. PostgreSQL does not list names that users made up (`app.flag`)."""
+"""Returns `Parameter`s. PostgreSQL does not list custom names such as `app.flag`."""
 
 
 class SettingRow(Struct, frozen=True):
-    """A row of `SETTINGS_QUERY`: a parameter of the running server, its number in `unit`."""
+    """A parameter of the running server, from `SETTINGS_QUERY`. A numeric `setting` is in `unit`."""
 
     name: str
     setting: str | None
@@ -105,59 +105,61 @@ class SettingRow(Struct, frozen=True):
 
 
 _PAUSE_SECONDS = 60.0
-_late: dict[str, float] = {}
-"""Programs that have not answered, and until when they are not asked again (monotonic seconds)."""
+_timed_out: dict[str, float] = {}
+"""The programs that have timed out, and the monotonic time until which they are not run again."""
 
 
 class Correction(Struct, frozen=True):
-    """What the program does not take as it is, and what is done about it."""
+    """A parameter that the program refuses, and what the daemon does about it."""
 
     name: str
     value: str
     text: str
-    """For the log."""
+    """The log message."""
     why: str = ""
-    """In the program's words, with what it takes; empty: it does not know the name."""
+    """The program's error message and hint, or '' if it does not know the name."""
     similar: str = ""
-    """A name that it knows."""
+    """A similar name that the program knows."""
     used: str | None = None
-    """The limit that is used instead; None: the parameter is left out."""
+    """The value that is used instead, or None if the parameter is left out."""
 
 
 class _Unchecked(Exception):
-    """A question cannot be put to the program. The text says why."""
+    """A check cannot be run. The message says why."""
 
 
-def _logged(correction: Correction) -> None:
+def _log_correction(correction: Correction) -> None:
     logger.warning("%s", correction.text)
 
 
 def quoted(value: str) -> str:
-    """A value as it stands in a configuration file."""
+    """Quote a value for a configuration file."""
     return "'" + value.replace("\\", "\\\\").replace("'", "''").replace("\n", "\\n") + "'"
 
 
-def _asked(program: str, timeout: float, *arguments: str) -> Completed:
-    """Its answer. After a late one it is not asked for a while: the loop waits, and a change takes up to a dozen runs,
-    in which the lock of a leader would end. Parameters then pass as they are, as without the program."""
-    if time.monotonic() < _late.get(program, 0.0):
+def _run_program(program: str, timeout: float, *arguments: str) -> Completed:
+    """Run the program. After a timeout it is not run for a while, and parameters pass unchecked.
+
+    The loop waits for it, and one change takes up to a dozen runs, during which a primary's leader lock would expire.
+    """
+    if time.monotonic() < _timed_out.get(program, 0.0):
         return Completed(None, "", f"{program} has not answered in time")
     began = time.monotonic()
     done = run_tool([program, *arguments], timeout=timeout)
     if done.code is None and time.monotonic() >= began + timeout:
         logger.warning("%s has not answered within %g s: the parameters are not checked", program, timeout)
-        _late[program] = time.monotonic() + _PAUSE_SECONDS
+        _timed_out[program] = time.monotonic() + _PAUSE_SECONDS
     return done
 
 
 class GucCheck:
-    """The parameters that one server program accepts. Remembers its last answers, so that it complains once.
+    """Checks parameters against one server program. The last results are cached, so each problem is reported once.
 
-    `tell` gets each correction.
+    `tell` receives each correction.
     """
 
     def __init__(
-        self, program: str, tell: Callable[[Correction], None] = _logged, limits: TimeLimits = DEFAULT_LIMITS
+        self, program: str, tell: Callable[[Correction], None] = _log_correction, limits: TimeLimits = DEFAULT_LIMITS
     ) -> None:
         self._program, self._tell, self._limits = program, tell, limits
         self._known: list[str] = []
@@ -166,28 +168,28 @@ class GucCheck:
         self._reduced_for_start: tuple[dict[str, str], dict[str, str]] | None = None
 
     def accepted(self, parameters: Mapping[str, str], trusted: Collection[str] = ()) -> dict[str, str]:
-        """The parameters without those that are unknown or malformed, those out of range at their limit.
+        """Return the parameters without unknown or malformed ones, and with out-of-range values clamped.
 
-        Each change is told. Names with a dot belong to extensions; their values pass unchecked, and their number
-        is limited. If two parameters contradict each other, one that is not `trusted` is left out. If the program
-        cannot be asked everything passes: then the server itself reports the fault.
+        Each correction is reported. Names with a dot belong to extensions; their values pass unchecked, but their
+        number is limited. If two parameters contradict each other, one that is not `trusted` is left out. If the
+        program cannot be run, everything passes, and the server itself reports the problem later.
         """
-        return self._remembered("", parameters, lambda wanted: self._checked(wanted, trusted))
+        return self._cached("", parameters, lambda wanted: self._checked(wanted, trusted))
 
     def startable(self, parameters: Mapping[str, str], data_dir: str, trusted: Collection[str] = ()) -> dict[str, str]:
-        """The accepted parameters without those that keep the stopped server in `data_dir` from starting.
+        """Return the accepted parameters without those that keep the stopped server in `data_dir` from starting.
 
-        The program is asked at each start: a library may have been installed or removed in the meantime. `ssl` stays:
-        with a broken certificate PostgreSQL must not start, rather than run without encryption. No lock
-        waits for a start, so the program is asked also after a late answer.
+        This is checked at every start, because a library may have been installed or removed. It is checked even after a
+        timeout, because no leader lock waits for a start. `ssl` is always kept: with a broken certificate, PostgreSQL
+        must fail rather than run without encryption.
         """
-        _late.pop(self._program, None)
+        _timed_out.pop(self._program, None)
         encryption = {name: value for name, value in parameters.items() if name.lower() == "ssl"}
         others = {name: value for name, value in parameters.items() if name not in encryption}
         self._fit_to_machine(others)
 
         def ask(some: Mapping[str, str]) -> Completed:
-            return self._rehearsed(some, data_dir)
+            return self._simulate_start(some, data_dir)
 
         if ask(others).code:
             known, answer = self._reduced_for_start or ({}, {})
@@ -202,10 +204,12 @@ class GucCheck:
         return others | encryption
 
     def _fit_to_machine(self, parameters: dict[str, str], megabytes: str = "") -> None:
-        """Correct what the program finds out later than it answers, and ends. `megabytes`: the shared memory that it
-        will ask for, if that is known."""
+        """Correct the values that would fail only at a stage of the start that `-C` does not reach.
+
+        `megabytes` is the size of the shared memory, if it is known.
+        """
         for name, value in tuple(parameters.items()):
-            if name.lower() == "unix_socket_group" and (why := _not_ours(value)):
+            if name.lower() == "unix_socket_group" and (why := _group_problem(value)):
                 self._leave_out(parameters, name, why)
             if name.lower() == "io_method" and value.strip().lower() == "io_uring" and (why := io_uring.refusal()):
                 text = f"Using io_method=worker in place of {value}: io_uring cannot be used here: {why}"
@@ -218,26 +222,26 @@ class GucCheck:
                 self._tell(Correction(name, value, text, why, used="try"))
 
     def certificate_problem(self, tls: Mapping[str, str], data_dir: str) -> str:
-        """Why a server with these `ssl` parameters could not start; empty if it could, or if nobody can tell."""
+        """Return why a server with these `ssl` parameters could not start, or '' if it could or that is unknown."""
         try:
-            with _stand_in(data_dir) as scratch:
-                done = self._rehearsed(tls, scratch)
+            with _scratch_directory(data_dir) as scratch:
+                done = self._simulate_start(tls, scratch)
                 why = _REFUSAL.search(done.stderr)
-                return why[1] if done.code and why and self._rehearsed({}, scratch).code == 0 else ""
+                return why[1] if done.code and why and self._simulate_start({}, scratch).code == 0 else ""
         except _Unchecked as error:
             logger.warning("It is not checked whether PostgreSQL can load its certificate: %s", error)
             return ""
 
     def unreadable(self, included: str, parameters: Mapping[str, str], data_dir: str) -> str:
-        """Why a server with these parameters could not read a file that it includes before them; empty if it could, or
-        if nobody can tell."""
+        """Return why a server with these parameters could not read an included file, or '' if it could or that is
+        unknown."""
         done = self._run({"include": included, **parameters}, "config_file", data_dir)
         why = _REFUSAL.search(done.stderr)
         return why[1] if done.code and why and self._run(parameters, "config_file", data_dir).code == 0 else ""
 
     def corrected(self, content: str, parameters: Mapping[str, str], data_dir: str) -> str | None:
-        """The text of a file that a server with these parameters cannot read, without the lines that keep it from that;
-        None if it does not name them."""
+        """Return a file's content without the lines that the server refuses, or None if its error does not name
+        them."""
         for _ in range(_ROUNDS):
             with secret_file(content) as path:
                 done = self._run({"include": path, **parameters}, "config_file", data_dir)
@@ -250,16 +254,19 @@ class GucCheck:
         return None
 
     def connectable(self, parameters: Mapping[str, str], data_dir: str, config_file: str = "") -> dict[str, str]:
-        """The parameters without the libraries that a new session could not load: with one of them nobody can connect.
-        A running server reads such a setting without a look at the files. `config_file`: the server's, if it may be
-        outside of `data_dir`."""
+        """Return the parameters without the session libraries that cannot be loaded, which would prevent all
+        connections.
+
+        A running server accepts such a setting without checking the files. `config_file` is the server's file, which
+        may be outside `data_dir`.
+        """
         libraries = {n: value for n, value in parameters.items() if n.lower() in _SESSION_LIBRARIES and value.strip()}
         if not libraries:
             return dict(parameters)
         names = " and ".join(libraries)
         libraries |= {name: value for name, value in parameters.items() if name.lower() == _LIBRARY_PATH}
         try:
-            found = self._remembered("sessions", libraries, lambda some: self._loadable(some, data_dir, config_file))
+            found = self._cached("sessions", libraries, lambda some: self._loadable(some, data_dir, config_file))
         except _Unchecked as error:
             logger.warning(
                 "The libraries of %s are not checked. If one is missing, nobody can connect: %s", names, error
@@ -268,27 +275,27 @@ class GucCheck:
         return {**parameters, **found}
 
     def _loadable(self, settings: dict[str, str], data_dir: str, config_file: str) -> dict[str, str]:
-        """Raises _Unchecked."""
+        """Return the settings without their missing libraries. Raises _Unchecked."""
         path = next((value for name, value in settings.items() if name.lower() == _LIBRARY_PATH), None)
         if path is None:  # another file of the server may set it
             file = (f"--config-file={config_file}",) if config_file else ()
-            done = _asked(self._program, self._limits.parameter_check, "-C", _LIBRARY_PATH, "-D", data_dir, *file)
+            done = _run_program(self._program, self._limits.parameter_check, "-C", _LIBRARY_PATH, "-D", data_dir, *file)
             if done.code != 0:
                 raise _Unchecked(f"PostgreSQL does not tell its {_LIBRARY_PATH}: {done.tail()}")
             path = done.stdout.strip()
-        with _stand_in(data_dir) as scratch:
+        with _scratch_directory(data_dir) as scratch:
             return {
                 name: self._present(name, value, path, scratch) if name.lower() in _SESSION_LIBRARIES else value
                 for name, value in settings.items()
             }
 
     def _present(self, name: str, value: str, path: str, scratch: str) -> str:
-        """The libraries of a setting that are there."""
+        """Return the value of one setting without its missing libraries."""
         place = _SESSION_LIBRARIES[name.lower()]
 
         def load(libraries: Sequence[str]) -> Completed:
             wanted = ",".join(f'"{library if "/" in library else place + library}"' for library in libraries)
-            return self._rehearsed({_LIBRARIES: wanted, _LIBRARY_PATH: path}, scratch)
+            return self._simulate_start({_LIBRARIES: wanted, _LIBRARY_PATH: path}, scratch)
 
         good, refused = loadable(_listed(value), load, certain=True)
         if not refused:
@@ -299,14 +306,14 @@ class GucCheck:
             self._tell(Correction(name, library, text, why, used=value))
         return value
 
-    def _remembered(
+    def _cached(
         self, key: str, parameters: Mapping[str, str], ask: Callable[[dict[str, str]], dict[str, str]]
     ) -> dict[str, str]:
         asked = (dict(parameters), self._identity())
         known = self._answers.get(key)
         if known is None or known[0] != asked:
             known = (asked, ask(dict(parameters)))
-            if time.monotonic() >= _late.get(self._program, 0.0):  # else it may have taken what it would refuse
+            if time.monotonic() >= _timed_out.get(self._program, 0.0):  # after a timeout the result is unchecked
                 self._answers[key] = known
         return dict(known[1])
 
@@ -351,7 +358,7 @@ class GucCheck:
     # -- corrections
 
     def _correct(self, parameters: dict[str, str], name: str, text: str, hint: str) -> None:
-        """Clamp or remove one parameter, as the program's complaint demands."""
+        """Clamp, replace or remove one parameter, according to the program's error message."""
         value, outside = parameters[name], _RANGE.match(text)
         if outside:
             low, high = outside["low"], outside["high"]
@@ -369,7 +376,8 @@ class GucCheck:
             self._leave_out(parameters, name, f"{text}. {hint}" if hint else text)
 
     def _leave_all_out(self, parameters: dict[str, str], names: Sequence[str], why: str) -> None:
-        """Of these there can be any number: the first are named, the others counted. No `why`: they are unknown."""
+        """Remove any number of parameters, naming the first few and counting the rest. An empty `why` means unknown
+        names."""
         for name in names[:MOST_NAMED]:
             self._leave_out(parameters, name, why, "" if why else self._similar(name))
         if others := names[MOST_NAMED:]:
@@ -392,24 +400,24 @@ class GucCheck:
     def _reduced(
         self, parameters: dict[str, str], trusted: Collection[str], ask: Callable[[Mapping[str, str]], Completed]
     ) -> dict[str, str]:
-        """The parameters without those that the program refuses although it does not name them."""
+        """Return the parameters without those that the program refuses without naming them."""
         for _ in range(_MOST_LEFT_OUT):
             if not ask(parameters).code:
                 break
             found = _culprit(parameters, trusted, ask)
             if found is None:
-                break  # it refuses to answer for another reason, which the start will show
+                break  # it fails for another reason, which the start will show
             name, done = found
-            if name.lower() == _LIBRARIES and self._without_broken(parameters, name, ask):
+            if name.lower() == _LIBRARIES and self._remove_broken_libraries(parameters, name, ask):
                 continue
             why = _REFUSAL.search(done.stderr)
             self._leave_out(parameters, name, why[1] if why else done.tail())
         return parameters
 
-    def _without_broken(
+    def _remove_broken_libraries(
         self, parameters: dict[str, str], name: str, ask: Callable[[Mapping[str, str]], Completed]
     ) -> bool:
-        """Remove only the libraries that cannot be loaded; False if none of the others is left, or all can be."""
+        """Remove only the libraries that cannot be loaded. Return False if that would be all or none of them."""
         path = {key: value for key, value in parameters.items() if key.lower() == _LIBRARY_PATH or "." in key}
         libraries = [library.strip() for library in parameters[name].split(",")]
         good, refused = loadable(libraries, lambda some: ask({**path, name: ",".join(some)}))
@@ -423,11 +431,11 @@ class GucCheck:
 
     # -- a start
 
-    def _rehearsed(self, parameters: Mapping[str, str], data_dir: str) -> Completed:
-        """Code 0 if the server would start with these parameters."""
+    def _simulate_start(self, parameters: Mapping[str, str], data_dir: str) -> Completed:
+        """Simulate a start. The exit code is 0 if the server would start with these parameters."""
         done = self._run(parameters, _SHARED_MEMORY, data_dir)
         if done.code and _WAL_SEGMENTS in done.stderr:
-            # the defaults are too small for large segments; initdb has set others in the base file
+            # The defaults are too small for large segments. initdb has set larger values in the base file.
             given = {name.lower() for name in parameters}
             sizes = {name: "2GB" for name in ("min_wal_size", "max_wal_size") if name not in given}
             parameters = {**parameters, **sizes}
@@ -440,14 +448,15 @@ class GucCheck:
         return Completed(0, "", "") if _NO_SOCKET in done.stderr else done
 
     def _run(self, parameters: Mapping[str, str], question: str, data_dir: str) -> Completed:
-        """The program's answer; code None when it cannot be asked. Without a question it starts, up to the socket."""
+        """Run `postgres -C question`, or with an empty `question` a start that fails at the socket. The code is None on
+        failure to run."""
         socket_only = ("-c", "listen_addresses=", "-c", f"unix_socket_directories={_NO_SOCKET}")
         asking = ("-C", question) if question else socket_only
         text = "".join(f"{name} = {quoted(value)}\n" for name, value in parameters.items())
         try:
             with secret_file(text) as path:
                 reporting = [part for name, value in _REPORTING.items() for part in ("-c", f"{name}={value}")]
-                return _asked(
+                return _run_program(
                     self._program,
                     self._limits.parameter_check,
                     *asking,
@@ -461,7 +470,7 @@ class GucCheck:
 
 
 def _corrected(line: str, wrong: Collection[str]) -> str:
-    """The line of a configuration file, as a comment if it sets one of these parameters."""
+    """Comment out a line if it sets one of the `wrong` parameters, or replace its obsolete time zone name."""
     found = _ASSIGNMENT.match(line)
     if found is None or found[1].lower() not in wrong:
         return line
@@ -472,8 +481,10 @@ def _corrected(line: str, wrong: Collection[str]) -> str:
 def _culprit(
     parameters: Mapping[str, str], trusted: Collection[str], ask: Callable[[Mapping[str, str]], Completed]
 ) -> tuple[str, Completed] | None:
-    """The first parameter with which the program refuses those before it, the trusted ones first, and its answer. None
-    if it refuses even an empty file."""
+    """Find by bisection the first parameter that makes the program fail, and return it with the program's output.
+
+    The trusted parameters come first. Return None if the program refuses even an empty file.
+    """
     order = sorted(parameters, key=lambda name: name.lower() not in trusted)
     if ask({}).code != 0:
         return None
@@ -490,10 +501,12 @@ def _culprit(
 
 
 @contextmanager
-def _stand_in(data_dir: str) -> Iterator[str]:
-    """For a data directory that a running server has locked: another one with empty directories, and the two files that
-    PostgreSQL reads first. It is in the first place that has room: among the temporary files, in memory, or beside the
-    data. Raises _Unchecked."""
+def _scratch_directory(data_dir: str) -> Iterator[str]:
+    """Yield a scratch data directory, because a running server has locked the real one. Raises _Unchecked.
+
+    It has empty subdirectories and the two files that PostgreSQL reads first. It is created in the first location that
+    has space: the temporary directory, /dev/shm, or beside the data directory.
+    """
     refusals = []
     for place in (None, _IN_MEMORY, os.path.dirname(os.path.realpath(data_dir))):
         with ExitStack() as made:
@@ -501,7 +514,7 @@ def _stand_in(data_dir: str) -> Iterator[str]:
                 scratch = made.enter_context(
                     tempfile.TemporaryDirectory(prefix=".patroni-check-", dir=place, ignore_cleanup_errors=True)
                 )
-                _furnish(scratch, data_dir)
+                _fill_scratch(scratch, data_dir)
             except OSError as error:
                 refusals.append(f"{place or 'the directory for temporary files'}: {error}")
                 continue
@@ -510,18 +523,18 @@ def _stand_in(data_dir: str) -> Iterator[str]:
     raise _Unchecked(f"a small copy of {data_dir} cannot be made anywhere ({'; '.join(refusals)})")
 
 
-def _furnish(scratch: str, data_dir: str) -> None:
-    """Raises OSError, also if no room is left for the lock file that the program writes first."""
+def _fill_scratch(scratch: str, data_dir: str) -> None:
+    """Fill the scratch directory. Raises OSError, also if there is no space for the program's lock file."""
     with os.scandir(data_dir) as entries:
         for name in [entry.name for entry in entries if entry.is_dir()]:
-            os.mkdir(os.path.join(scratch, name))  # versions before 15 look into some
+            os.mkdir(os.path.join(scratch, name))  # versions before 15 read some of them
     for name in ("PG_VERSION", "global/pg_control"):
         shutil.copyfile(os.path.join(data_dir, name), os.path.join(scratch, name))
     os.unlink(shutil.copyfile(os.path.join(scratch, "PG_VERSION"), os.path.join(scratch, "postmaster.pid")))
 
 
-def _not_ours(group: str) -> str:
-    """Why a socket cannot be given to this group, a name or a number; empty if it can."""
+def _group_problem(group: str) -> str:
+    """Return why a socket cannot be assigned to this group name or number, or ''."""
     if not group:
         return ""
     try:
@@ -533,10 +546,10 @@ def _not_ours(group: str) -> str:
 
 
 def _listed(value: str) -> list[str]:
-    """The parts of a list as PostgreSQL writes it."""
+    """Split a list-valued parameter into its elements."""
     return [part for raw in value.split(",") if (part := raw.strip().strip('"'))]
 
 
 def _line(text: str) -> str:
-    """For one line of a log."""
+    """Escape a string so that it stays on one log line."""
     return text if text.isprintable() else repr(text)

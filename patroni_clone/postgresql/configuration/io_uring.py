@@ -1,4 +1,4 @@
-"""Whether Linux lets this account use io_uring, for `io_method` (PostgreSQL 18 and later)."""
+"""Checks whether Linux lets this OS user use io_uring, for `io_method` (PostgreSQL 18 and later)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _PARAMETERS_BYTES = 120
 
 
 def refusal() -> str:
-    """Why not; empty if it can be used. Many containers forbid it, and so do some distributions."""
+    """Return why io_uring is unavailable, or ''. Many containers and some distributions forbid it."""
     libc = ctypes.CDLL(None, use_errno=True)
     ring = libc.syscall(ctypes.c_long(_SETUP), ctypes.c_uint(1), ctypes.create_string_buffer(_PARAMETERS_BYTES))
     if ring < 0:

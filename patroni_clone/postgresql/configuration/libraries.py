@@ -1,4 +1,4 @@
-"""Which libraries of a list a server program can load: a package update may have left one that fits no more."""
+"""Determines which libraries the server can load. A package update may have left an incompatible one."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ _ERROR = re.compile(r"^.*?\b(?:FATAL|ERROR):  (.*)$", re.MULTILINE)
 def loadable(
     libraries: Sequence[str], load: Callable[[Sequence[str]], Completed], *, certain: bool = False
 ) -> tuple[list[str], dict[str, str]]:
-    """Those that can be loaded, in their order, and why the others cannot. `certain`: only what the program says it
-    cannot load counts, not what keeps it from starting beside that."""
+    """Return the loadable libraries in their order, and the error for each of the others.
+
+    With `certain`, only an explicit load failure counts, and not any other error that prevents the start.
+    """
     if not load(libraries).code:
         return list(libraries), {}
     good: list[str] = []

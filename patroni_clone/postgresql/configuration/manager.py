@@ -1,4 +1,4 @@
-"""The server's configuration: writes its files, and applies changes to a running server."""
+"""Writes the server's configuration files, and applies changes to a running server."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ _PER_MEMBER = frozenset(("listen_addresses", "port", "cluster_name"))
 class Configuration:
     """Writes the server's files and remembers their content. Thread-safe.
 
-    During a custom bootstrap `trusting` lets this host in without passwords, and `keep_recovery` leaves the recovery
-    settings of the restore tool alone. `place_of` tells where the user has set a parameter.
+    During a custom bootstrap, `trusting` admits local connections without a password, and `keep_recovery` preserves the
+    restore tool's recovery settings. `place_of` returns where the user has set a parameter.
     """
 
     def __init__(self, runtime: Runtime, place_of: Callable[[str], str] = lambda _: "") -> None:
@@ -59,7 +59,7 @@ class Configuration:
         self.keep_recovery = False
 
     def settings_changed(self) -> None:
-        """New settings are in force for everything written from now on; `outdated` until the server has them."""
+        """Use the new settings for all files from now on. `outdated` stays True until the server has loaded them."""
         self.outdated = True
         self.files = ConfigFiles(self.runtime.settings)
         self._check, self._recovery_check = self._new_check(), self._new_check()
@@ -70,14 +70,14 @@ class Configuration:
         return GucCheck(settings.program("postgres"), self._unapplied.corrected, settings.limits)
 
     def wanted(self) -> dict[str, str]:
-        """The parameters the server ought to have, checked by its own program."""
-        configured, settings = self._every(), self.runtime.settings
+        """Return the parameters that the server should have, after `postgres -C` has checked them."""
+        configured, settings = self._configured(), self.runtime.settings
         accepted = self._check.accepted(configured, parameters.COMMAND_LINE)
         usable = self._check.connectable(accepted, settings.data_dir, settings.postgresql_conf)
         self._unapplied.checked("parameters", configured, usable)
         return usable
 
-    def _every(self) -> dict[str, str]:
+    def _configured(self) -> dict[str, str]:
         return parameters.server_parameters(
             self.runtime.settings,
             self.runtime.major,
@@ -88,14 +88,16 @@ class Configuration:
         )
 
     def adopt_standby_names(self, text: str) -> None:
-        """Take over the standby names that an earlier daemon has set on a running server. The same value in the user's
-        configuration stays the user's."""
+        """Adopt the synchronous_standby_names that an earlier daemon has set on a running server.
+
+        A value that equals the user's own setting remains the user's.
+        """
         self.synchronous_standby_names = None
-        if text and text != self._every().get("synchronous_standby_names"):
+        if text and text != self._configured().get("synchronous_standby_names"):
             self.synchronous_standby_names = text
 
     def write(self, wanted: Mapping[str, str]) -> None:
-        """postgresql.conf. Raises ConfigError."""
+        """Write postgresql.conf. Raises ConfigError."""
         with self._lock:
             self.files.prepare()
             self.files.write_postgresql_conf(
@@ -111,13 +113,15 @@ class Configuration:
             self.runtime.remarks.put("included file", self._users_file.remark)
 
     def save_copies(self) -> None:
-        """Of the files with which the server has started."""
+        """Save backups of the files with which the server has started."""
         self.files.save_backups(but=self.files.base if self._users_file.broken else "")
         self._users_file.save_copy()
 
     def _accepted_recovery(self) -> Mapping[str, str] | None:
-        """The recovery settings without those that would keep a standby from starting. A custom bootstrap gets all: a
-        restore must rather fail than end at another point."""
+        """Return the recovery settings without those that would keep a standby from starting.
+
+        A custom bootstrap gets all of them, because a restore had better fail than stop at the wrong point.
+        """
         if not self.recovery or self.trusting or self.runtime.major < 120000:
             self.runtime.remarks.put("recovery parameters")
             return self.recovery
@@ -132,9 +136,10 @@ class Configuration:
         return {name: value for name, value in wanted.items() if self._rejected_recovery.get(name) != value}
 
     def write_for_start(self, control: ControlData) -> list[str]:
-        """All files for a server that is about to start; gives the arguments for its command line.
+        """Write all files for a server that is about to start, and return its command-line arguments. Raises
+        ConfigError.
 
-        `control` empty: a primary, which needs no minimums. Raises ConfigError.
+        `control` is empty for a primary, which needs no minimum values from pg_control.
         """
         wanted = self.wanted()
         self.runtime.pending_restart = {}
@@ -150,7 +155,8 @@ class Configuration:
         self._make_directories(wanted)
         self.write(wanted)
         if self.runtime.settings.dynamic.synchronous_mode != "off":
-            self._reset_altered_standby_names()  # else commits might wait for nobody until the next cycle
+            # Otherwise commits might not wait for any standby until the next cycle.
+            self._reset_altered_standby_names()
         if self.trusting:
             self.files.write_trusting_hba()
         else:
@@ -181,7 +187,7 @@ class Configuration:
     # -- a running server
 
     def reload_server(self, *, announce: bool = True) -> bool:
-        """Make the running server read its files, and wait until it has; fires on_reload (`announce`)."""
+        """Signal the running server to reload, and wait until it has. With `announce`, run the on_reload callback."""
         postmaster = self.runtime.postmaster()
         if postmaster is None:
             return False
@@ -206,8 +212,8 @@ class Configuration:
     def apply(self, *, force: bool = False) -> None:
         """Apply the wanted configuration to the running server, without a restart.
 
-        `force`: write all files even if nothing seems to have changed. Logs what goes wrong; the old files stay then.
-        While the disk hangs that waits.
+        With `force`, all files are written even if nothing seems to have changed. Errors are logged, and the old files
+        then remain. While the disk hangs, the change is postponed.
         """
         if self.runtime.disk_silent():
             self.outdated = True
@@ -236,15 +242,17 @@ class Configuration:
     def _apply(self, force: bool) -> None:
         began = time.monotonic()
         try:
-            self._apply_with_answers(force)
+            self._compare_and_apply(force)
         except QueryError:
-            if time.monotonic() - began > self.runtime.settings.limits.login_refusal or not self._let_in():
+            if time.monotonic() - began > self.runtime.settings.limits.login_refusal or not self._try_configured_hba():
                 raise
-            self._apply_with_answers(force)
+            self._compare_and_apply(force)
 
-    def _let_in(self) -> bool:
-        """The lines of pg_hba.conf that are in force may keep this daemon out. Those that are configured now cannot be
-        checked before they let it in; otherwise the former ones come back."""
+    def _try_configured_hba(self) -> bool:
+        """Install the configured pg_hba.conf, because the current one may lock the daemon out. Return True on success.
+
+        The new rules cannot be checked until they admit the daemon. If they do not, the previous ones are restored.
+        """
         former = self.files.hba_content()
         if not former or not self.files.write_hba(self.runtime.config_role, again=True):
             return False
@@ -258,17 +266,19 @@ class Configuration:
         return False
 
     def reconsider_hba(self) -> None:
-        """The lines in force keep this daemon out. If others were refused before, the server may have got another
-        address since, from which these let it in."""
+        """Try refused rules again, because the current ones lock the daemon out.
+
+        The server's address may have changed since the refusal, so that those rules now admit the daemon.
+        """
         if self.runtime.disk_silent() or not self.files.has_refused_hba():
             return
         try:
             with self._lock:
-                self._let_in()
+                self._try_configured_hba()
         except (ConfigError, QueryError) as error:
             logger.error("The refused lines of pg_hba could not be tried again: %s", error)
 
-    def _apply_with_answers(self, force: bool) -> None:
+    def _compare_and_apply(self, force: bool) -> None:
         runtime = self.runtime
         wanted = self.wanted()
         names = parameters.names_to_ask(wanted, self.written)
@@ -287,7 +297,7 @@ class Configuration:
             return
         self.reload_server()
         if new_hba and former:
-            self._stay_admitted(former)
+            self._undo_lockout(former)
         self._unapplied.reloaded(runtime.heartbeat.query(FILE_ERRORS_QUERY, timeout=runtime.query_seconds))
         self._unapplied.reconfigured(wanted, self._running_values(names))
         waiting = runtime.heartbeat.query(parameters.PENDING_QUERY, timeout=runtime.query_seconds)
@@ -301,9 +311,11 @@ class Configuration:
         rows = self.runtime.heartbeat.query(SETTINGS_QUERY, (names,), timeout=self.runtime.query_seconds)
         return [SettingRow(*row) for row in rows]
 
-    def _stay_admitted(self, former: bytes) -> None:
-        """Undo a change of pg_hba that keeps this daemon out of its own server. It would see nothing of it after the
-        next restart: no member could take over, and none would be repaired."""
+    def _undo_lockout(self, former: bytes) -> None:
+        """Undo a change of pg_hba.conf that locks the daemon out.
+
+        After the next restart the daemon could not monitor its server, so no member could be promoted or repaired.
+        """
         session = Connection(self.runtime.conn_kwargs, APPLICATION)
         try:
             session.query("SELECT 1", timeout=self.runtime.query_seconds)
@@ -322,7 +334,7 @@ class Configuration:
             session.close()
 
     def _write_checked_hba(self, former: bytes) -> bool:
-        """Write pg_hba.conf and have the running server check it. True when the content changed."""
+        """Write pg_hba.conf and let the running server check it. Return True if the content has changed."""
         if not self.files.write_hba(self.runtime.config_role):
             return False
         if self.runtime.major < 100000 or not former:
@@ -338,7 +350,7 @@ class Configuration:
         return accepted
 
     def problem(self) -> str | None:
-        """Why a server that is stopped now could not start again; None: nothing is known."""
+        """Return why the server could not start again if it were stopped now, or None if no reason is known."""
         try:
             with self._lock:
                 self.files.write_again()
@@ -353,7 +365,7 @@ class Configuration:
         return next_start.fault(self.runtime.settings, self.written, dict(rows), self._check) or None
 
     def rewrite(self) -> bool:
-        """Write postgresql.conf again and reload. False if that failed, which is logged."""
+        """Write postgresql.conf again and reload. Return False, and log why, if that fails."""
         if self.runtime.disk_silent():
             logger.error("postgresql.conf cannot be written: the disk does not answer")
             return False
@@ -366,7 +378,7 @@ class Configuration:
         return self.reload_server()
 
     def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
-        """Effective at once on a running server, else with its next start. `prevail`: also over `ALTER SYSTEM`."""
+        """Set the parameter, immediately if the server is running. With `prevail`, reset an `ALTER SYSTEM` value."""
         changed = self.synchronous_standby_names != value
         self.synchronous_standby_names = value
         if prevail:
@@ -378,7 +390,7 @@ class Configuration:
         return self.rewrite()
 
     def _reset_altered_standby_names(self) -> bool:
-        """Remove a value set by `ALTER SYSTEM`, which would override the synchronous mode. Whether there was one."""
+        """Remove a value set by `ALTER SYSTEM`, which would override synchronous mode. Return True if there was one."""
         try:
             altered = self.files.strip_auto_conf(("synchronous_standby_names",))
         except ConfigError as error:
@@ -391,14 +403,14 @@ class Configuration:
         return altered
 
     def set_hot_standby_feedback(self, needed: bool) -> None:
-        """Forced on while logical slots of standbys need it."""
+        """Force the parameter on while the logical slots of standbys need it."""
         if self.hot_standby_feedback == needed:
             return
         self.hot_standby_feedback = needed
         if self.runtime.state is PgState.RUNNING:
             self.rewrite()
 
-    # -- a server that runs already
+    # -- adopting a running server
 
     def read_back(self, *, in_recovery: bool) -> None:
         """Read the configuration of a running server. Adopting a server never restarts it."""
@@ -424,10 +436,10 @@ class Configuration:
             self.reload_server()
             self.outdated = True  # the next cycle finds the parameters that are waiting for a restart
         if new_hba and former and self.reload_server(announce=False):
-            self._stay_admitted(former)
+            self._undo_lockout(former)
 
     def _recovery_in_force(self) -> dict[str, str]:
-        """The recovery settings of the running standby."""
+        """Return the recovery settings of the running standby."""
         runtime = self.runtime
         if runtime.major < 120000:
             return {row.name: row.setting for row in recovery.recovery_conf_rows(runtime.settings) if row.setting}

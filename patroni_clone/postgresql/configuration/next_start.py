@@ -1,7 +1,7 @@
-"""What would keep a running server from starting again, and does not stop it now.
+"""Finds problems that a running server tolerates, but that would keep it from starting again.
 
-PostgreSQL only logs a certificate that it cannot load when it reads its files, and does not look at the others before
-it starts. So these are looked at before a restart stops it.
+At a reload, PostgreSQL merely logs an unusable certificate, and it checks the other things only at a start. The daemon
+therefore checks them before it stops the server for a restart.
 """
 
 from __future__ import annotations
@@ -22,14 +22,17 @@ SELECT name, setting FROM pg_catalog.pg_settings
 
 
 def fault(settings: PgSettings, written: Mapping[str, str], running: Mapping[str, str], check: GucCheck) -> str:
-    """The reason; empty if nothing is known. `written`: the parameters for the next start, `running`: the rows of
-    `RUNNING`."""
+    """Return why the server would not start, or '' if no reason is known.
+
+    `written` has the parameters for the next start, and `running` the rows of `RUNNING`.
+    """
     if parse_bool(written.get("huge_pages")) and no_huge_pages():
         return "huge_pages is on, but this machine has no huge pages: set vm.nr_hugepages, or huge_pages: try"
     if problem := _unusable_file({name.lower(): value for name, value in written.items()}, running, settings):
         return problem
-    port = 0 if running.get("port") == str(settings.port) else settings.port  # its own port is in use, by itself
-    if refusal := _refusal(settings.listen_addresses, port):
+    # The server itself occupies its current port.
+    port = 0 if running.get("port") == str(settings.port) else settings.port
+    if refusal := _bind_error(settings.listen_addresses, port):
         return f"it cannot listen on {settings.listen_addresses}:{settings.port} (postgresql.listen): {refusal}"
     if running.get("ssl") != "on":
         return ""
@@ -42,7 +45,8 @@ def fault(settings: PgSettings, written: Mapping[str, str], running: Mapping[str
 
 
 def _unusable_file(written: Mapping[str, str], running: Mapping[str, str], settings: PgSettings) -> str:
-    """Of the files that PostgreSQL must read or write to start. It makes the last part of `log_directory` itself."""
+    """Check the files that PostgreSQL must read or write at its start. It creates the last part of `log_directory`
+    itself."""
     hba = written.get("hba_file", "")
     if os.path.isabs(hba) and not os.access(hba, os.R_OK):
         return f"hba_file: {hba} cannot be read"
@@ -54,8 +58,8 @@ def _unusable_file(written: Mapping[str, str], running: Mapping[str, str], setti
     return ""
 
 
-def _refusal(addresses: str, port: int) -> str:
-    """Why none of the addresses can be used. One is enough for PostgreSQL."""
+def _bind_error(addresses: str, port: int) -> str:
+    """Return why none of the addresses can be bound, or ''. PostgreSQL needs only one."""
     reason = ""
     for host in (part.strip() for part in addresses.split(",")):
         if host in ("", "*"):

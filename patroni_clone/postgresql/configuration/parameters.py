@@ -1,7 +1,8 @@
-"""Computes the server's parameters, and whether a change of them needs a reload or a restart.
+"""Computes the server's parameters, and whether a change needs a reload or a restart.
 
-Precedence, low to high: built-in defaults, dynamic configuration, local configuration, local ones of the role. What
-must be equal on all members is protected: it comes from the dynamic configuration alone.
+The precedence, from lowest to highest, is: built-in defaults, dynamic configuration, local configuration, and the local
+section for the role. Parameters that must be equal on all members are protected: they come only from the dynamic
+configuration.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ COMMAND_LINE = (
     *("max_prepared_transactions", "max_locks_per_transaction", "track_commit_timestamp", "max_replication_slots"),
     *("max_worker_processes", "wal_log_hints"),
 )
-"""Given on the postmaster's command line, where ALTER SYSTEM cannot override them."""
+"""These are passed on the postmaster's command line, where ALTER SYSTEM cannot override them."""
 
 _DEFAULTS_SINCE = {190000: {"max_locks_per_transaction": 128}}
 _SEGMENT_MB = 16
@@ -41,11 +42,11 @@ _KEEP = ("wal_keep_segments", "wal_keep_size")
 _PROTECTED = frozenset((*COMMAND_LINE, *_KEEP))
 _RENAMED = {"force_parallel_mode": ("debug_parallel_query", 160000), "ssl_ecdh_curve": ("ssl_groups", 180000)}
 TRANSLATED = frozenset((*_RENAMED, *RECOVERY_PARAMETERS, "trigger_file", "sort_mem", "vacuum_mem"))
-"""Names that a configuration may use although the server's catalogue may lack them."""
-_OURS = frozenset(("data_directory", "config_file"))
+"""Names that a configuration may use even if the server's pg_settings lacks them."""
+_SET_BY_DAEMON = frozenset(("data_directory", "config_file"))
 _ADDRESS = frozenset(("listen_addresses", "port", "unix_socket_directories"))
 _EXEMPT = RECOVERY_PARAMETERS | {"hot_standby"}
-_ENUM_ALIASES = {"debug": "debug2"}  # words that PostgreSQL takes and never reports
+_ENUM_ALIASES = {"debug": "debug2"}  # values that PostgreSQL accepts but never reports
 _UNIT = re.compile(r"^(\d*)(ms|s|min|B|kB|MB)$")
 _SIZES = {"TB": 1024**4, "GB": 1024**3, "MB": 1024**2, "kB": 1024, "B": 1}
 _WAL_BUFFERS_NEEDS = ("shared_buffers", "block_size", "wal_block_size", "wal_segment_size")
@@ -53,21 +54,21 @@ _WAL_BUFFERS_NEEDS = ("shared_buffers", "block_size", "wal_block_size", "wal_seg
 PENDING_QUERY = (
     "SELECT name, setting, unit, vartype, context, sourcefile FROM pg_catalog.pg_settings WHERE pending_restart"
 )
-"""`SettingRow`s for `pending_restart`. Knows nothing of the parameters on the command line, which outrank the file."""
+"""Returns the `SettingRow`s for `pending_restart`. It misses command-line parameters, which override the file."""
 
 
 # -- the parameters of the server
 
 
 def text(value: object) -> str:
-    """A value of the configuration as PostgreSQL reads it."""
+    """Format a configuration value for PostgreSQL."""
     if isinstance(value, bool):
         return "on" if value else "off"
     return str(value)
 
 
 def _case_insensitive(parameters: Mapping[str, Any]) -> dict[str, tuple[str, Any]]:
-    """Lower-case name -> (name, value), the last spelling wins."""
+    """Map each lower-case name to its spelling and value. The last spelling wins."""
     return {str(name).lower(): (str(name), value) for name, value in parameters.items() if value is not None}
 
 
@@ -79,23 +80,23 @@ def _dynamic_parameters(settings: PgSettings) -> dict[str, Any]:
     return {name: value for name, (_, value) in _case_insensitive(parameters).items()}
 
 
-def _refused(name: str, value: object, default: object) -> None:
+def _log_invalid(name: str, value: object, default: object) -> None:
     logger.warning("postgresql parameter %s=%s failed validation, defaulting to %s", name, value, default)
 
 
 def _keep_wal(dynamic: Mapping[str, Any], major: int) -> tuple[str, str]:
-    """How much WAL the server keeps, by the parameter of its version; each is converted to the other if need be."""
+    """Return wal_keep_size or wal_keep_segments, whichever this version has, converting the other one if necessary."""
     segments, size = (dynamic.get(name) for name in _KEEP)
     if major >= 130000:
         if size is not None:
             if (parse_real(size, "MB") or 0) >= _SEGMENT_MB:
                 return "wal_keep_size", text(size)
-            _refused("wal_keep_size", size, "128MB")
+            _log_invalid("wal_keep_size", size, "128MB")
         elif segments is not None:
             number = parse_int(segments)
             if number is not None and number >= 1:
                 return "wal_keep_size", f"{number * _SEGMENT_MB}MB"
-            _refused("wal_keep_segments", segments, 8)
+            _log_invalid("wal_keep_segments", segments, 8)
         return "wal_keep_size", "128MB"
     number = parse_int(segments) if segments is not None else None
     if segments is None and size is not None:
@@ -104,12 +105,12 @@ def _keep_wal(dynamic: Mapping[str, Any], major: int) -> tuple[str, str]:
     if number is not None and number >= 1:
         return "wal_keep_segments", str(number)
     if segments is not None or size is not None:
-        _refused(*(("wal_keep_size", size) if segments is None else ("wal_keep_segments", segments)), 8)
+        _log_invalid(*(("wal_keep_size", size) if segments is None else ("wal_keep_segments", segments)), 8)
     return "wal_keep_segments", "8"
 
 
 def _default(name: str, usual: object, major: int) -> object:
-    """A server that the daemon runs has no less than PostgreSQL alone would have."""
+    """Return a parameter's default, which is never lower than PostgreSQL's own default in this version."""
     return next((new[name] for since, new in _DEFAULTS_SINCE.items() if major >= since and name in new), usual)
 
 
@@ -127,7 +128,7 @@ def _protected(settings: PgSettings, major: int, hot_standby: bool) -> dict[str,
         default = _default(name, key.default, major)
         value = dynamic.get(name, default)
         if not key.is_valid(value):
-            _refused(name, value, "hot_standby" if name == "wal_level" else text(default))  # as Patroni logs it
+            _log_invalid(name, value, "hot_standby" if name == "wal_level" else text(default))  # as Patroni logs it
             value = default
         if key.kind == "integer":
             value = parse_int(value)
@@ -142,22 +143,23 @@ def _protected(settings: PgSettings, major: int, hot_standby: bool) -> dict[str,
 
 
 def _local_parameters(settings: PgSettings, role: str) -> dict[str, str]:
-    """All parameters that are neither protected nor recovery settings, with those of the role's section."""
+    """Return all parameters that are neither protected nor recovery settings, including the role's section."""
     merged = _case_insensitive(settings.parameters)
     overlay = settings.role_section("parameters", role)
     if isinstance(overlay, Mapping):
         for name, (spelling, value) in _case_insensitive(overlay).items():
-            if name in _PROTECTED or name in _OURS:
+            if name in _PROTECTED or name in _SET_BY_DAEMON:
                 logger.warning("Role-based config attempted to override protected parameter '%s', ignoring", spelling)
             else:
                 merged[name] = (spelling, value)
     ours = {"data_directory": settings.data_dir, "config_file": settings.postgresql_conf}
-    for name in _OURS & merged.keys():
+    for name in _SET_BY_DAEMON & merged.keys():
         if os.path.normpath(str(merged[name][1])) != os.path.normpath(ours[name]):
             logger.warning("Parameter %s is set by the daemon itself and is ignored", name)
-    for name in sorted(RECOVERY_PARAMETERS & merged.keys()):  # without the value: it may hold a password
+    # The value is not logged, because it may contain a password.
+    for name in sorted(RECOVERY_PARAMETERS & merged.keys()):
         logger.warning("Parameter %s is ignored: recovery settings are taken from postgresql.recovery_conf only", name)
-    skipped = _PROTECTED | _OURS | RECOVERY_PARAMETERS
+    skipped = _PROTECTED | _SET_BY_DAEMON | RECOVERY_PARAMETERS
     return {spelling: text(value) for name, (spelling, value) in merged.items() if name not in skipped}
 
 
@@ -170,11 +172,11 @@ def server_parameters(
     hot_standby_feedback: bool = False,
     hot_standby: bool = True,
 ) -> dict[str, str]:
-    """The parameters for postgresql.conf, by name as written, before the server's own check (`guc.GucCheck`).
+    """Return the parameters for postgresql.conf, spelled as configured and not yet checked by `guc.GucCheck`.
 
-    `role` is the one that role sections are for: primary, replica or standby_leader. `synchronous_standby_names` is
-    what the loop requires, and stays in force until the loop takes it back, whatever the mode is by then. Without it
-    (None) the user's own passes through, but not in synchronous mode.
+    `role` selects the role-specific section: primary, replica or standby_leader. `synchronous_standby_names` is the
+    value that the loop requires. It applies until the loop withdraws it, even if the mode has changed. If it is None,
+    the user's own value applies, except in synchronous mode.
     """
     result = {**_local_parameters(settings, role), **_protected(settings, major, hot_standby)}
     if settings.dynamic.synchronous_mode != "off" or synchronous_standby_names is not None:
@@ -187,7 +189,7 @@ def server_parameters(
             result.setdefault(new, result.pop(old))
     if major >= 170000:
         _synchronize_slots(settings, result, role, synchronous_standby_names)
-        _without_useless_synchronization(result, major)
+        _disable_useless_synchronization(result, major)
     if hot_standby_feedback:
         result = {name: value for name, value in result.items() if name.lower() != "hot_standby_feedback"}
         result["hot_standby_feedback"] = "on"
@@ -195,7 +197,7 @@ def server_parameters(
 
 
 def _synchronize_slots(settings: PgSettings, result: dict[str, str], role: str, standby_names: str | None) -> None:
-    """What PostgreSQL's own synchronization of logical slots needs (17 and later)."""
+    """Set the parameters that PostgreSQL's own synchronization of logical slots needs (17 and later)."""
     given = {name.lower(): name for name in result}
     if is_true(result.get(given.get("sync_replication_slots", ""))) and "hot_standby_feedback" not in given:
         result["hot_standby_feedback"] = "on"  # without it nothing is synchronized
@@ -206,23 +208,22 @@ def _synchronize_slots(settings: PgSettings, result: dict[str, str], role: str, 
     if managed and settings.use_slots:
         result.pop(given.get("synchronized_standby_slots", ""), None)
         live = parse_standby_names(standby_names or "")
-        # a slot that does not exist would hold up all subscribers: names that are not the member's own stay out
+        # A nonexistent slot would block all subscribers, so placeholders and altered names are left out.
         members = [n for n in live.names if n != STRICT_SYNC_PLACEHOLDER and ALTERED not in n] if live else []
         names = sorted({slot_name(name) for name in members})
         if role == "primary" and names:
             result["synchronized_standby_slots"] = ",".join(names)
 
 
-def _without_useless_synchronization(result: dict[str, str], major: int) -> None:
-    """Slots are synchronized with `wal_level = logical` only. Before 17.6 the postmaster of a standby ends if that is
-    not so, at each start."""
+def _disable_useless_synchronization(result: dict[str, str], major: int) -> None:
+    """Turn off slot synchronization without `wal_level = logical`. Before 17.6 a standby would fail at every start."""
     for name in [name for name in result if name.lower() == "sync_replication_slots"]:
         if major < 180000 and result["wal_level"] != "logical":
             result[name] = "off"
 
 
 def command_line(parameters: Mapping[str, str]) -> list[str]:
-    """The arguments of the postmaster that make these parameters unchangeable by ALTER SYSTEM."""
+    """Return the postmaster's arguments for the parameters that ALTER SYSTEM must not change."""
     return [f"--{name}={parameters[name]}" for name in COMMAND_LINE if name in parameters]
 
 
@@ -238,10 +239,10 @@ _MINIMUMS = {
 def raised_for_standby(
     parameters: Mapping[str, str], control: ControlData, major: int
 ) -> tuple[dict[str, str], dict[str, PendingChange]]:
-    """The parameters with which a standby can start, and those that therefore differ from what is configured.
+    """Return parameters with which a standby can start, and the resulting differences from the configuration.
 
-    A standby may have none of them below the value its WAL was written with (manual, "Hot Standby"), which
-    pg_control remembers.
+    These parameters must not be lower than on the server that wrote the WAL (PostgreSQL manual, "Hot Standby").
+    pg_control records those values.
     """
     result, pending = dict(parameters), {}
     for name, label in _MINIMUMS.items():
@@ -267,7 +268,7 @@ def raised_for_standby(
 
 
 def same_setting(vartype: str, unit: str | None, running: str | None, wanted: str) -> bool:
-    """Whether two values mean the same to the server. What cannot be read is never equal."""
+    """Return True if two values mean the same to the server. An invalid value is never equal to anything."""
     if running is None:
         return False
     if vartype == "bool":
@@ -280,23 +281,24 @@ def same_setting(vartype: str, unit: str | None, running: str | None, wanted: st
         return amount is not None and parse_real(running) == amount
     if vartype == "enum":
         running, wanted = running.lower().partition(" (")[0], wanted.strip().lower()  # 19 reports `auto (tsc)`
-        flag = parse_bool(wanted)  # many take the words of a boolean, too, and report one of their own
+        flag = parse_bool(wanted)  # many also accept boolean values, and report their own spelling
         return running in (wanted, _ENUM_ALIASES.get(wanted, "on" if flag else "off" if flag is False else wanted))
     return running == wanted
 
 
 def names_to_ask(wanted: Mapping[str, str], written: Mapping[str, str]) -> list[str]:
-    """The names to give to `SETTINGS_QUERY` before `changes` can decide."""
+    """Return the names to pass to `SETTINGS_QUERY` for `changes`."""
     names = {name.lower() for name in (*wanted, *written)} - _EXEMPT
     return sorted(names | set(_WAL_BUFFERS_NEEDS) if "wal_buffers" in names else names)
 
 
 class Changes(Struct, frozen=True):
-    """The steps that bring the wanted parameters to a running server.
+    """What is needed to give a running server the wanted parameters.
 
-    `rewrite`: write the file, then reload. `restart` holds those that need a restart. `unknown` are not known to the
-    server and must not be written. `address`: listen_addresses, port or the socket directories change, so that the
-    running server is reached at the old address until it restarts.
+    * `rewrite`: the file must be written and reloaded.
+    * `restart`: these parameters need a restart.
+    * `unknown`: the server does not know these parameters, so they must not be written.
+    * `address`: listen_addresses, port or the socket directories change. The old address applies until a restart.
     """
 
     rewrite: bool = False
@@ -308,10 +310,10 @@ class Changes(Struct, frozen=True):
 def changes(
     rows: Iterable[SettingRow], wanted: Mapping[str, str], written: Mapping[str, str], file: str = ""
 ) -> Changes:
-    """Compare the running values (`rows`) and the content of the server's `file` (`written`) with the wanted values.
+    """Compare the wanted values with the running ones (`rows`) and with those in the server's `file` (`written`).
 
-    Each difference from a running value is logged. PostgreSQL reports some values in other words than the file has. A
-    value from our file is right if the file has the wanted text.
+    Each difference from a running value is logged. PostgreSQL reports some values in a different spelling, so a value
+    that comes from `file` counts as correct if the file has the wanted string.
     """
     running = {row.name.lower(): row for row in rows}
     new = {name.lower(): value for name, value in wanted.items()}
@@ -342,7 +344,7 @@ def changes(
             if needs_restart:
                 restart[row.name] = PendingChange(shown(row), value or "")
         elif name not in old or not _same(row, old[name], running):
-            rewrite = True  # back to the running value, while the file still has another one
+            rewrite = True  # changed back to the running value, but the file still has another one
     for line in abridged(custom, "changed parameters"):
         logger.info("%s", line)
     return Changes(rewrite, restart, tuple(unknown), address)
@@ -354,7 +356,8 @@ def _same(row: SettingRow, value: str, running: Mapping[str, SettingRow]) -> boo
         return resolved is not None and parse_int(row.setting or "") == resolved
     if row.name == "max_prepared_transactions" and value == "0":
         libraries = running.get("shared_preload_libraries")
-        return row.setting == "0" or (libraries is not None and "citus" in (libraries.setting or ""))  # it sets this
+        # Citus sets this itself.
+        return row.setting == "0" or (libraries is not None and "citus" in (libraries.setting or ""))
     if row.name in ("cluster_name", "application_name"):
         return row.setting in as_reported(value)
     if row.name == "wal_compression" and parse_bool(value):
@@ -365,7 +368,7 @@ def _same(row: SettingRow, value: str, running: Mapping[str, SettingRow]) -> boo
 
 
 def _automatic_wal_buffers(running: Mapping[str, SettingRow]) -> int | None:
-    """What wal_buffers = -1 comes to, in WAL blocks (manual, "WAL Settings")."""
+    """Return the value that wal_buffers = -1 results in, in WAL blocks (PostgreSQL manual, "WAL Settings")."""
 
     def number(name: str) -> int | None:
         row = running.get(name)
@@ -379,7 +382,7 @@ def _automatic_wal_buffers(running: Mapping[str, SettingRow]) -> int | None:
 
 
 def shown(row: SettingRow) -> str:
-    """A running value for people: `128MB`, `on`, `30s`."""
+    """Format a running value for messages, such as `128MB`, `on` or `30s`."""
     setting = row.setting or ""
     number = parse_real(setting) if row.vartype in ("integer", "real") else None
     unit = _UNIT.match(row.unit or "")
@@ -397,17 +400,17 @@ def pending_restart(
     computed: Mapping[str, PendingChange],
     configured_value: Callable[[str], str],
 ) -> dict[str, PendingChange]:
-    """The parameters that wait for a restart, after a reload.
+    """Return the parameters that still need a restart after a reload.
 
-    `rows` come from `PENDING_QUERY`. They are right for all parameters but those of the command line, for which
-    `computed` (from `changes`) counts. `configured_value` gives the value after a restart, see `value_after_restart`.
+    `rows` come from `PENDING_QUERY`. For command-line parameters, `computed` (from `changes`) is used instead.
+    `configured_value` returns the value after a restart; see `value_after_restart`.
     """
     result = {name: change for name, change in computed.items() if name in COMMAND_LINE}
     others = {row.name: row for row in rows if row.name.lower() not in _EXEMPT and row.name not in result}
     for name, row in list(others.items()):
         value = configured_value(name)
         if value == row.setting:
-            del others[name]  # set back: the server forgets its mark only when the file names the parameter again
+            del others[name]  # changed back; the server clears its flag only when the file names the parameter again
             continue
         new = computed[name].new_value if name in computed else shown(replace(row, setting=value))
         result[name] = PendingChange(shown(row), new)
@@ -422,7 +425,7 @@ def pending_restart(
 
 
 def value_after_restart(settings: PgSettings, name: str) -> str:
-    """A parameter's value in the configuration files; `?` if it cannot be read."""
-    argv = [settings.program("postgres"), "-C", name]  # -C has to come first for the program to allow any account
+    """Return a parameter's value according to the configuration files, or `?` if it cannot be read."""
+    argv = [settings.program("postgres"), "-C", name]  # the program allows any OS user only if -C comes first
     done = run_tool([*argv, "-D", settings.data_dir, f"--config-file={settings.postgresql_conf}"])
     return done.stdout.strip() if done.ok else "?"

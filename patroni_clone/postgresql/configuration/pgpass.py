@@ -1,6 +1,6 @@
-"""Password files for libpq: the lasting one that the walreceiver reads, and short-lived ones for single commands.
+"""Password files for libpq: a permanent one for the walreceiver, and temporary ones for single commands.
 
-Format (PostgreSQL manual, "The Password File"): `host:port:database:user:password`, `:` and `\\` escaped.
+Each line is `host:port:database:user:password`, with `:` and `\\` escaped (PostgreSQL manual, "The Password File").
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ def _escaped(value: object) -> str:
 
 
 def pgpass_lines(conn: Mapping[str, Any]) -> list[str]:
-    """Lines for a connection (libpq keywords host, port, user, password; hosts and ports possibly comma separated).
+    """Return the lines for a connection, or none if it has no password. Hosts and ports may be comma-separated lists.
 
-    Empty without a password. A socket directory also gets a `localhost` line, which is what libpq then looks for.
+    A socket directory also gets a `localhost` line, because that is what libpq looks for.
     """
     password = conn.get("password")
     if password in (None, ""):
@@ -43,13 +43,15 @@ def _content(lines: list[str]) -> str:
 
 
 def write_pgpass(path: str, lines: list[str]) -> None:
-    """Replace the password file at `path`, readable by its owner only from the first byte. Raises OSError."""
+    """Replace the password file. At no time can anyone but its owner read it. Raises OSError."""
     write_even_if_full(path, _content(lines), mode=0o600)
 
 
 def same_pgpass(path: str, lines: list[str]) -> bool:
-    """Whether the file holds exactly these lines. If others may read it, which `chmod -R` can cause, libpq ignores it:
-    that is corrected."""
+    """Return True if the file contains exactly these lines.
+
+    This also corrects its mode, because libpq ignores a file that others can read, as after a `chmod -R`.
+    """
     try:
         with open(path, encoding="utf-8", errors="replace", newline="") as stream:
             if os.fstat(stream.fileno()).st_mode & 0o077:
@@ -62,9 +64,9 @@ def same_pgpass(path: str, lines: list[str]) -> bool:
 
 @contextlib.contextmanager
 def secret_file(content: str) -> Iterator[str]:
-    """Path of a file in memory that only this account can read. However this process ends, nothing is left of it."""
+    """Yield the path of an in-memory file that only this OS user can read. It cannot outlive this process."""
     with os.fdopen(os.memfd_create("secret"), "w", encoding="utf-8") as stream:
-        os.fchmod(stream.fileno(), 0o600)  # libpq ignores what others might read
+        os.fchmod(stream.fileno(), 0o600)  # libpq ignores a file that others can read
         stream.write(content)
         stream.flush()
         yield f"/proc/{os.getpid()}/fd/{stream.fileno()}"
@@ -72,10 +74,10 @@ def secret_file(content: str) -> Iterator[str]:
 
 @contextlib.contextmanager
 def secret_environment(conn: Mapping[str, Any]) -> Iterator[dict[str, str]]:
-    """Environment that gives the secrets of a connection to one command; the files behind it go away with it.
+    """Yield environment variables that pass a connection's secrets to one command, in temporary files.
 
-    Files of its own, so that the one the walreceiver reads keeps its line. libpq takes the passphrase of a client key
-    (sslpassword) from a service file only.
+    The walreceiver's password file stays unchanged. The passphrase of a client key (sslpassword) goes into a service
+    file, the only file from which libpq reads it.
     """
     env: dict[str, str] = {}
     files = {"PGPASSFILE": pgpass_lines(conn)}

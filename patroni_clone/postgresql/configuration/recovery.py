@@ -1,7 +1,8 @@
-"""Recovery settings: what makes a server a standby, of whom, and whether the running one is as wanted.
+"""The recovery settings, which make a server a standby and name its upstream, and their comparison with a running
+server.
 
-From PostgreSQL 12 they are parameters in postgresql.conf and a signal file makes the standby; before, they and the
-marker are one file, recovery.conf.
+From PostgreSQL 12 they are parameters in postgresql.conf, and a signal file selects standby mode. In earlier versions,
+recovery.conf does both.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ RECOVERY_PARAMETERS = frozenset(
         *("recovery_target_inclusive", "recovery_target_timeline", "restore_command", "standby_mode", "trigger_file"),
     )
 )
-"""Lower-case names of the recovery settings of all versions."""
+"""The lower-case names of the recovery settings of all versions."""
 
 STANDBY_SIGNAL, RECOVERY_SIGNAL, RECOVERY_CONF = "standby.signal", "recovery.signal", "recovery.conf"
 MARKERS = (STANDBY_SIGNAL, RECOVERY_SIGNAL, RECOVERY_CONF)
@@ -48,8 +49,8 @@ MARKERS = (STANDBY_SIGNAL, RECOVERY_SIGNAL, RECOVERY_CONF)
 _NOT_COMPARED = frozenset(
     ("recovery_target_inclusive", "recovery_target_action", "pause_at_recovery_target", "standby_mode")
 )
-# a value from a file of the user's stays
-_USERS = frozenset(
+# For these, a value from one of the user's own files is left alone.
+_USER_MAY_SET = frozenset(
     (
         *("archive_cleanup_command", "promote_trigger_file", "recovery_end_command", "recovery_min_apply_delay"),
         "restore_command",
@@ -59,17 +60,17 @@ _DEFAULTS = {"recovery_min_apply_delay": "0", "recovery_target_timeline": "lates
 _HIDDEN_BY_RECEIVER = ("password", "sslpassword", "dbname")
 """The walreceiver masks secrets in its connection string, and always shows the database `replication`."""
 _LONGEST_DELAY = 2**31 - 1
-_ENDS_THE_SERVER = ("restore_command", "recovery_end_command")
+_FATAL_COMMANDS = ("restore_command", "recovery_end_command")
 _OPENED, _CLOSED = "( ", " ) || exit 1"
 _AT_EXIT = "trap '[ $? = 0 ] || exit 1' 0; "
-"""Before a command with a comment, which would hide what is added at its end."""
+"""The prefix for a command that contains a comment, which would hide anything appended to it."""
 _COMMENT = re.compile(r"(?:^|[\s;&|()])#|\n")
 _UNQUOTED_LINE = re.compile(r"^\s*(\w+)\s*=\s*([^\s'#]+)")
 _CONF_LINE = re.compile(r"^\s*(\w+)\s*=?\s*'((?:[^']|'')*)'")
 
 
 class Receiver(Struct, frozen=True):
-    """The live walreceiver as pg_stat_get_wal_receiver() shows it."""
+    """The running walreceiver, as pg_stat_get_wal_receiver() shows it."""
 
     conninfo: str | None = None
     slot_name: str | None = None
@@ -79,7 +80,7 @@ class Receiver(Struct, frozen=True):
 
 
 def recovery_values(configured: Mapping[str, object], major: int) -> dict[str, str]:
-    """Recovery settings as written by the user, under the names that this version has."""
+    """Translate the user's recovery settings to the names that this version uses."""
     values = {
         str(name).lower(): ("on" if value is True else "off" if value is False else str(value))
         for name, value in configured.items()
@@ -96,31 +97,34 @@ def recovery_values(configured: Mapping[str, object], major: int) -> dict[str, s
 
 
 def configured_recovery(settings: PgSettings) -> dict[str, object]:
-    """`recovery_conf`, and the recovery settings that stand under `parameters`."""
+    """Return `recovery_conf` together with the recovery settings that appear under `parameters`."""
     misplaced = {k: v for k, v in settings.parameters.items() if str(k).lower() in RECOVERY_PARAMETERS}
     return {**misplaced, **settings.recovery_conf}
 
 
 def recovery_settings(settings: PgSettings, upstream: Upstream | None, role: str, major: int) -> dict[str, str]:
-    """The settings of a standby of `upstream` (None: of nobody), by name; `standby_mode` is on.
+    """Return the settings for a standby of `upstream`, or of no server if that is None. `standby_mode` is on.
 
-    `role`: `replica` or `standby_leader`. A password is in the password file, see `write_passfile`.
+    `role` is `replica` or `standby_leader`. The password goes into the password file; see `write_passfile`.
     """
     values = _standby_values(settings, upstream, role, major)
-    return {name: limit_exit_code(value) if name in _ENDS_THE_SERVER else value for name, value in values.items()}
+    return {name: limit_exit_code(value) if name in _FATAL_COMMANDS else value for name, value in values.items()}
 
 
 def limit_exit_code(command: str) -> str:
-    """The command with 1 as its exit code where it would have more than 125. PostgreSQL takes those for a signal and
-    ends the server, but `ssh` gives 255 if the archive cannot be reached, and the shell 127 for a missing program. A
-    standby asks the archive when its leader is lost, or is promoted: all of them would end in that moment."""
+    """Wrap a shell command so that it exits with 1 instead of a code above 125.
+
+    PostgreSQL treats those codes as a signal and shuts down, but `ssh` returns 255 if the archive is unreachable, and
+    the shell 127 for a missing program. Standbys read the archive when the primary fails and when they are promoted, so
+    all of them would shut down just then.
+    """
     if not command.strip():
         return command
     return f"{_AT_EXIT}{command}" if _COMMENT.search(command) else f"{_OPENED}{command}{_CLOSED}"
 
 
 def as_configured(command: str) -> str:
-    """The command of a running server without what `limit_exit_code` has added."""
+    """Return a running server's command without the wrapper that `limit_exit_code` has added."""
     if command.startswith(_AT_EXIT):
         return command.removeprefix(_AT_EXIT)
     return command.removeprefix(_OPENED).removesuffix(_CLOSED) if command.endswith(_CLOSED) else command
@@ -161,14 +165,14 @@ def _conninfo_text(settings: PgSettings, upstream: Upstream, role: str, major: i
 
 
 def passfile_lines(settings: PgSettings, upstream: Upstream | None, major: int) -> list[str]:
-    """Lines of the walreceiver's password file; empty if it needs none."""
+    """Return the lines of the walreceiver's password file, or none if it needs no such file."""
     if upstream is None or major < 100000 or not upstream.conn_kwargs.get("host"):
         return []
     return pgpass_lines(primary_conninfo(settings, upstream, major, standby_leader=False))
 
 
 def write_passfile(settings: PgSettings, upstream: Upstream | None, major: int) -> bool:
-    """Write the walreceiver's password file if it needs one; false (and logged) when that is not possible."""
+    """Write the walreceiver's password file if it needs one. Return False, and log why, if that fails."""
     lines = passfile_lines(settings, upstream, major)
     if not lines or same_pgpass(settings.pgpass, lines):
         return True
@@ -183,11 +187,11 @@ def write_passfile(settings: PgSettings, upstream: Upstream | None, major: int) 
     return True
 
 
-# -- the marker
+# -- signal files
 
 
 def marker_present(settings: PgSettings, major: int) -> bool:
-    """Whether the server will start in recovery. Raises OSError when the data directory cannot be looked into."""
+    """Return True if the server will start in recovery. Raises OSError if the data directory is unreadable."""
     names = (STANDBY_SIGNAL, RECOVERY_SIGNAL) if major >= 120000 else (RECOVERY_CONF,)
     for name in names:
         with contextlib.suppress(FileNotFoundError):
@@ -197,8 +201,10 @@ def marker_present(settings: PgSettings, major: int) -> bool:
 
 
 def forgotten_target(settings: PgSettings, wanted: Mapping[str, str]) -> str:
-    """Why data must not be started as a standby of nobody: somebody has restored them by hand, to be recovered up to a
-    point, and the daemon would recover everything. '' if that is not so, or if there is a leader to follow."""
+    """Return why the data must not be started as a standby without an upstream, or ''.
+
+    An operator may have restored them by hand for a PITR, and the daemon would replay past the recovery target.
+    """
     if wanted.get("primary_conninfo") or any(wanted.get(name) for name in _TARGETS):
         return ""
     if not os.path.exists(os.path.join(settings.data_dir, RECOVERY_SIGNAL)):
@@ -237,7 +243,7 @@ def target_action(values: Mapping[str, str]) -> str:
 
 
 def write_signal(settings: PgSettings, recovery: Mapping[str, str], major: int) -> None:
-    """Make the next start one in recovery: the signal file, or recovery.conf before 12. Raises OSError."""
+    """Make the next start enter recovery: write the signal file, or recovery.conf before 12. Raises OSError."""
 
     def path(name: str) -> str:
         return os.path.join(settings.data_dir, name)
@@ -256,8 +262,7 @@ def write_signal(settings: PgSettings, recovery: Mapping[str, str], major: int) 
 
 
 def become_standby(settings: PgSettings) -> None:
-    """A program that restores backups has perhaps prepared a recovery up to a point, and then a new primary. Errors
-    are logged."""
+    """Replace a recovery.signal that a restore tool has left, which would end in a new primary. Errors are logged."""
     if os.path.exists(os.path.join(settings.data_dir, RECOVERY_SIGNAL)):
         try:
             write_signal(settings, {"standby_mode": "on"}, 120000)
@@ -301,28 +306,28 @@ def _read_settings(path: str) -> dict[str, str] | None:
 
 
 def remove_signals(settings: PgSettings) -> None:
-    """Remove every recovery marker. Raises OSError."""
+    """Remove the signal files and recovery.conf. Raises OSError."""
     for name in MARKERS:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(os.path.join(settings.data_dir, name))
 
 
-# -- is the running server as wanted?
+# -- comparing with the running server
 
 
 def names_to_ask(major: int) -> list[str]:
-    """The names to give to `guc.SETTINGS_QUERY`; empty before 12, where `recovery_conf_rows` has the answer."""
+    """Return the names to pass to `guc.SETTINGS_QUERY`. Before 12 there are none; use `recovery_conf_rows`."""
     return sorted(RECOVERY_PARAMETERS) if major >= 120000 else []
 
 
 def recovery_conf_rows(settings: PgSettings) -> list[SettingRow]:
-    """Settings in recovery.conf, for versions before 12; empty if it cannot be read."""
+    """Return the settings in recovery.conf (before PostgreSQL 12), or none if it cannot be read."""
     values = _read_settings(os.path.join(settings.data_dir, RECOVERY_CONF))
     return [] if values is None else remembered_rows(values, 90600)
 
 
 def _context(name: str, major: int) -> str:
-    """`postmaster` if a change needs a restart. From 12 pg_settings reports the same."""
+    """Return `postmaster` if a change needs a restart. From PostgreSQL 12, pg_settings reports the same."""
     if name.startswith("recovery_target") or major < 120000:
         return "postmaster"
     if name in ("primary_conninfo", "primary_slot_name"):
@@ -331,7 +336,7 @@ def _context(name: str, major: int) -> str:
 
 
 def remembered_rows(written: Mapping[str, str], major: int) -> list[SettingRow]:
-    """Stands for pg_settings while the server cannot be asked: the settings that were written last."""
+    """Return the last written settings as a substitute for pg_settings while the server cannot be queried."""
     rows = []
     for name in sorted(RECOVERY_PARAMETERS):
         value = written.get(name, _DEFAULTS.get(name, ""))
@@ -349,9 +354,10 @@ def compare(
     upstream: Upstream | None,
     major: int,
 ) -> RecoveryChange:
-    """Whether the running standby needs a reload or a restart to follow as wanted (see `recovery_settings`).
+    """Return whether the running standby needs a reload or a restart to get the `wanted` settings.
 
-    A live receiver outranks the files. Without rows (unreadable) only a restart is sure to help.
+    A running walreceiver takes precedence over the files. If the settings could not be read, only a restart is sure to
+    help.
     """
     try:
         marked = marker_present(settings, major)
@@ -384,14 +390,14 @@ class _Comparison(Struct, frozen=True):
         if name == "primary_slot_name":
             live = (self.receiver.slot_name or "") if self.receiver and self.receiver.conninfo else setting
             return "primary_conninfo" not in self.wanted or live == value
-        if name in _USERS and name not in self.wanted and _foreign_file(row.sourcefile, self.settings):
+        if name in _USER_MAY_SET and name not in self.wanted and _foreign_file(row.sourcefile, self.settings):
             return True
         if name == "recovery_min_apply_delay":
             return (parse_int(setting, "ms") or 0) == min(max(parse_int(value, "ms") or 0, 0), _LONGEST_DELAY)
         if name.endswith("trigger_file") and name not in recovery_values({"trigger_file": "x"}, self.major):
             return True
-        if name in _ENDS_THE_SERVER and row.context == "postmaster" and limit_exit_code(setting) == value:
-            return True  # of an earlier version of this program: no reason to restart all standbys
+        if name in _FATAL_COMMANDS and row.context == "postmaster" and limit_exit_code(setting) == value:
+            return True  # written by an earlier release, which is no reason to restart all standbys
         return setting == value
 
     def _same_upstream(self, setting: str, value: str) -> bool:

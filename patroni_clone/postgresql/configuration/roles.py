@@ -1,4 +1,4 @@
-"""The database roles that a new cluster gets. Their passwords appear in no log and no statistics."""
+"""Creates the database roles of a new cluster. Their passwords appear in no log and no statistics."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ...config.keys.server import ROLE_ATTRIBUTES
 from ..server.connection import LONG_SESSION_OPTIONS, Connection
 from ..server.settings import Credentials, PgSettings
 
-# must not wait for standbys, and must not be logged
+# The statements must neither wait for standbys nor be logged.
 _SILENCE = (
     "SET synchronous_commit = 'local'",
     "SET log_statement = 'none'",
@@ -25,7 +25,7 @@ REWIND_FUNCTIONS = (
     "pg_read_binary_file(text)",
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 )
-_SECONDS = 60.0  # a statement for a role; the new server may still be writing its first checkpoint
+_SECONDS = 60.0  # per statement; the new server may still be writing its first checkpoint
 
 
 def _identifier(name: str) -> str:
@@ -38,7 +38,7 @@ def _literal(text: str) -> str:
 
 
 def role_statement(name: str, password: str | None, attributes: Iterable[str]) -> str:
-    """Create a role or give an existing one these attributes and this password."""
+    """Return a statement that creates a role, or gives an existing one these attributes and this password."""
     options = " ".join(attributes) + (f" PASSWORD {_literal(password)}" if password else "")
     body = (
         f"BEGIN IF EXISTS (SELECT 1 FROM pg_catalog.pg_roles WHERE rolname = {_literal(name)}) "
@@ -52,7 +52,7 @@ def role_statement(name: str, password: str | None, attributes: Iterable[str]) -
 
 
 def _wanted(settings: PgSettings, major: int) -> Iterable[str]:
-    """Statements for the roles that replication and pg_rewind need."""
+    """Yield the statements for the roles that replication and pg_rewind need."""
     replication, rewind, superuser = settings.replication, settings.rewind, settings.superuser
     if replication.username and replication.username != superuser.username:
         yield role_statement(replication.username, replication.password, ("REPLICATION", "LOGIN"))
@@ -67,7 +67,8 @@ def _rewind_attributes(rewind: Credentials, replication: Credentials) -> tuple[s
 
 
 def usable_users(users: Mapping[str, Any], own: Container[str | None]) -> tuple[dict[str, Any], list[str]]:
-    """`bootstrap.users` without the daemon's `own` accounts and unknown attributes, and a sentence for each."""
+    """Return `bootstrap.users` without the daemon's `own` roles and unknown attributes, and a message for each
+    omission."""
     wanted: dict[str, Any] = {}
     left_out = []
     for name, definition in users.items():
@@ -92,7 +93,7 @@ def _attribute(option: object) -> str:
 
 
 def application_roles(users: Mapping[str, Any]) -> list[str]:
-    """Statements for `bootstrap.users`. Raises ValueError with a sentence for an unknown attribute."""
+    """Return the statements for `bootstrap.users`. Raises ValueError for an unknown attribute."""
     statements = []
     for name, definition in users.items():
         details = definition if isinstance(definition, Mapping) else {}
@@ -120,7 +121,7 @@ def needed_statements(settings: PgSettings, major: int) -> list[str]:
 
 
 def execute_silently(conn_kwargs: Mapping[str, Any], statements: Iterable[str]) -> None:
-    """Run statements that hold secrets. Raises QueryError, whose text never quotes them."""
+    """Run statements that contain secrets. Raises QueryError, whose message never quotes them."""
     connection = Connection(lambda: {**conn_kwargs, "options": LONG_SESSION_OPTIONS}, "Patroni")
     try:
         for setting in _SILENCE:

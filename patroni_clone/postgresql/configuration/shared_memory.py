@@ -1,4 +1,4 @@
-"""Whether this machine can give a server the shared memory that it asks for when it starts."""
+"""Checks whether this machine can provide the shared memory that the server requests at its start."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ _COUNTERS = ("nr_hugepages", "nr_overcommit_hugepages")
 
 
 def unavailable(megabytes: str) -> str:
-    """Why so much cannot be mapped; empty if it can. Nothing is written there, so the attempt itself takes none.
+    """Return why this much memory cannot be mapped, or ''. Nothing is written to it, so the attempt uses no memory.
 
-    Where there are huge pages PostgreSQL takes those, which do not count as ordinary memory: with
-    vm.overcommit_memory=2 an ordinary mapping of this size may then fail, and the server start all the same."""
+    The check is skipped if there are huge pages. PostgreSQL uses those, and they do not count as ordinary memory, so
+    with vm.overcommit_memory=2 an ordinary mapping could fail although the server would start.
+    """
     size = parse_int(megabytes.strip())
     if not size or any(_numbers(_counters())):
         return ""
@@ -31,8 +32,10 @@ def unavailable(megabytes: str) -> str:
 
 
 def no_huge_pages(megabytes: str = "") -> bool:
-    """Whether Linux has no huge pages of any size, and makes none when they are asked for; or too few for so much. They
-    are reserved when they are mapped, and given back at once."""
+    """Return True if Linux has no huge pages of any size and allocates none on demand, or has too few for `megabytes`.
+
+    The test mapping reserves the pages and releases them immediately.
+    """
     counters = _counters()
     if bool(counters) and not any(_numbers(counters)):
         return True
@@ -50,7 +53,7 @@ def no_huge_pages(megabytes: str = "") -> bool:
 
 
 def _page_size() -> int:
-    """Of the huge pages that PostgreSQL takes, in bytes; 0: it is not known."""
+    """Return the size in bytes of the huge pages that PostgreSQL uses, or 0 if it is unknown."""
     try:
         found = re.search(r"^Hugepagesize:\s+(\d+) kB", Path("/proc/meminfo").read_text(), re.MULTILINE)
     except OSError:
@@ -67,4 +70,4 @@ def _numbers(paths: Iterable[Path]) -> Iterable[int]:
         try:
             yield int(path.read_text())
         except (OSError, ValueError):
-            yield 1  # not known: there may be some
+            yield 1  # unknown, so assume that there are some

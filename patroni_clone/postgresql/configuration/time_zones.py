@@ -1,7 +1,7 @@
-"""Former names of time zones.
+"""Obsolete time zone names and their replacements.
 
-Debian 13, Ubuntu 24.04 and later have them only with the package tzdata-legacy. PostgreSQL would not start, or would
-run in another time zone.
+Debian 13, Ubuntu 24.04 and later have these names only with the package tzdata-legacy. Without it, PostgreSQL would not
+start, or would run in the wrong time zone.
 """
 
 from __future__ import annotations
@@ -38,5 +38,5 @@ SETTINGS = ("timezone", "log_timezone")
 
 
 def present(name: str) -> str | None:
-    """The present name of a time zone; None if this is no former one."""
+    """Return the current name of a time zone, or None if `name` is not an obsolete one."""
     return _PRESENT.get(name.strip().lower())

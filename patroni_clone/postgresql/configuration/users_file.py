@@ -1,8 +1,9 @@
-"""The user's own file, which ours includes: the original postgresql.conf, or `postgresql.custom_conf`.
+"""The user's file that the generated postgresql.conf includes: the original postgresql.conf, or
+`postgresql.custom_conf`.
 
-PostgreSQL takes all of its configuration or nothing. With one wrong line in this file, or without the file, a running
-server takes no new setting any more, synchronous_standby_names among them, and a crashed one does not start. So the
-copy from the last start stands in until the file is corrected.
+PostgreSQL loads its configuration completely or not at all. If this file is missing or has one invalid line, a running
+server accepts no new setting, not even synchronous_standby_names, and a crashed one does not start. The backup from the
+last start is therefore included instead until the file is corrected.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _RELATIVE = re.compile(rb"^(\s*include\w*\s*=?\s*')(?!/)", re.IGNORECASE | re.MU
 
 
 class UsersFile:
-    """`base`: where the original postgresql.conf is."""
+    """Checks the user's file. `base` is the path of the original postgresql.conf."""
 
     def __init__(self, settings: PgSettings, base: str, check: GucCheck) -> None:
         self._settings, self._base, self._check = settings, base, check
@@ -31,21 +32,21 @@ class UsersFile:
         self.path = os.path.join(settings.config_dir, custom) if custom else base
         name = f"{settings.config_base_name}.custom.conf" if custom else os.path.basename(base)
         self._copy = os.path.join(settings.data_dir, f"{name}.backup")
-        self._read: object = None
-        self._told = ""
+        self._last_valid: object = None
+        self._error = ""
 
     def stand_in(self, parameters: Mapping[str, str]) -> str:
-        """What a server with these parameters has to include in place of the file; empty: the file itself."""
-        seen = self._seen(parameters)
-        if seen is not None and seen == self._read:
+        """Return the path to include instead of the file, or '' to include the file itself."""
+        seen = self._fingerprint(parameters)
+        if seen is not None and seen == self._last_valid:
             return ""
         why = self.fault(parameters)
         if not why:
-            self._read, self._told = seen, ""
+            self._last_valid, self._error = seen, ""
             return ""
-        found = next((path for path in self._others(parameters) if not self._unreadable(path, parameters)), "")
-        if why != self._told:
-            self._told = why
+        found = next((path for path in self._substitutes(parameters) if not self._unreadable(path, parameters)), "")
+        if why != self._error:
+            self._error = why
             instead = (
                 f"{found} is used until" if found else "PostgreSQL takes no new settings, and does not start, before"
             )
@@ -53,13 +54,13 @@ class UsersFile:
         return found
 
     def fault(self, parameters: Mapping[str, str]) -> str:
-        """Why PostgreSQL cannot read the file, in its words; empty if it can."""
+        """Return PostgreSQL's error message for the file, or '' if it can read the file."""
         return self._unreadable(self.path, parameters)
 
     def save_copy(self) -> None:
-        """After a start with this file. Only logs errors."""
-        if self._told or not self._settings.custom_conf:
-            return  # the original has its copy among the other files
+        """Save a backup after a successful start with this file. Errors are logged."""
+        if self._error or not self._settings.custom_conf:
+            return  # the original postgresql.conf is backed up with the other files
         try:
             with open(self.path, "rb") as stream:
                 content = stream.read()
@@ -69,18 +70,18 @@ class UsersFile:
 
     @property
     def broken(self) -> bool:
-        """Whether the server could not read it when it was last asked."""
-        return bool(self._told)
+        """True if the server could not read the file at the last check."""
+        return bool(self._error)
 
     @property
     def remark(self) -> str:
         """What the operator must know while the file is broken, or ''."""
         return (
-            self._told and f"PostgreSQL cannot read {self.path}: {self._told}. Correct it, then run patronictl reload"
+            self._error and f"PostgreSQL cannot read {self.path}: {self._error}. Correct it, then run patronictl reload"
         )
 
-    def _seen(self, parameters: Mapping[str, str]) -> object:
-        """What the answer depends on; None: on more files than this."""
+    def _fingerprint(self, parameters: Mapping[str, str]) -> object:
+        """Return everything that the check's result depends on, or None if it depends on other files, too."""
         try:
             with open(self.path, "rb") as stream:
                 content = stream.read()
@@ -88,20 +89,24 @@ class UsersFile:
             return None
         return None if _INCLUDES.search(content) else (content, frozenset(parameters))
 
-    def _others(self, parameters: Mapping[str, str]) -> Iterator[str]:
-        """A file that was never there, such as a mistyped `custom_conf`, is worth no outage."""
+    def _substitutes(self, parameters: Mapping[str, str]) -> Iterator[str]:
+        """Yield the possible substitutes. A file that never existed, such as a mistyped `custom_conf`, is not worth an
+        outage."""
         if copy := self._usable_copy():
             yield copy
-        if corrected := self._corrected(parameters):
+        if corrected := self._write_corrected(parameters):
             yield corrected
         if self._settings.custom_conf and not os.path.exists(self.path):
             if os.path.exists(self._base):
                 yield self._base
             yield os.devnull
 
-    def _corrected(self, parameters: Mapping[str, str]) -> str:
-        """A copy without the wrong lines: a new version of the operating system may lack a locale or a time zone, and
-        then the copy from the last start is as wrong. '' if there is none."""
+    def _write_corrected(self, parameters: Mapping[str, str]) -> str:
+        """Write a copy without the invalid lines, and return its path, or '' if that is impossible.
+
+        After an OS upgrade a locale or time zone may be missing, and then the backup from the last start is invalid,
+        too.
+        """
         path = f"{self._copy}.corrected"
         try:
             with open(self.path, "rb") as stream:
@@ -114,7 +119,8 @@ class UsersFile:
         return path if content else ""
 
     def _usable_copy(self) -> str:
-        """The copy; another one of it if it includes files beside the original. '' if there is none."""
+        """Return the path of the backup, or '' if there is none. Relative includes are made absolute in a second
+        copy."""
         try:
             with open(self._copy, "rb") as stream:
                 content = stream.read()
@@ -128,7 +134,7 @@ class UsersFile:
         return path
 
     def _absolute(self, content: bytes) -> bytes:
-        """The content of the file, for another place."""
+        """Return the content with absolute include paths, so that it works from another directory."""
         here = os.fsencode(os.path.dirname(self.path).replace("'", "''") + "/")
         return _RELATIVE.sub(lambda found: found[1] + here, content)
 

@@ -1,1 +1,1 @@
-"""Data directories as files: moved, kept, marked."""
+"""File operations on data directories: removing, renaming and marking them."""

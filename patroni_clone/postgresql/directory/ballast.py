@@ -1,4 +1,4 @@
-"""The reserve: room for the way out of a full disk. Without it the checkpoint of an orderly stop fails."""
+"""The ballast file, which reserves disk space so that a clean shutdown can write its checkpoint on a full disk."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from ...domain.health import SCARCE
 logger = logging.getLogger(__name__)
 
 NAME = "pgsql_tmp.reserve"
-"""PostgreSQL's tools leave out what begins like that: base backups, pg_rewind, pg_checksums."""
+"""PostgreSQL's tools skip names with this prefix: pg_basebackup, pg_rewind and pg_checksums."""
 _PLACES = ("", "pg_wal", "pg_xlog")
-_SCARCE_SIZES = 2  # free, in sizes of the reserve: a shutdown checkpoint writes all dirty pages, and a WAL segment
-_SCARCE_BYTES = 64 << 20  # the same where the reserve is small
+_SCARCE_SIZES = 2  # free space in ballast sizes; a shutdown writes all dirty pages and a WAL segment
+_SCARCE_BYTES = 64 << 20  # the minimum free space if the ballast is small
 
 
 def remove(data_dir: str) -> None:
-    """Remove it from the data directory, and from a WAL directory on another file system."""
+    """Remove the file from the data directory, and from a WAL directory on another file system."""
     for place in _PLACES:
         _remove(os.path.join(data_dir, place, NAME))
 
 
 def needed(data_dir: str) -> bool:
-    """Whether a disk is full: a checkpoint makes the server PANIC unless the reserve is removed before."""
+    """Return True if a disk is full, so that a checkpoint would PANIC unless the ballast is removed first."""
     for place in _PLACES:
         with contextlib.suppress(OSError):
             found = os.statvfs(os.path.join(data_dir, place))
@@ -34,7 +34,7 @@ def needed(data_dir: str) -> bool:
 
 
 def release(data_dir: str) -> None:
-    """The same before a checkpoint, where that may need the room."""
+    """Remove the file from each disk on which a checkpoint may need the space."""
     for place in _PLACES:
         path = os.path.join(data_dir, place, NAME)
         with contextlib.suppress(OSError):

@@ -1,6 +1,7 @@
-"""Removes a data directory or moves it aside, with the directories it links to: WAL and tablespaces.
+"""Removes or renames a data directory, together with the WAL directory and tablespaces to which it links.
 
-The data directory itself may be a symbolic link to a larger disk. The link stays, and the next copy lands behind it.
+The data directory itself may be a symbolic link to a larger disk. That link stays, and the next clone goes into its
+target.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from .sidecar_notes import stamp
 logger = logging.getLogger(__name__)
 
 _LOST_AND_FOUND = "lost+found"
-_OF_A_VERSION = re.compile(r"PG_([0-9.]+)_\d+")
+_VERSION_DIRECTORY = re.compile(r"PG_([0-9.]+)_\d+")
 
 
 def linked_directories(data_dir: str) -> dict[str, str]:
-    """Links of the data directory to places outside it: the WAL directory and the tablespaces. Link -> target."""
+    """Map the data directory's links to their targets, for the WAL directory and the tablespaces."""
     links = [os.path.join(data_dir, name) for name in ("pg_wal", "pg_xlog")]
     tablespaces = os.path.join(data_dir, "pg_tblspc")
     with contextlib.suppress(OSError):
@@ -32,13 +33,14 @@ def linked_directories(data_dir: str) -> dict[str, str]:
 
 
 def unmounted(data_dir: str) -> str:
-    """Why no server may run on these data: a tablespace is empty, as its file system is not mounted. '' if none is.
+    """Return an error message if a tablespace is empty because its file system is not mounted, or else ''.
 
-    Each tablespace has a directory for the server's version from the beginning. PostgreSQL would make it again, replay
-    new changes into it, and serve the tables without all older rows."""
+    Every tablespace has a directory for the server's version from its creation. PostgreSQL would recreate that, replay
+    new changes into it, and serve the tables without their older rows.
+    """
     spaces = os.path.join(data_dir, "pg_tblspc")
     if os.path.exists(os.path.join(data_dir, "tablespace_map")):
-        return ""  # of a restored backup: the server replaces the links
+        return ""  # a restored backup, whose links the server replaces
     version = _version(data_dir)
     with contextlib.suppress(OSError):
         for name in filter(str.isdigit, os.listdir(spaces)):
@@ -61,9 +63,11 @@ def _version(data_dir: str) -> str:
 
 
 def own_part(data_dir: str, target: str) -> list[str] | None:
-    """Names of what belongs to this data directory in one that it links to; None: all of it. Servers of different major
-    versions may have their tablespaces in one directory, as pg_upgrade leaves them."""
-    found = {name: match[1] for name in os.listdir(target) if (match := _OF_A_VERSION.fullmatch(name))}
+    """Return the entries of a link target that belong to this data directory, or None if all of them do.
+
+    Servers of different major versions may share a tablespace directory, as they do after pg_upgrade.
+    """
+    found = {name: match[1] for name in os.listdir(target) if (match := _VERSION_DIRECTORY.fullmatch(name))}
     mine = _version(data_dir)
     if set(found.values()) <= {mine} or (not mine and len(found) < 2):
         return None
@@ -88,10 +92,10 @@ def empty_directory(path: str) -> None:
 
 
 def remove_data_directory(data_dir: str) -> bool:
-    """Remove a data directory with its linked directories. A mount point or a link to a directory stays, empty.
+    """Remove a data directory with its linked directories. A mount point or a link to a directory stays, but empty.
 
-    Data that cannot be removed are moved aside, so that they never look like a usable database cluster. False if that
-    fails, too. Errors are logged.
+    Data that cannot be removed are renamed, so that they never look like a usable database cluster. Return False if
+    that fails, too. Errors are logged.
     """
     path = data_dir.rstrip("/")
     if not os.path.lexists(path):
@@ -115,12 +119,13 @@ def remove_data_directory(data_dir: str) -> bool:
         return move_aside(path)
     unmark(path)
     with contextlib.suppress(OSError):
-        os.rmdir(path)  # not that of a mount point, which can stay
+        os.rmdir(path)  # this fails for a mount point, which can stay
     return True
 
 
 def _remove_target(data_dir: str, target: str) -> None:
-    """The directory stays, empty: CREATE TABLESPACE needs it, and its parent may belong to root."""
+    """Empty a link target. The directory stays, because CREATE TABLESPACE needs it and its parent may belong to
+    root."""
     own = own_part(data_dir, target)
     if own is None:
         empty_directory(target)
@@ -150,8 +155,10 @@ def move_aside(data_dir: str) -> bool:
 
 
 def vacate(path: str) -> bool:
-    """Move away the content of a directory that a new copy will fill: a data directory that an operator has put aside
-    may link to it. Errors are logged."""
+    """Rename the content of a directory that a new clone will fill. Errors are logged.
+
+    It is not removed, because a data directory that an operator has moved aside may link to it.
+    """
     path = os.path.realpath(path)  # it may be a link to a larger disk, which stays
     try:
         if not os.path.isdir(path) or not os.listdir(path):
@@ -167,17 +174,18 @@ def vacate(path: str) -> bool:
 
 
 def rename_and_recreate(path: str, new: str) -> None:
-    """Rename a directory, and leave an empty one in its place: links to it stay valid. Raises OSError."""
+    """Rename a directory and create an empty one in its place, so that links to it stay valid. Raises OSError."""
     mode = os.stat(path).st_mode & 0o777
     os.rename(path, new)
     os.mkdir(path, mode)
 
 
 def rename_aside(path: str, suffix: str) -> str:
-    """Add a suffix to the data directory and its linked directories. Returns why that failed, or ''.
+    """Add a suffix to the data directory and its linked directories. Return why that failed, or ''.
 
-    The linked directories come first: after an interruption at any point links and targets fit, and no new copy finds
-    them. After a failure all renaming is undone. Otherwise each further try would add another suffix.
+    The linked directories are renamed first, so that after an interruption at any point the links still match their
+    targets, and no new clone finds those. After a failure all renames are undone, because each further attempt would
+    otherwise add another suffix.
     """
     try:
         undo_interrupted(path)
@@ -195,12 +203,13 @@ def rename_aside(path: str, suffix: str) -> str:
 
 
 def _rename_directory(path: str, suffix: str, undo: contextlib.ExitStack) -> None:
-    """A link to the data directory keeps its target, which is empty afterwards. The moved data get their own link."""
+    """Rename the data directory. If it is a link, it keeps its target, now empty, and the renamed data get their own
+    link."""
     target = os.path.realpath(path)
     if os.path.islink(path) and os.path.isdir(target):
         mode = os.stat(target).st_mode & 0o777
-        _point(f"{path}{suffix}", f"{target}{suffix}")
-        undo.callback(_unlinked, f"{path}{suffix}")
+        _create_link(f"{path}{suffix}", f"{target}{suffix}")
+        undo.callback(_unlink, f"{path}{suffix}")
         os.rename(target, f"{target}{suffix}")
         os.mkdir(target, mode)
     else:
@@ -208,8 +217,10 @@ def _rename_directory(path: str, suffix: str, undo: contextlib.ExitStack) -> Non
 
 
 def undo_interrupted(data_dir: str) -> None:
-    """Bring back linked directories if a daemon was killed after renaming them, but before changing the link.
-    PostgreSQL would start without the tablespace. Raises OSError."""
+    """Move linked directories back if a daemon was killed after renaming them but before changing the link.
+
+    PostgreSQL would otherwise start without the tablespace. Raises OSError.
+    """
     spaces = os.path.join(data_dir, "pg_tblspc")
     links = [os.path.join(data_dir, name) for name in ("pg_wal", "pg_xlog")]
     with contextlib.suppress(FileNotFoundError):
@@ -231,9 +242,9 @@ def undo_interrupted(data_dir: str) -> None:
 
 def _rename_target(data_dir: str, link: str, target: str, new: str, undo: contextlib.ExitStack) -> None:
     own = own_part(data_dir, target)
-    _point(f"{link}.new", new)
-    fsync_directory(os.path.dirname(link))  # the target may be on another disk, which may record the renaming first
-    undo.callback(_unlinked, f"{link}.new")
+    _create_link(f"{link}.new", new)
+    fsync_directory(os.path.dirname(link))  # the target's disk could otherwise record its rename first
+    undo.callback(_unlink, f"{link}.new")
     if own is None:
         mode = os.stat(target).st_mode & 0o777
         os.rename(target, new)
@@ -247,22 +258,22 @@ def _rename_target(data_dir: str, link: str, target: str, new: str, undo: contex
             undo.callback(os.rename, os.path.join(new, name), os.path.join(target, name))
     os.replace(f"{link}.new", link)
     undo.callback(os.replace, f"{link}.new", link)
-    undo.callback(_point, f"{link}.new", target)
+    undo.callback(_create_link, f"{link}.new", target)
 
 
-def _point(link: str, target: str) -> None:
-    """Make a link, in place of one that an interrupted attempt has left."""
-    _unlinked(link)
+def _create_link(link: str, target: str) -> None:
+    """Create a link, replacing one that an interrupted attempt has left."""
+    _unlink(link)
     os.symlink(target, link)
 
 
-def _unlinked(link: str) -> None:
+def _unlink(link: str) -> None:
     with contextlib.suppress(FileNotFoundError):
         os.unlink(link)
 
 
 def remove_renamed(path: str) -> None:
-    """Remove a directory that was moved aside. Raises OSError."""
+    """Remove a directory that was renamed with a suffix, and its link targets. Raises OSError."""
     suffix = os.path.splitext(path)[1]
     if os.path.islink(path) and os.path.isdir(path) and os.path.realpath(path).endswith(suffix):
         remove_renamed(os.path.realpath(path))
@@ -270,6 +281,6 @@ def remove_renamed(path: str) -> None:
         os.unlink(path)
     elif os.path.isdir(path):
         for target in linked_directories(path).values():
-            if target.endswith(suffix):  # moved aside with it, so no other server uses it
+            if target.endswith(suffix):  # renamed together with it, so no other server uses it
                 shutil.rmtree(target, ignore_errors=True)
         shutil.rmtree(path)

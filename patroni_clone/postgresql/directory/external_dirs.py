@@ -1,10 +1,10 @@
-"""Directories outside the data directory that a copy fills: those of tablespaces, and `waldir`.
+"""Tracks the directories outside the data directory that a base backup fills: tablespaces and `waldir`.
 
-pg_basebackup does not empty them when it fails, and refuses to fill a directory that is not empty: after one broken
-connection every further copy would fail. So the daemon notes, beside the data directory, which of them were empty
-before the copy began. Only these are emptied before the next try, also by a later daemon. A directory that was in use
-before, perhaps by the source itself on the same machine, is never touched, nor is a volume with older data that was
-mounted there meanwhile.
+pg_basebackup does not empty them when it fails, and refuses a non-empty directory, so one broken connection would make
+every further attempt fail. The daemon therefore records, beside the data directory, which of them were empty when the
+backup began. Only these are emptied before the next attempt, also by a later daemon. A directory that was already in
+use, perhaps by a source on the same machine, is never touched. Neither is a volume with older data that was mounted
+there in the meantime.
 """
 
 from __future__ import annotations
@@ -31,12 +31,13 @@ logger = logging.getLogger(__name__)
 
 _WAL = ("pg_wal", "pg_xlog")
 _PROGRAMS = frozenset(("postgres", "postmaster", "edb-postgres", "pg_basebackup"))
-_HALF = "half-a-copy."  # before the name of a directory
-ASIDE = ".failed"  # after the name of a directory for WAL
+_HALF = "half-a-copy."  # prefix for a directory of an incomplete tablespace
+ASIDE = ".failed"  # suffix for a renamed WAL directory
 
 
 class _Record(Struct, frozen=True):
-    """`since`: the wall clock when the copy began. `places`: the device of each, and its number if it was there."""
+    """`since` is the wall-clock time at which the backup began. `places` has each directory's device and, if it
+    existed, inode."""
 
     since: float
     places: dict[str, tuple[int, int | None]]
@@ -44,67 +45,77 @@ class _Record(Struct, frozen=True):
 
 
 class ExternalDirs:
-    """What a copy into this data directory fills elsewhere. Methods raise OSError where nothing else is said."""
+    """The external directories of a base backup into this data directory. Methods raise OSError unless stated
+    otherwise."""
 
     def __init__(self, data_dir: str, programs: Collection[str] = ()) -> None:
-        """`programs`: other names that the server and pg_basebackup have here."""
+        """`programs` has any other names that the server and pg_basebackup have on this machine."""
         self._data_dir, self._programs = data_dir, programs
         self._note = Note(data_dir, "tablespaces")
         self._own: _Record | None = None
-        """Of the copy that this object has begun; the note is for a later daemon."""
-        self._counted = 0.0  # the monotonic clock at its beginning: the other one may be corrected
+        """The record of the backup that this object has begun. The note on disk is for a later daemon."""
+        self._began = 0.0  # its start by the monotonic clock, because the wall clock may be stepped
 
     def begin(self, paths: Iterable[str]) -> None:
-        """A copy will fill those of these directories that are empty now."""
-        self._counted = time.monotonic()
+        """Record that a backup will fill those of these directories that are empty now."""
+        self._began = time.monotonic()
         empty = [path for path in paths if not os.path.isdir(path) or not os.listdir(path)]
         self._own = _Record(time.time(), {path: _identity(path) for path in empty}, _boot())
         self._write(self._own)
 
     def drop(self, path: str) -> None:
-        """Another program has filled this one meanwhile."""
+        """Forget a directory that another program has filled in the meantime."""
         record = self._read()
         record = replace(record, places={place: each for place, each in record.places.items() if place != path})
         self._own = record if self._own is not None else None
         self._write(record)
 
     def empty(self) -> None:
-        """Remove what the copy has filled. WAL that an earlier daemon has left is put aside where that is possible: if
-        another server has got the same `waldir` since, and is down, it is that server's."""
+        """Remove what the backup has written.
+
+        WAL from an earlier daemon's backup is renamed instead, if possible. It may belong to a stopped server that has
+        been given the same `waldir` since.
+        """
         record = self._read()
         for path, identity in record.places.items():
             if not os.path.isdir(path) or not os.listdir(path):
                 continue
-            if not _filled(path, record, identity, self._programs):
+            if not _filled_by_backup(path, record, identity, self._programs):
                 logger.warning("%s is not emptied: another program has written data there since the copy began", path)
             elif self._own is not None or any(map(_is_tablespace, os.listdir(path))) or not _put_aside(path):
                 logger.info("Emptying %s: an earlier copy did not complete there", path)
                 empty_directory(path)
 
     def end(self) -> None:
-        """The directories are no matter of this copy any more."""
+        """Release the directories and remove the note."""
         self._own = None
         self._note.remove()
 
     def settle(self) -> None:
-        """Other data are in the data directory than those of the copy. If they came later, the directories may be
-        theirs. If they were there before it, on a volume that was mounted late, half a copy lies in the tablespaces
-        that are not mounted: a server would take that for its own, without most rows. It is renamed."""
+        """Release the directories after other data than the backup's have appeared in the data directory.
+
+        If those data are newer than the backup, the directories may be theirs. If they are older, they are on a volume
+        that was mounted late, and tablespace directories that are not mounted yet contain part of the backup. That part
+        is renamed, because a server would take it for its own tablespace and miss most rows.
+        """
         record = self._read()
         try:
             made = os.stat(os.path.join(self._data_dir, "global", "pg_control")).st_ctime
         except (FileNotFoundError, NotADirectoryError):
-            return  # there are none
+            return  # there are no other data
         for path, identity in record.places.items() if made < record.since else ():
             half = [name for name in os.listdir(path) if _is_tablespace(name)] if os.path.isdir(path) else []
-            for name in half if half and _filled(path, record, identity, self._programs) else ():
+            for name in half if half and _filled_by_backup(path, record, identity, self._programs) else ():
                 logger.warning("%s has half a copy, which is renamed: is its file system not mounted?", path)
                 os.rename(os.path.join(path, name), os.path.join(path, f"{_HALF}{name}"))
         self.end()
 
     def spare(self, *, complete: bool) -> None:
-        """Half a copy is about to be removed, with all that it links to. Remove the links to what it has not filled.
-        `complete`: the source has told all its tablespaces. Errors are logged."""
+        """Before an incomplete backup is removed with all its link targets, unlink the directories that it has not
+        filled.
+
+        `complete` means that the source has reported all its tablespaces. Errors are logged.
+        """
         record = self._read()
         places = {os.path.realpath(path): identity for path, identity in record.places.items()}
         for link, target in linked_directories(self._data_dir).items():
@@ -113,7 +124,7 @@ class ExternalDirs:
                 if (
                     earlier
                     or (complete and target not in places)
-                    or not _filled(target, record, places.get(target), self._programs)
+                    or not _filled_by_backup(target, record, places.get(target), self._programs)
                 ):
                     os.unlink(link)
             except OSError as error:
@@ -129,11 +140,11 @@ class ExternalDirs:
 
     def _read(self) -> _Record:
         if self._own is not None:
-            began = time.time() - time.monotonic() + self._counted
+            began = time.time() - time.monotonic() + self._began
             return replace(self._own, since=min(self._own.since, began))
         try:
             noted = json.loads(self._note.read() or "{}")
-            numbers = dict(noted.get("numbers") or {})  # missing in the notes of former versions, like the boot
+            numbers = dict(noted.get("numbers") or {})  # like `boot`, missing in the notes of earlier releases
             places = {path: (device, numbers.get(path)) for path, device in dict(noted.get("devices", {})).items()}
             return _Record(float(noted.get("since", 0.0)), places, str(noted.get("boot") or _boot()))
         except (AttributeError, TypeError, ValueError):
@@ -141,7 +152,8 @@ class ExternalDirs:
 
 
 def missing_external_dirs(data_dir: str) -> str:
-    """Why no server may run on these data, see `unmounted`; '' if it may. A copy that was killed counts no more."""
+    """Return why no server may run on these data (see `unmounted`), or ''. First set aside what a killed backup has
+    left."""
     places = ExternalDirs(data_dir)
     try:
         places.settle()
@@ -151,8 +163,10 @@ def missing_external_dirs(data_dir: str) -> str:
 
 
 def user_of(path: str, programs: Collection[str] = (), limits: TimeLimits = DEFAULT_LIMITS) -> str:
-    """The data directory of a server here, or of a copy that is being made, that has its WAL or a tablespace there; ''
-    if there is none. One whose disk does not answer may be it."""
+    """Return the data directory of a local server or running backup that has its WAL or a tablespace at `path`, or ''.
+
+    A server whose disk does not answer counts as a possible user.
+    """
     place = os.path.realpath(path)
     for data_dir in _served(programs):
         links = _links(data_dir, limits.foreign_directory)
@@ -162,7 +176,7 @@ def user_of(path: str, programs: Collection[str] = (), limits: TimeLimits = DEFA
 
 
 def _served(programs: Collection[str]) -> Collection[str]:
-    """The data directories of all servers and copies that run here, by the names that the kernel gives them."""
+    """Return the resolved data directories of all servers and base backups that run on this machine."""
     found = set()
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error, OSError):
@@ -172,8 +186,10 @@ def _served(programs: Collection[str]) -> Collection[str]:
 
 
 def _links(data_dir: str, timeout: float) -> Collection[str] | None:
-    """Where its WAL and its tablespaces are; None if its disk does not answer. It may be on a file system that hangs,
-    which is no matter of ours: so a thread looks."""
+    """Return a data directory's WAL and tablespace directories, or None if its disk does not answer.
+
+    A separate thread reads them, because another server's file system may hang.
+    """
     found, looked = set[str](), Event()
 
     def look() -> None:
@@ -187,10 +203,15 @@ def _links(data_dir: str, timeout: float) -> Collection[str] | None:
     return found if looked.wait(timeout) else None
 
 
-def _filled(path: str, record: _Record, before: tuple[int, int | None] | None, programs: Collection[str]) -> bool:
-    """Whether all that is in a directory was written since the copy began, it is the one from before, and no server
-    uses it: the configuration of one member may have been copied for another one. After a reboot a volume may have
-    another device number."""
+def _filled_by_backup(
+    path: str, record: _Record, before: tuple[int, int | None] | None, programs: Collection[str]
+) -> bool:
+    """Return True if the backup has written everything in a directory, which is still the same one and unused by any
+    server.
+
+    One member's configuration may have been copied for another. The device number is ignored after a reboot, which may
+    change it.
+    """
     if before is not None:
         device, number = _identity(path)
         if (device != before[0] and record.boot == _boot()) or before[1] not in (None, number):
@@ -199,7 +220,8 @@ def _filled(path: str, record: _Record, before: tuple[int, int | None] | None, p
 
 
 def _written_since(path: str, since: float) -> bool:
-    """Whether each file in it was. Of data that somebody has moved here only the uppermost directory is new."""
+    """Return True if every file below `path` has changed since then. In a tree that was moved here, only the top is
+    new."""
     with os.scandir(path) as entries:
         return all(
             entry.stat(follow_symlinks=False).st_ctime >= since
@@ -209,25 +231,25 @@ def _written_since(path: str, since: float) -> bool:
 
 
 def _is_tablespace(name: str) -> bool:
-    """Whether a server has made this directory in the place of a tablespace."""
+    """Return True for the name of the version directory that a server creates in a tablespace."""
     return name.startswith("PG_")
 
 
 def _put_aside(path: str) -> bool:
-    """Rename it, after removing what was put aside before."""
+    """Rename the directory, after removing the one that was renamed before."""
     path = os.path.realpath(path)  # it may be a link to a larger disk, which stays
     aside = f"{path}{ASIDE}"
     try:
         remove_renamed(aside)
         rename_and_recreate(path, aside)
     except OSError:
-        return False  # as a mount point
+        return False  # a mount point, for example
     logger.warning("%s has been renamed to %s: a copy did not complete there", path, aside)
     return True
 
 
 def _identity(path: str) -> tuple[int, int | None]:
-    """Of a directory: the device that it is on, or would be, and its number if it is there."""
+    """Return the device on which a directory is or would be, and its inode if it exists."""
     place = os.path.abspath(path)
     while not os.path.isdir(place):
         place = os.path.dirname(place)

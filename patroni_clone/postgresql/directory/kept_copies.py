@@ -1,7 +1,6 @@
-"""Data directories that may be the only good copy of something: moved aside instead of removed, and pruned later.
+"""Keeps a replaced data directory that may hold the only copy of some data, and removes it when it expires.
 
-The copies are named `<data_dir>.kept-<time>`; their WAL directory and tablespaces, where they lie elsewhere, get the
-same suffix.
+It is renamed to `<data_dir>.kept-<time>`. An external WAL directory and tablespaces get the same suffix.
 """
 
 from __future__ import annotations
@@ -27,19 +26,19 @@ logger = logging.getLogger(__name__)
 _KEPT = re.compile(r"^\.kept-(\d{8}T\d{6}Z)(-\d+)?$")
 _DAY = 86400
 _DEFAULT = {"count": 1, "days": 14, "required": True}
-_ROOM = 1.05  # a copy brings WAL with it
+_SPACE_FACTOR = 1.05  # a base backup also contains WAL
 _WAL = ("pg_wal", "pg_xlog")
-_WAL_BYTES = 64 << 20  # that much at least
+_WAL_BYTES = 64 << 20  # the minimum space for a new clone's WAL
 
 
 def size_of(path: str) -> int:
-    """Bytes on disk of a directory and all it links to; what cannot be read counts as nothing."""
+    """Return the disk usage of a directory and its link targets in bytes. Unreadable files are not counted."""
     return sum(size for _, size in _by_file_system(path).values())
 
 
 def _by_file_system(path: str, *, wal: bool = True) -> dict[int, tuple[str, int]]:
-    """The same for each file system (its device): the directory beside which a copy will be made there, and bytes.
-    `wal` False: without that."""
+    """Return, for each device, the directory in which a new clone would go and the disk usage, optionally without
+    WAL."""
     found: dict[int, tuple[str, int]] = {}
     links = {link: root for link, root in linked_directories(path).items() if wal or os.path.basename(link) not in _WAL}
     for top in (path, *links):
@@ -57,20 +56,22 @@ def _by_file_system(path: str, *, wal: bool = True) -> dict[int, tuple[str, int]
 
 
 def kept_directories(data_dir: str) -> list[str]:
-    """The kept copies, the newest first."""
+    """Return the kept directories, the newest first."""
     path = data_dir.rstrip("/")
     parent, name = os.path.split(path)
     try:
         entries = os.listdir(parent or ".")
     except OSError:
         return []
-    found = [entry for entry in entries if entry.startswith(name) and _ours(entry[len(name) :])]
+    found = [entry for entry in entries if entry.startswith(name) and _is_kept_suffix(entry[len(name) :])]
     return [os.path.join(parent, entry) for entry in sorted(found, reverse=True)]
 
 
 def move_kept_copies(before: str, after: str) -> None:
-    """Another data directory takes the place of this one. Its kept copies go beside the new one, as nobody would remove
-    them here. Errors are logged."""
+    """Move the kept directories beside a new data directory, because they would never expire at the old path.
+
+    Errors are logged.
+    """
     for path in kept_directories(before) if before != after else ():
         try:
             os.rename(path, f"{after}{path[len(before.rstrip('/')) :]}")
@@ -78,8 +79,8 @@ def move_kept_copies(before: str, after: str) -> None:
             logger.warning("%s stays there, as it cannot be renamed: %s; remove it by hand", path, error)
 
 
-def _ours(ending: str) -> bool:
-    """Whether the stamp is a time in the past. Files that a user named alike are left alone."""
+def _is_kept_suffix(ending: str) -> bool:
+    """Return True if the suffix has a valid timestamp. Files that a user has named similarly are left alone."""
     if not _KEPT.match(ending):
         return False
     try:
@@ -98,7 +99,8 @@ class Keeper:
     def __init__(
         self, settings: PgSettings, *, keep_data: bool = False, cancelled: Callable[[], bool] = lambda: False
     ) -> None:
-        """`keep_data`: the replica method restores over the old files, so `clear` leaves them, or a copy, in place."""
+        """`keep_data` means that the replica method restores over the old files, so `clear` leaves them or a copy in
+        place."""
         self._data_dir, self._keep_data, self._cancelled = settings.data_dir, keep_data, cancelled
         section = settings.keep_data_directories
         given = {**_DEFAULT, **{key: value for key, value in section.items() if value is not None}}
@@ -106,15 +108,18 @@ class Keeper:
         self._required = is_true(given["required"])
 
     def clear(self, keep: str, needed: int) -> bool:
-        """Make room for a copy of `needed` bytes (0: as large as the present data). `keep`: why the directory may be
-        the only good copy, '' if it is not. False if there is no room; the log names the remedy."""
+        """Clear the data directory for a clone of `needed` bytes, or of the current size if that is 0.
+
+        `keep` is the reason why the directory may hold the only copy of some data, or ''. Return False, and log a
+        remedy, if it cannot be cleared.
+        """
         path = self._data_dir
         if not os.path.lexists(path) or not keep:
             return self._remove()
         if not self._count:
             logger.warning("%s is removed although %s: postgresql.keep_data_directories.count is 0", path, keep)
             return self._remove()
-        problem = self._no_room(needed) or self._move()
+        problem = self._space_problem(needed) or self._move()
         if not problem:
             logger.warning("It is kept because %s; postgresql.keep_data_directories says for how long", keep)
             return True
@@ -132,7 +137,7 @@ class Keeper:
         return False
 
     def _remove(self) -> bool:
-        """Without pg_control it never looks like a usable database cluster while it is going."""
+        """Remove the directory, beginning with pg_control, so that it never looks like a usable database cluster."""
         if self._keep_data:
             try:
                 reuse.give_up(self._data_dir)
@@ -144,14 +149,18 @@ class Keeper:
         unfinished.begin(self._data_dir, Unfinished.COPY, emptying=True)
         return remove_data_directory(self._data_dir)
 
-    def _no_room(self, needed: int) -> str:
-        """Tablespaces on other disks have their copy there. The new data are taken to be spread as the present ones.
-        WAL does not count: a former leader may have kept a lot, and a copy brings little. But it stays on its disk."""
+    def _space_problem(self, needed: int) -> str:
+        """Return why a new clone does not fit beside the kept directory, or ''.
+
+        Each disk is checked separately, assuming that the new data are distributed like the current ones. WAL is not
+        counted, because a former primary may have retained much and a clone has little. The kept WAL still occupies its
+        disk.
+        """
         present = _by_file_system(self._data_dir, wal=False)
         have = sum(size for _, size in present.values())
         for number, (device, (place, size)) in enumerate(present.items()):
             share = size / have if have else float(not number)
-            wanted = int((needed or have) * share * _ROOM)
+            wanted = int((needed or have) * share * _SPACE_FACTOR)
             try:
                 free = shutil.disk_usage(place).free
             except OSError as error:
@@ -161,10 +170,11 @@ class Keeper:
                 free += sum(_by_file_system(path).get(device, ("", 0))[1] for path in leaving)
             if free < wanted:
                 return f"a new copy needs {wanted >> 20} MB beside it, and {place} has {free >> 20} MB free"
-        return self._no_room_for_wal(present)
+        return self._wal_space_problem(present)
 
-    def _no_room_for_wal(self, checked: Container[int]) -> str:
-        """On a disk that kept WAL fills, each copy would fail. `checked`: devices that have room for the data."""
+    def _wal_space_problem(self, checked: Container[int]) -> str:
+        """Check a separate WAL disk, where kept WAL could make every clone fail. `checked` has the devices already
+        checked."""
         places = [root for link, root in linked_directories(self._data_dir).items() if os.path.basename(link) in _WAL]
         for place in places:
             try:
@@ -192,14 +202,15 @@ class Keeper:
         return ""
 
     def _latest(self) -> float:
-        """The present time, or a later one if the clock is behind: the copy moved aside last must be the newest."""
+        """Return the current time, or a later one if the clock is behind, so that the last kept directory sorts as
+        newest."""
         times = [time.time(), *(_kept_at(path) + 1 for path in kept_directories(self._data_dir)[:1])]
         with contextlib.suppress(OSError):
             times.append(os.stat(os.path.join(self._data_dir, "global", "pg_control")).st_mtime)
         return max(times)
 
     def prune(self) -> None:
-        """Remove copies beyond the configured number or age, but none while the data directory holds no database
+        """Remove the directories beyond the configured number or age, but only if the data directory holds a database
         cluster."""
         if read_head(self._data_dir).system_identifier:
             self._prune()

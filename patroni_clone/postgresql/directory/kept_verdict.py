@@ -1,4 +1,4 @@
-"""What was found out about a data directory, kept beside it; see `domain.ports.KeptVerdict`."""
+"""Stores the result of the divergence check beside the data directory; see `domain.ports.KeptVerdict`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ logger = logging.getLogger(__name__)
 
 
 class NotedVerdict:
-    """`place`: the data directory, which an upgrade changes."""
+    """Implements `KeptVerdict`. `place` returns the data directory, whose path an upgrade may change."""
 
     def __init__(self, place: Callable[[], str]) -> None:
         self._place = place
@@ -21,8 +21,9 @@ class NotedVerdict:
     def _note(self) -> Note:
         return Note(self._place(), "diverged")
 
-    def _data(self) -> str:
-        """Which data these are: a new copy has another file, though perhaps with the number of a removed one."""
+    def _data_identity(self) -> str:
+        """Identify the data by inode and mtime of PG_VERSION. A new clone's file may reuse the inode of a removed
+        one."""
         try:
             found = os.stat(os.path.join(self._place(), "PG_VERSION"))
         except OSError:
@@ -31,7 +32,7 @@ class NotedVerdict:
 
     def read(self) -> str:
         text, _, data = (self._note().read() or "").partition(" ")
-        self._last = text if data and data == self._data() else ""
+        self._last = text if data and data == self._data_identity() else ""
         return self._last
 
     def write(self, text: str) -> None:
@@ -40,7 +41,7 @@ class NotedVerdict:
         note, self._last = self._note(), text
         try:
             if text:
-                note.write(f"{text} {self._data()}")
+                note.write(f"{text} {self._data_identity()}")
             elif note.read() is not None:
                 note.remove()
         except OSError as error:

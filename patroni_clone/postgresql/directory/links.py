@@ -33,7 +33,7 @@ def _current(data_dir: str) -> dict[str, str]:
 
 
 def remember(data_dir: str) -> None:
-    """Note the links of a data directory that is about to be replaced. Errors are logged."""
+    """Record the links of a data directory that is about to be replaced. Errors are logged."""
     links = _current(data_dir)
     if not links:
         return forget(data_dir)
@@ -56,9 +56,9 @@ def remembered(data_dir: str) -> dict[str, str]:
 
 
 def restore(data_dir: str, *, reused: bool) -> list[str]:
-    """Move the WAL of a complete copy to its previous directory. Return a message for each link that is not as before.
+    """Move the WAL of a complete clone to its previous directory. Return a message for each link that has changed.
 
-    `reused`: the copy was restored over the previous files, so that directory still has the previous WAL.
+    `reused` means that the clone was restored over the previous files, so that directory still has the previous WAL.
     """
     previous, messages = remembered(data_dir), []
     wal = os.path.join(data_dir, WAL)
@@ -81,7 +81,7 @@ def restore(data_dir: str, *, reused: bool) -> list[str]:
 
 
 def _move_wal(wal: str, target: str, reused: bool) -> None:
-    """Raises OSError. The files stay in `wal` until they are safe in `target`."""
+    """Move the WAL and link to it. The files stay in `wal` until they are safely in `target`. Raises OSError."""
     if user := entries_of(target) and user_of(target):
         raise OSError(f"the server in {user} uses it")
     if reused:

@@ -1,6 +1,6 @@
-"""Tells the replication slots that date from a server's time as a primary from those created on the standby.
+"""Distinguishes the replication slots from a server's time as a primary from those created on the standby.
 
-The mark is an empty file in the slot's directory. PostgreSQL ignores the file and removes it together with the slot,
+The marker is an empty file in the slot's directory. PostgreSQL ignores the file and removes it together with the slot,
 and base backups do not contain it.
 """
 

@@ -1,7 +1,8 @@
 """Leaves the files of a replaced data directory to a replica method with `keep_data`, which restores only differences.
 
-Such files are an unfinished copy: no server starts on them. A mark inside the directory tells them from a database
-cluster that an operator has put there. It names the state of pg_control, so any other pg_control invalidates it.
+Such files count as an unfinished clone, and no server starts on them. A marker inside the directory distinguishes them
+from a database cluster that an operator has put there. The marker identifies the pg_control file, so any other
+pg_control invalidates it.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def unmark(data_dir: str) -> None:
 
 
 def give_up(data_dir: str) -> None:
-    """Turn the data directory of a stopped server into an unfinished copy. Raises OSError."""
+    """Turn the data directory of a stopped server into an unfinished clone. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(os.path.join(data_dir, "postmaster.pid"))  # pgBackRest refuses a directory that has one
     with contextlib.suppress(FileNotFoundError):

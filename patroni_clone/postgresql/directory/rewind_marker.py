@@ -1,7 +1,7 @@
-"""The mark of a data directory that pg_rewind is changing: until it has succeeded, the files are of two servers.
+"""Marks a data directory that pg_rewind is changing. Until it succeeds, the files are a mix of two servers.
 
-pg_control keeps saying `shut down` meanwhile, so nothing else tells a restarted daemon that the server must not start.
-It cannot be a file inside, where pg_rewind removes what the source does not have.
+pg_control keeps showing `shut down` meanwhile, so only the marker keeps a restarted daemon from starting the server.
+The marker cannot be inside the directory, because pg_rewind removes files that the source does not have.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ def _note(data_dir: str) -> Note:
 
 
 def mark_path(data_dir: str) -> str:
-    """Where the mark is, or would be."""
+    """Return where the marker is or would be."""
     return str(_note(data_dir))
 
 
@@ -23,7 +23,7 @@ def marked(data_dir: str) -> bool:
 
 
 def refusal(data_dir: str) -> str:
-    """Why the server must not be started."""
+    """Return the message that explains why the server must not be started."""
     return (
         f"{mark_path(data_dir)} says that a pg_rewind of {data_dir} did not complete: it is repeated when the "
         "same leader is there; otherwise reinitialize this member (patronictl reinit)"
@@ -31,15 +31,16 @@ def refusal(data_dir: str) -> str:
 
 
 def marked_source(data_dir: str) -> str:
-    """Which history the data directory was being rewound to; '' when that is not known."""
+    """Return the history to which the data directory was being rewound, or '' if that is unknown."""
     return _note(data_dir).read() or ""
 
 
 def mark(data_dir: str, source: str) -> None:
-    """Make the mark, durably. `source`: see `marked_source`. Raises OSError."""
+    """Write the marker durably, with the history that `marked_source` returns. Raises OSError."""
     _note(data_dir).write(source)
 
 
 def unmark(data_dir: str) -> None:
-    """Remove the marker: the files are consistent again, or removed. If that fails (logged), no server starts."""
+    """Remove the marker once the files are consistent or gone. A failure is logged, and keeps the server from
+    starting."""
     _note(data_dir).discard()

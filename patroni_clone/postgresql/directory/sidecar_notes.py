@@ -1,8 +1,8 @@
-"""Short notes about a data directory that outlive whatever happens inside it.
+"""Short notes about a data directory that survive any change inside it.
 
-Normally a file beside it, `<data_dir>.<what>`. Where no file can be made there, the data directory can neither be
-renamed nor replaced, so the note is an extended attribute of the directory itself: pg_basebackup and pg_rewind, which
-empty it and remove what their source does not have, leave that alone.
+A note is normally a file beside the directory, `<data_dir>.<what>`. Where no such file can be created, the data
+directory cannot be renamed or replaced either, so the note is stored as an extended attribute of the directory itself.
+pg_basebackup and pg_rewind, which remove files from the directory, do not touch that.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _NOT_HERE = (errno.EACCES, errno.EPERM, errno.EROFS)
 
 
 class Note:
-    """One note. The functions that change something raise OSError."""
+    """One note. The methods that change it raise OSError."""
 
     def __init__(self, data_dir: str, what: str) -> None:
         self._data_dir = data_dir.rstrip("/")
@@ -30,13 +30,13 @@ class Note:
         self.path = f"{self._data_dir}.{what}"
 
     def __str__(self) -> str:
-        """Where it stands, for the operator."""
+        """Return the note's location, for messages."""
         if os.path.lexists(self.path) or self._in_attribute() is None:
             return self.path
         return f"the attribute {self._attribute} of {self._data_dir}"
 
     def read(self) -> str | None:
-        """Its text; None when there is no note ('' when it cannot be read)."""
+        """Return the note's text. The result is None if there is no note, and '' if it cannot be read."""
         try:
             with open(self.path, encoding="utf-8", errors="replace") as stream:
                 return stream.read()
@@ -52,9 +52,10 @@ class Note:
             return None
 
     def write(self, text: str) -> None:
-        """Write the note durably or not at all: a partial note would count as begun work."""
+        """Write the note durably or not at all, because a partial note would count as work in progress."""
         try:
-            os.makedirs(os.path.dirname(self.path) or ".", exist_ok=True)  # a first copy makes them, too, but later
+            # The first clone would create them only later.
+            os.makedirs(os.path.dirname(self.path) or ".", exist_ok=True)
             write_atomically(self.path, text, mode=0o600)
         except OSError as error:
             if error.errno not in _NOT_HERE:
@@ -66,8 +67,8 @@ class Note:
             fsync_directory(self._data_dir)
 
     def remove(self) -> None:
-        """Remove the note durably: if it came back after a power cut, complete data would count as incomplete."""
-        if os.path.lexists(self.path):  # else a read-only file system refuses this, too
+        """Remove the note durably. If it reappeared after a power failure, complete data would count as incomplete."""
+        if os.path.lexists(self.path):  # a read-only file system refuses even to unlink a missing file
             os.unlink(self.path)
             fsync_directory(os.path.dirname(self.path) or ".")
         if self._in_attribute() is not None:
@@ -75,22 +76,25 @@ class Note:
             fsync_directory(self._data_dir)
 
     def discard(self) -> None:
-        """Remove it if possible; errors are logged."""
+        """Remove the note if possible. Errors are logged."""
         try:
             self.remove()
         except OSError as error:
             logger.error("%s could not be removed: %s; remove it by hand", self, error)
 
     def older_than(self, path: str) -> bool:
-        """Whether `path` existed before the note; true if that cannot be determined. Only for files: a note
-        that is an attribute belongs to the very directory it is found on."""
+        """Return True if `path` existed before the note, or if that cannot be determined.
+
+        This applies only to a note in a file. An attribute always belongs to the directory on which it is found.
+        """
         try:
             noted = os.stat(self.path).st_mtime
         except OSError:
             return self._in_attribute() is None
         try:
             changed, now = os.stat(path).st_ctime, time.time() + 1
-            # later than now: made by a clock that was right. If the note is, too, only the clock of now is wrong
+            # A time in the future comes from a clock that was correct. If the note is also in the future, only the
+            # current clock is wrong.
             return changed < noted - 1 or changed > now >= noted
         except (FileNotFoundError, NotADirectoryError):
             return False
@@ -99,12 +103,13 @@ class Note:
 
 
 def upgrading(data_dir: str) -> bool:
-    """Whether a daemon has noted that it upgrades these data. Anybody may use the name of that file."""
+    """Return True if a daemon has recorded that it is upgrading these data. An unrelated file of that name does not
+    count."""
     return '"new_dir"' in (Note(data_dir, "upgrade").read() or "")
 
 
 def noted_place(data_dir: str, what: str) -> str:
-    """The directory that a note names; '' if there is none, or if the file is not from a daemon."""
+    """Return the directory that a note names, or '' if there is no note or a daemon did not write the file."""
     text = Note(data_dir, what).read() or ""
     return text if os.path.isabs(text) and text.isprintable() else ""
 
@@ -113,10 +118,10 @@ _STAMP = "%Y%m%dT%H%M%SZ"
 
 
 def stamp(moment: float | None = None) -> str:
-    """A time (default: now) as it stands in names: 20261120T215204Z."""
+    """Format a time, by default now, for use in a file name: 20261120T215204Z."""
     return time.strftime(_STAMP, time.gmtime(moment))
 
 
 def stamped(text: str) -> float:
-    """The time of a stamp. Raises ValueError."""
+    """Parse the result of `stamp`. Raises ValueError."""
     return calendar.timegm(time.strptime(text, _STAMP))

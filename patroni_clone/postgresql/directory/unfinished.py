@@ -1,6 +1,7 @@
-"""Notes, beside the data directory, that a copy or a bootstrap of it has begun. An interrupted one begins again.
+"""Records beside the data directory that a clone or a bootstrap has begun, so that an interrupted one starts over.
 
-An incomplete copy is no server's only data, and no client has written to an incomplete cluster: nothing is lost.
+That loses nothing: an incomplete clone is never the only copy of any data, and no client has written to an incomplete
+cluster.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def _note(data_dir: str) -> Note:
 
 
 def place(data_dir: str) -> tuple[int, int] | None:
-    """The directory that has the note. Another one may be mounted over it, with a note of its own."""
+    """Identify the directory that contains the note. Another one, with its own note, may be mounted over it."""
     try:
         found = os.stat(os.path.dirname(data_dir.rstrip("/")) or ".")
         return found.st_dev, found.st_ino
@@ -33,14 +34,17 @@ def place(data_dir: str) -> tuple[int, int] | None:
 
 
 def noted(data_dir: str) -> bool:
-    """Whether there is a note."""
+    """Return True if a note exists."""
     return _note(data_dir).read() is not None
 
 
 def find_leftover(data_dir: str, *, running: bool = False) -> Unfinished | None:
-    """What an earlier daemon has left unfinished. A database cluster that was there before the note (on a volume that
-    was mounted late) is none of it. `running`: a server runs there. No daemon starts one on half a copy: if that was
-    after the note, somebody else has completed the data since, as Patroni, which does not know the note."""
+    """Return what an earlier daemon has left unfinished, or None.
+
+    A database cluster that is older than the note, on a volume that was mounted late, does not count. `running` means
+    that a server runs in the directory. The daemon never starts one on an incomplete clone, so if it started after the
+    note, another program has completed the data, such as Patroni, which does not know the note.
+    """
     note = _note(data_dir)
     text = note.read()
     if text is None:
@@ -64,27 +68,30 @@ def find_leftover(data_dir: str, *, running: bool = False) -> Unfinished | None:
         return kind
     if kind is Unfinished.COPY:
         return None
-    begin(data_dir, Unfinished.KEY)  # data that appear from now on count
+    begin(data_dir, Unfinished.KEY)  # data that appear from now on are valid
     return Unfinished.KEY
 
 
 def half_a_bootstrap(data_dir: str) -> bool:
-    """Whether an earlier daemon did not complete a new cluster here. What it has copied belongs to another one."""
+    """Return True if an earlier daemon did not complete a bootstrap here. Any restored files belong to another
+    cluster."""
     note = _note(data_dir)
     begun = (note.read() or "").strip() == Unfinished.BOOTSTRAP
     return begun and not note.older_than(os.path.join(data_dir, "global", "pg_control"))
 
 
 def clusters_below(data_dir: str) -> list[str]:
-    """Database clusters in subdirectories. `mv data.old data` puts one there once a copy has begun."""
+    """Return the database clusters in subdirectories. `mv data.old data` creates one once a clone has begun."""
     found = glob.glob(os.path.join("*", "global", "pg_control"), root_dir=data_dir)
     places = (os.path.join(data_dir, name.partition(os.sep)[0]) for name in sorted(found))
     return [place for place in places if not os.path.islink(place)]
 
 
 def copied_along(cluster: str) -> bool:
-    """Whether pg_basebackup has brought one of `clusters_below` from its source. It writes `backup_label` first, and
-    the files of a directory that was moved, or copied as an archive, keep their older times."""
+    """Return True if pg_basebackup has copied one of `clusters_below` from its source.
+
+    It writes `backup_label` first, whereas the files of a directory that was moved or unpacked keep their older times.
+    """
     try:
         label = os.stat(os.path.join(os.path.dirname(cluster), "backup_label"))
         return os.stat(os.path.join(cluster, "global", "pg_control")).st_mtime_ns >= label.st_mtime_ns
@@ -93,8 +100,11 @@ def copied_along(cluster: str) -> bool:
 
 
 def begin(data_dir: str, kind: Unfinished, *, emptying: bool = False) -> bool:
-    """Note it, before anything is made in the empty data directory, or removed from one that is given up (`emptying`).
-    Without a place for the note nothing is noted. Gives whether it is noted."""
+    """Write the note before anything is created in the empty data directory, or removed from an abandoned one
+    (`emptying`).
+
+    Return False if the note was not written, for example because there is no place for it.
+    """
     if not emptying and inspect(data_dir)[0] is not DataDir.EMPTY:
         return False
     note = _note(data_dir)
@@ -110,8 +120,11 @@ def begin(data_dir: str, kind: Unfinished, *, emptying: bool = False) -> bool:
 
 
 def mark_complete(data_dir: str) -> None:
-    """The data of a new cluster are complete: all that is left is the initialize key. The dynamic configuration that
-    came with them is that of another cluster: a standby cluster would begin as a second primary."""
+    """Record that a new cluster's data are complete, and only the initialize key remains to be written.
+
+    A cached dynamic configuration that came with the data is removed. It belongs to another cluster, and would make a
+    standby cluster start as a second primary.
+    """
     try:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(os.path.join(data_dir, CACHE))
@@ -123,7 +136,8 @@ def mark_complete(data_dir: str) -> None:
 
 
 def key_settled(data_dir: str) -> None:
-    """Half a bootstrap is like half a copy from now on; a note that was about the key only is removed."""
+    """Turn the note of an incomplete bootstrap into that of an incomplete clone, or remove a note about only the
+    key."""
     text = (_note(data_dir).read() or "").strip()
     if text == Unfinished.KEY:
         end(data_dir)
@@ -132,5 +146,5 @@ def key_settled(data_dir: str) -> None:
 
 
 def end(data_dir: str) -> None:
-    """Remove the note: the work is finished, or its leftovers are removed. Errors are logged."""
+    """Remove the note, because the work is finished or its leftovers are gone. Errors are logged."""
     _note(data_dir).discard()

@@ -1,4 +1,4 @@
-"""Proves whether the local server can serve, and ends one that cannot: the port `ports.Fitness`."""
+"""Implements `ports.Fitness`: probes the health of the local server, and freezes or kills an unhealthy one."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from .wal_end import wal_end
 
 logger = logging.getLogger(__name__)
 
-_TRIES = 5  # a frozen process may hold what the answer needs; another moment will do
-_BREATH_SECONDS = 0.05  # between them, for the clients
+_TRIES = 5  # a frozen process may hold a lock that the query needs, so try at another moment
+_RESUME_SECONDS = 0.05  # between two attempts, so that clients can proceed
 _ANSWER_SECONDS = 0.5
-_READ_SECONDS = 2.0  # clients stand still meanwhile
+_READ_SECONDS = 2.0  # clients are suspended meanwhile
 _KILL_SECONDS = 1.0
 _READY_SECONDS = 5.0
 _SENDER = re.compile("wal ?sender")
@@ -34,9 +34,10 @@ _POSITION = "SELECT pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_flush_l
 class Fitness:
     """Implements `ports.Fitness` for the server of `runtime`.
 
-    `execute` kills the server whose working directory it is given, without a look at any disk. `on_change` is called
-    from another thread when a proof has changed the picture. `ready` prepares `execute` for a directory ('': for none),
-    and tells whether it will work, after so many seconds at most.
+    * `execute` kills the server with the given working directory, without accessing any disk.
+    * `on_change` is called from another thread when a probe has changed the results.
+    * `ready` prepares `execute` for a directory ('' for none). Within the given seconds it returns whether that will
+      work.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class Fitness:
     def close(self) -> None:
         self._prober.close()
 
-    # -- proofs
+    # -- probes
 
     def look(self, watch: Watch | None) -> Vitals:
         vitals = self._prober.look(watch)
@@ -76,7 +77,8 @@ class Fitness:
             self._prober.resumed()
 
     def freeze(self) -> bool:
-        """Also has the position read, and lets all go on for a moment if somebody frozen is in the way of that."""
+        """Also read the flush LSN. If a frozen process blocks that query, resume all processes briefly and try
+        again."""
         postmaster, runtime = self._runtime.postmaster(), self._runtime
         if postmaster is None:
             return False
@@ -102,23 +104,23 @@ class Fitness:
             self._prober.frozen = True
             senders = [
                 pid for pid in positions.senders if _SENDER.search(processes.title(pid))
-            ]  # may be a client's now
+            ]  # a client may have reused the pid
             spared = {runtime.heartbeat.backend_pid, *senders}
             frozen = processes.freeze(postmaster.pid, spared)
             if frozen is None:
                 break
             self._frozen = frozen
-            if self._ask() or runtime.disk_silent() or (attempt == _TRIES and self._read_end()):
+            if self._query_flush_lsn() or runtime.disk_silent() or (attempt == _TRIES and self._read_wal_end()):
                 return True
             self.thaw()
-            time.sleep(_BREATH_SECONDS)
-            self._ask(connect=True)
+            time.sleep(_RESUME_SECONDS)
+            self._query_flush_lsn(connect=True)
         logger.warning("PostgreSQL could not be frozen in a state in which it still reports the end of its WAL")
         self._prober.frozen = False
         return False
 
-    def _ask(self, *, connect: bool = False) -> bool:
-        """Have the end of the flushed WAL by the heartbeat's session, or by a new one."""
+    def _query_flush_lsn(self, *, connect: bool = False) -> bool:
+        """Query the flush LSN in the heartbeat session, which `connect` allows to be opened. Return True on success."""
         try:
             rows = self._runtime.heartbeat.query(_POSITION, timeout=_ANSWER_SECONDS, connect=connect)
         except QueryError as error:
@@ -127,8 +129,8 @@ class Fitness:
         self._flushed = max(self._flushed, int(rows[0][0]))
         return True
 
-    def _read_end(self) -> bool:
-        """Have the end of the WAL by its files: sessions also hang when nobody reads what they log."""
+    def _read_wal_end(self) -> bool:
+        """Read the end of the WAL from its files. Sessions also hang if no process reads their log output."""
         self._runtime.ask_disk()
         known = self._flushed and not self._runtime.disk_silent()
         end = wal_end(self._runtime.settings, self._flushed, _READ_SECONDS) if known else None
@@ -136,7 +138,7 @@ class Fitness:
         return end is not None
 
     def flushed(self) -> int:
-        self._ask()
+        self._query_flush_lsn()
         return self._flushed
 
     def thaw(self) -> None:
@@ -147,13 +149,13 @@ class Fitness:
     def kill(self) -> Sequence[str]:
         place, runtime = self._prober.place, self._runtime
         postmaster = runtime.held_postmaster
-        alive = postmaster is not None and postmaster.alive  # else its number may be another process's
+        alive = postmaster is not None and postmaster.alive  # otherwise its pid may have been reused
         known = (
             {postmaster.pid, *(p.pid for p in processes.children(postmaster.pid))} if postmaster and alive else set()
         )
         programs = {"postgres", "postmaster", os.path.basename(runtime.settings.program("postgres"))}
         if not place and (known or processes.family(runtime.place, programs)):
-            place = runtime.place  # the server has not come up since this daemon began
+            place = runtime.place  # the server has not become ready since this daemon started
         if place:
             runtime.killed = True
             self._execute(place)

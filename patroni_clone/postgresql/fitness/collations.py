@@ -1,8 +1,8 @@
-"""Whether this machine sorts text like the one that has built the indexes.
+"""Checks that this machine sorts text like the one that built the indexes.
 
-Replicas get indexes as they are. If a member has another version of the C library or of ICU, the order of its indexes
-on text is wrong as soon as it uses them: rows are not found, and unique keys come twice. PostgreSQL says so to each
-client that connects, and in no place where somebody would look before a failover.
+Standbys receive indexes unchanged. If a member has another version of the C library or of ICU, its indexes on text are
+in the wrong order for it: rows are not found, and unique keys are duplicated. PostgreSQL warns each client that
+connects, but nowhere that an operator would look before a failover.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ QUERY = """
 SELECT datname, datcollversion, pg_catalog.pg_database_collation_actual_version(oid) FROM pg_catalog.pg_database
  WHERE datallowconn AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid) ORDER BY 1
 """
-"""From version 15."""
+"""For PostgreSQL 15 and later."""
 LOCALES = """
 SELECT datname, datcollate, datctype FROM pg_catalog.pg_database WHERE datallowconn AND datcollate <> '' ORDER BY 1
 """
@@ -69,7 +69,7 @@ class CollationCheck:
 
 
 def complaint(rows: Sequence[Sequence[Any]], *, standby: bool) -> str:
-    """What the rows of `QUERY` mean; '' if there are none."""
+    """Return the warning for the rows of `QUERY`, or '' if there are none."""
     if not rows:
         return ""
     names = ", ".join(str(row[0]) for row in rows[:_SHOWN]) + (", ..." if len(rows) > _SHOWN else "")
@@ -85,8 +85,10 @@ def complaint(rows: Sequence[Sequence[Any]], *, standby: bool) -> str:
 
 
 def unknown(rows: Sequence[Sequence[Any]], known: Callable[[str], bool]) -> str:
-    """What the rows of `LOCALES` mean if this machine lacks one; '' if it has all. `known` asks the server, once for
-    each of them."""
+    """Return a warning if this machine lacks a locale in the rows of `LOCALES`, or else ''.
+
+    `known` queries the server, and is called once for each locale.
+    """
     missing = {name for name in {str(name) for row in rows for name in row[1:]} if not known(name)}
     without = [str(row[0]) for row in rows if missing.intersection(map(str, row[1:]))]
     if not without:

@@ -1,4 +1,4 @@
-"""The proof that WAL reaches the disk. Mostly the positions that the monitoring statement brings are enough."""
+"""Probes whether WAL reaches the disk. The positions from the monitoring statement are usually enough."""
 
 from __future__ import annotations
 
@@ -10,29 +10,33 @@ from ...system.threads import start_thread
 from ..server.connection import Connection, QueryError, Unreachable
 
 _MESSAGE = "SELECT pg_catalog.pg_logical_emit_message(true, 'patroni', '')"
-_LOCAL = "SET synchronous_commit TO local"  # it is not to wait for standbys
+_LOCAL = "SET synchronous_commit TO local"  # the probe must not wait for standbys
 _TROUBLES = {"53100": Trouble.NO_ROOM, "58030": Trouble.BROKEN}
-_APART_SECONDS = 1.0  # between two looks that are compared
-_PAGE, _HEADER = 1024, 40  # bytes: WAL pages have a multiple of the one, and their headers the other at most
+_APART_SECONDS = 1.0  # the minimum time between two observations that are compared
+_PAGE, _HEADER = 1024, 40  # the WAL page size is a multiple of the first; a page header is at most the second
 
 
 class WalProgress:
-    """Compares the positions of each look with those of the one before."""
+    """Compares the WAL positions of each observation with those of the previous one."""
 
     def __init__(self) -> None:
         self._flushed, self._at = -1, 0.0
         self._waiting = False
         self._looked = 0.0
         self.moved_after = float("-inf")
-        """WAL was last flushed after this look."""
+        """The time of the last observation after which WAL was flushed."""
 
     def seen(self, inserted: int, flushed: int, now: float) -> bool | None:
-        """True: WAL reaches the disk, or nothing has to. False: some has been waiting since the look before, which a
-        failed statement on a server at rest also leaves. None: it is too early to know."""
+        """Return True if WAL reaches the disk or none is waiting, and None if it is too early to know.
+
+        False means that some WAL has been waiting since the previous observation. A failed statement on an idle server
+        also causes that.
+        """
         before, self._looked = self._looked, now
         if flushed > self._flushed >= 0:
             self.moved_after = before
-        # after a segment switch the next record will stand behind the header of its page, which is written with it
+        # After a segment switch the insert position is past the next page's header, which is written only with the next
+        # record.
         header = 0 if flushed % _PAGE else _HEADER
         if flushed > self._flushed >= 0 or inserted <= flushed + header:
             self._flushed, self._waiting = flushed, False
@@ -49,9 +53,12 @@ def commit(
     skipped: Callable[[], None],
     sent: Callable[[], None] = lambda: None,
 ) -> Connection:
-    """Commit a message of 112 bytes on a session and a thread of its own, however long that takes. `ended` is told the
-    trouble, None if there was none; an error that has nothing to do with disks is an answer, too. `skipped`: there was
-    no session for it; `sent`: there is one now. Gives that session, for a look at its socket."""
+    """Commit a 112-byte message in a new session and thread, without a timeout. Return the session, so that its socket
+    can be checked.
+
+    * `sent` is called when the session is open, and `skipped` if it cannot be opened.
+    * `ended` receives the fault, or None. An error that is unrelated to disks counts as an answer.
+    """
     session = Connection(lambda: kwargs, "Patroni commit proof")
 
     def run() -> None:

@@ -1,7 +1,8 @@
-"""The proof that the postmaster takes connections: it ends one on which nobody says a word.
+"""Probes whether the postmaster accepts connections, by waiting for it to close a connection on which nothing is sent.
 
-PostgreSQL writes nothing to its log about that, since monitoring does it, too. A question for TLS that is not followed
-by a handshake would leave a line each time."""
+PostgreSQL does not log such connections, because monitoring tools make them, too. A TLS request without a handshake
+would be logged every time.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +19,8 @@ _DEFAULT_SOCKETS = ("/var/run/postgresql", "/tmp")  # libpq's default differs be
 
 
 class ConnectProver:
-    """One try at a time, without ever waiting. A postmaster with a full backlog makes `connect` itself fail or wait."""
+    """Runs one probe at a time without blocking. If the postmaster's backlog is full, `connect` itself fails or
+    waits."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
@@ -30,7 +32,7 @@ class ConnectProver:
 
     @property
     def waits(self) -> bool:
-        """Whether the running try waits for the postmaster to accept it: see `waits`."""
+        """True if the running probe is waiting for the postmaster to accept it; see the function `waits`."""
         return self._socket is None or waits(self._socket.fileno())
 
     @property
@@ -38,8 +40,11 @@ class ConnectProver:
         return select.POLLIN if self._asked else select.POLLOUT
 
     def begin(self, address: Mapping[str, Any]) -> bool | None:
-        """Connect to the address of a libpq connection. False: that says nothing, as nobody listens there, or the
-        address is not known. None: the backlog is full, so ask again in a moment."""
+        """Start connecting to the address in the libpq parameters, and return True if that is under way.
+
+        False proves nothing: no process listens there, or the address is unknown. None means that the backlog is full,
+        so the caller should try again shortly.
+        """
         family, where = _address(address)
         if where is None:
             return False
@@ -55,7 +60,8 @@ class ConnectProver:
         return None if code == errno.EAGAIN else False
 
     def proceed(self) -> bool | None:
-        """The descriptor is ready. True: the postmaster has answered; False: the connection is broken; None: wait."""
+        """Handle a ready descriptor. Return True if the postmaster has answered, False if the connection broke, or None
+        to wait."""
         assert self._socket is not None
         try:
             if not self._asked:
@@ -79,9 +85,11 @@ class ConnectProver:
 
 
 def waits(descriptor: int) -> bool:
-    """Whether a TCP connection to this machine waits in the queue of the listening socket, or in front of a full one.
-    There the kernel itself tries again only after 1, 3, 7, 15, 31 and 63 seconds. No statement of a unix socket: one
-    with a full queue refuses at once."""
+    """Return True if a local TCP connection is waiting in the listen queue, or for space in a full one.
+
+    In the latter case the kernel retries only after 1, 3, 7, 15, 31 and 63 seconds. The result is False for a Unix
+    socket, which refuses immediately if its queue is full.
+    """
     try:
         with socket.socket(fileno=os.dup(descriptor)) as connection:
             if connection.family not in _TABLES:
@@ -96,12 +104,12 @@ def waits(descriptor: int) -> bool:
             if ends[1] in line and ends[0] in line:
                 fields = line.split()
                 if fields[1].endswith(ends[0]) and fields[2].endswith(ends[1]):
-                    return fields[9] == "0"  # no process has this end of it yet
+                    return fields[9] == "0"  # no process has accepted it yet
     return False
 
 
 def _address(address: Mapping[str, Any]) -> tuple[int, Any]:
-    """Family and address; the address is None if it is not known without asking a name server."""
+    """Return the address family and the address, which is None if finding it would need DNS."""
     host, port = str(address.get("hostaddr") or address.get("host") or ""), int(address.get("port") or 5432)
     if not host:
         found = (f"{place}/.s.PGSQL.{port}" for place in _DEFAULT_SOCKETS)

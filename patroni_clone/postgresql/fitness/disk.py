@@ -1,4 +1,4 @@
-"""The proof that a directory takes data, by a child process that may hang in the daemon's place."""
+"""Probes whether a directory accepts writes, in a child process that may hang instead of the daemon."""
 
 from __future__ import annotations
 
@@ -19,8 +19,13 @@ logger = logging.getLogger(__name__)
 
 
 class DiskAnswer(Struct, frozen=True):
-    """`error`: its number, 0 if there was none. `reserved`: size of the reserve. `segment`: size of a WAL file in
-    bytes, 0 if it is not known. `apart`: pg_wal is on another file system. `spaces`: there are tablespaces."""
+    """The result of a disk probe. Sizes are in bytes.
+
+    * `error` is the errno, or 0.
+    * `reserved` is the size of the ballast file.
+    * `segment` is the size of a WAL segment, or 0 if it is unknown.
+    * `apart` means that pg_wal is on another file system, and `spaces` that there are tablespaces.
+    """
 
     error: int = 0
     free: int = 0
@@ -32,7 +37,7 @@ class DiskAnswer(Struct, frozen=True):
 
 
 class DiskProver:
-    """One directory. At most one try is running: while it hangs, that is the answer."""
+    """Probes one directory. At most one probe runs at a time; a probe that hangs is itself the result."""
 
     def __init__(self, directory: str, watch_space: bool = False) -> None:
         self.directory = directory
@@ -42,40 +47,41 @@ class DiskProver:
         self._child: subprocess.Popen[bytes] | None = None
         self._log_once = LogOnce(logger, debug_repeats=False)
         self.looking_since: float | None = None
-        """When a look was asked for that has no answer yet."""
+        """When the unanswered read check was requested, if there is one."""
         self._looked, self._look_done = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self.tablespaces: dict[str, Room] = {}
-        """Those on other file systems, by their places."""
+        """The disk space of the tablespaces on other file systems, by directory."""
         self.reserved: bool | None = None
-        """Whether the reserve exists. False: there is no room. None: it has not been made yet, or is not wanted."""
+        """True if the ballast file exists, False if there is no space for it, and None if it is pending or not
+        wanted."""
         self._reserve_size = 0
         self.device = 0
-        """Number of the file system's one; 0: not known."""
+        """The file system's device number, or 0 if it is unknown."""
 
     @property
     def descriptor(self) -> int | None:
-        """Readable when there is an answer; None while there is no child."""
+        """Becomes readable when there is an answer. None while there is no child process."""
         return self._child.stdout.fileno() if self._child and self._child.stdout else None
 
     def begin(self) -> bool:
-        """Ask for a try. False: there is no process for that, which says nothing of the disk."""
+        """Request a probe. Return False if no process can be started, which says nothing about the disk."""
         self.became_full = False
-        return self._order(b"try\n")
+        return self._request(b"try\n")
 
     def __del__(self) -> None:
         for descriptor in (self._looked, self._look_done):
             os.close(descriptor)
 
     def look(self, now: float) -> None:
-        """Ask whether the directory can be read, unless there is no process for that."""
+        """Request a check that the directory can be read, if the child process is running."""
         if self._child is not None and self.looking_since is None:
             with contextlib.suppress(BlockingIOError):
                 os.read(self._looked, 4096)  # an answer that came too late
-            if self._order(b"look\n"):
+            if self._request(b"look\n"):
                 self.looking_since = now
 
     def await_look(self, seconds: float) -> bool:
-        """Whether the answer has come, or none is awaited. For the thread that has asked: no other one is woken."""
+        """Wait for the read check without waking another thread. Return True if no answer is outstanding."""
         poller = select.poll()
         poller.register(self._looked, select.POLLIN)
         if self.looking_since is not None and poller.poll(seconds * 1000):
@@ -83,16 +89,16 @@ class DiskProver:
         return self.looking_since is None
 
     def ask_tablespaces(self, now: float) -> None:
-        """Ask for their room. While one of them hangs there is no answer, and the last one counts."""
-        if self.looking_since is None and self._order(b"tablespaces\n"):
+        """Request the disk space of the tablespaces. While one of them hangs, the previous answer stays in effect."""
+        if self.looking_since is None and self._request(b"tablespaces\n"):
             self.looking_since = now
 
     def reserve(self, size: int) -> bool:
-        """Ask for a reserve of so many bytes, or for none (0). The answer comes like that of a try."""
+        """Request a ballast file of `size` bytes, or its removal for 0. The result arrives through `answer`."""
         self.reserved, self._reserve_size = None, size
-        return self._order(b"reserve %d\n" % size)
+        return self._request(b"reserve %d\n" % size)
 
-    def _order(self, text: bytes) -> bool:
+    def _request(self, text: bytes) -> bool:
         try:
             if self._child is None:
                 self._child = self._start()
@@ -105,7 +111,8 @@ class DiskProver:
         return True
 
     def _start(self) -> subprocess.Popen[bytes]:
-        """It inherits nothing else, so that no port and no lock is held by a process that cannot end."""
+        """Start the child. It inherits no other descriptor, so that a process that cannot exit holds no port or
+        lock."""
         return subprocess.Popen(
             helper.command(disk_program.__file__, self.directory, str(self._look_done), str(self._scarce)),
             stdin=subprocess.PIPE,
@@ -119,16 +126,17 @@ class DiskProver:
         )
 
     def answer(self) -> DiskAnswer | None:
-        """What the readable descriptor brings. None: the child has ended, or has answered another order."""
+        """Read the available answers. Return None if the child has exited, or has answered something other than a
+        probe."""
         if self.descriptor is None:
-            return None  # the child could not take the next order, and was left
+            return None  # the child did not accept the next request, and was abandoned
         try:
             lines = os.read(self.descriptor, 4096).splitlines()
         except OSError:
             lines = []
         if not lines:
             self.close()
-        found, self.looking_since = None, None  # whatever it answers, its disk does not hang
+        found, self.looking_since = None, None  # any answer shows that the disk does not hang
         for kind, *words in (line.split() for line in lines):
             if kind == b"f":
                 self.became_full = True
@@ -153,7 +161,7 @@ class DiskProver:
         return found
 
     def close(self) -> None:
-        """Leave the child: it ends when it finds nobody there, as soon as its disk lets it."""
+        """Abandon the child. It exits when it finds its input closed, as soon as its disk allows."""
         child, self._child, self.looking_since = self._child, None, None
         if child is not None:
             for pipe in (child.stdin, child.stdout):

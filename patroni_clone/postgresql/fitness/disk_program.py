@@ -1,24 +1,23 @@
-"""Run as a program: tries, whenever it is asked to, whether a directory takes data.
-`python -I -S disk_program.py DIR FD [SCARCE]`.
+"""A program that tests, on request, whether a directory accepts writes: `python -I -S disk_program.py DIR FD [SCARCE]`.
 
-A process of its own, because a disk that hangs also holds whoever has asked it, even after SIGKILL. It lives as long as
-its standard input, so a try costs neither a start nor a fork. It needs the standard library only.
+It is a separate process because a hanging disk blocks any process that accesses it, even after SIGKILL. It runs until
+its standard input is closed, so a probe costs neither a start nor a fork. It needs only the standard library.
 
-A line on standard input is an order, a line on standard output its answer, the order's first letter and numbers:
+Each line on standard input is a request. The answer is a line on standard output with a letter and these values:
 
-    try              errno (0: a file was written and synchronized), free bytes, all bytes, size of the reserve (0:
-                     there is none), size of a WAL segment (0: not known), whether pg_wal is on another file system,
-                     whether there are tablespaces. A line `d` with the number of the file system's device (0: not
-                     known) comes before the first try, which may take long
-    reserve BYTES    errno (0: the reserve has at least this size; with 0 bytes: there is none)
-    tablespaces      for each one on another file system: its place in hexadecimal digits, free bytes, all bytes
-    look             the letter alone, on the descriptor FD, as soon as a file there could be read. The daemon asks
-                     before it looks at the directory itself
+    try              `t`, errno (0 if a file was written and synced), free bytes, total bytes, size of the ballast file
+                     (0 if there is none), size of a WAL segment (0 if unknown), whether pg_wal is on another file
+                     system, whether there are tablespaces. The first probe may take long, so it is preceded by a line
+                     `d` with the file system's device number (0 if unknown).
+    reserve BYTES    `r`, errno (0 if the ballast file has at least this size or, for 0 bytes, does not exist)
+    tablespaces      `s`, and for each tablespace on another file system: its path in hexadecimal, free and total bytes
+    look             `l` alone, on the descriptor FD, as soon as a file has been read. The daemon requests this before
+                     it accesses the directory itself.
 
-With SCARCE, a number of bytes, it also reads the free space once a second, and prints a line `f` unasked when that has
+With SCARCE, a number of bytes, the program also checks the free space once a second, and prints a line `f` when it has
 fallen below SCARCE. A daemon of an earlier release does not pass this argument, and would not understand the line.
 
-PostgreSQL's tools skip files that begin with `pgsql_tmp`: base backups, pg_rewind and pg_checksums.
+PostgreSQL's tools skip files whose names begin with `pgsql_tmp`: pg_basebackup, pg_rewind and pg_checksums.
 """
 
 import errno
@@ -29,7 +28,7 @@ import time
 from collections.abc import Iterator
 
 TRIED, RESERVE = "pgsql_tmp.able", "pgsql_tmp.reserve"
-MARKS = ("global/pg_control", "archive_status")  # of a data directory and of a WAL directory that are in use
+MARKS = ("global/pg_control", "archive_status")  # these exist in a data directory or WAL directory that is in use
 SIZE, PIECE = 8192, 1 << 20
 WATCH_SECONDS = 1.0
 
@@ -42,8 +41,10 @@ def remove(path: str) -> None:
 
 
 def write(path: str, size: int) -> None:
-    """A new file, synchronized. Its content cannot be compressed: else it would take no room. File systems compress in
-    pieces that are smaller than the one that is repeated here."""
+    """Write and fsync a new file. Its content is incompressible, so that it really occupies disk space.
+
+    File systems compress in smaller blocks than the piece that is repeated here.
+    """
     piece = os.urandom(min(size, PIECE))
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
     try:
@@ -55,8 +56,8 @@ def write(path: str, size: int) -> None:
 
 
 def unused(directory: str) -> int:
-    """0 if a server uses the directory. Else ENOENT, or the error with which the file system refuses to tell, as XFS
-    does once it has shut itself down."""
+    """Return 0 if a server uses the directory. Otherwise return ENOENT, or the file system's error, as after an XFS
+    shutdown."""
     found = errno.ENOENT
     for mark in MARKS:
         try:
@@ -70,7 +71,7 @@ def unused(directory: str) -> int:
 
 
 def attempt(directory: str) -> int:
-    """The error that a small file meets; 0 if there is none. A directory that is being made must be left alone."""
+    """Write a small file, and return the errno or 0. A directory that is still being created is left alone."""
     path = os.path.join(directory, TRIED)
     refused = unused(directory)
     if refused:
@@ -94,7 +95,7 @@ def reserved(directory: str) -> int:
 
 
 def reserve(directory: str, size: int) -> int:
-    """Have the reserve, all of it, or none. A smaller one is replaced."""
+    """Create the ballast file with its full size or not at all, replacing a smaller one. Return the errno or 0."""
     path = os.path.join(directory, RESERVE)
     try:
         if not size:
@@ -113,7 +114,8 @@ def reserve(directory: str, size: int) -> int:
 
 
 def look(directory: str) -> None:
-    """Read a file that every data directory has. On a network file system opening it takes an answer of the server."""
+    """Read a file that every data directory has. On a network file system, opening it needs an answer from the
+    server."""
     for mark in MARKS:
         try:
             with open(os.path.join(directory, mark), "rb", buffering=0) as stream:
@@ -124,7 +126,7 @@ def look(directory: str) -> None:
 
 
 def room(directory: str) -> tuple[int, int]:
-    """Free and all bytes of the file system for this account."""
+    """Return the bytes that are free for this OS user, and the file system's total size."""
     try:
         found = os.statvfs(directory)
     except OSError:
@@ -133,14 +135,16 @@ def room(directory: str) -> tuple[int, int]:
 
 
 def believed(before: "tuple[int, int]", after: "tuple[int, int]", error: int) -> "tuple[int, int]":
-    """The room before and after a try. One that has succeeded without a free byte proves that the file system does not
-    tell the truth: with a quota for projects it counts up to the soft limit, and takes data up to the hard one. Then
-    nothing is known of its room."""
+    """Return the disk space to report, given the values before and after a probe.
+
+    A probe that succeeds with no free byte shows that the figures are wrong, so they are reported as unknown. With
+    project quotas, a file system counts up to the soft limit but accepts data up to the hard one.
+    """
     return (0, 0) if not (error or before[0] or after[0]) else after
 
 
 def tablespaces(directory: str) -> "list[object]":
-    """Place, free and all bytes of each tablespace that is on another file system."""
+    """Return the directory, free bytes and total bytes of each tablespace that is on another file system."""
     found = []
     try:
         ours = os.stat(directory).st_dev
@@ -161,7 +165,7 @@ def has_tablespaces(directory: str) -> int:
 
 
 def wal(directory: str) -> tuple[int, int]:
-    """Size of a WAL segment, and whether the WAL directory is on another file system."""
+    """Return the size of a WAL segment, and whether the WAL directory is on another file system."""
     for name in ("pg_wal", "pg_xlog"):
         path = os.path.join(directory, name)
         try:

@@ -1,7 +1,7 @@
-"""Whether clients of logical decoding can go on after an update of PostgreSQL.
+"""Checks that logical decoding clients still work after an update of PostgreSQL.
 
-Since the minor releases of August 2026 a server loads only the plugins that `output_plugin_libraries` permits. The
-client of a slot with another one is refused, and its slot retains WAL until the disk is full.
+Since the minor releases of August 2026, a server loads only the plugins that `output_plugin_libraries` permits. The
+client of a slot with any other plugin is refused, and its slot retains WAL until the disk is full.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ SELECT slot_name, plugin FROM pg_catalog.pg_replication_slots WHERE plugin <> AL
     pg_catalog.regexp_split_to_array(pg_catalog.current_setting('output_plugin_libraries', true), '[\\s",]+')
 ) ORDER BY 1
 """
-"""From version 10; no rows where the parameter is unknown."""
+"""For PostgreSQL 10 and later. It returns no rows if the server does not know the parameter."""
 
 
 def complaint(rows: Sequence[Sequence[Any]]) -> str:
-    """What the rows of `QUERY` mean; '' if there are none."""
+    """Return the warning for the rows of `QUERY`, or '' if there are none."""
     if not rows:
         return ""
     names, plugins = (", ".join(sorted(map(str, set(column)))) for column in zip(*rows, strict=True))

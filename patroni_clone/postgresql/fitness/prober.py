@@ -1,15 +1,17 @@
-"""When each proof is tried, and what is known of all of them.
+"""Schedules the health probes and collects their results.
 
-At rest a leader's disk is tried every 30 seconds, or twice within the patience that the cluster has; that of others,
-and the postmaster, every 60. A postmaster that was seen to collect a child, as autovacuum brings one every minute, has
-proved itself by that: a connection would cost it another process. The monitoring statement brings what proves commits.
-As soon as one proof fails, or has no answer for 5 seconds, disks and postmaster are tried every 5 seconds, until all
-have succeeded for half a minute. A disk is also probed within a second after it has become full.
+Normally the primary's disk is probed every 30 seconds, or twice within `unable_primary.after` if that is shorter. A
+standby's disk and the postmaster are probed every 60 seconds. A postmaster that was seen to reap a child, such as the
+autovacuum worker of each minute, needs no probe, which would cost it another process. Commits are judged by the
+monitoring statement.
 
-Load can delay an answer for longer than the patience. So a late try is given up as silent only if there is no sign of
-work either: a disk that completes writes, or a postmaster that takes care of others in front of this try (`signs`).
+When a probe fails or has no answer for 5 seconds, the disks and the postmaster are probed every 5 seconds, until all
+probes have succeeded for half a minute. A disk is also probed within a second after it has become full.
 
-One thread waits for all answers, and for the end of the checkpointer: that is how a crash shows of which the server
+Load can delay an answer for longer than the timeout. A late probe therefore counts as failed only if there is no sign
+of progress either: a disk that completes writes, or a postmaster that serves earlier connections (see `signs`).
+
+One thread waits for all answers, and for the checkpointer's exit. That exit reveals a crash from which the server
 recovers by itself within a second.
 """
 
@@ -40,9 +42,9 @@ from .trial import Trial, trouble_of, words
 logger = logging.getLogger(__name__)
 
 LEADER_SECONDS = 30.0
-SETTLED_SECONDS = 30.0  # of success, until the proofs are as rare as before
-_SILENT_SECONDS = 1.0  # without an answer of the disk: from then on nobody else looks at it
-_CRASH_SECONDS = 0.5  # between two looks whether the server has a new checkpointer
+SETTLED_SECONDS = 30.0  # probes must succeed this long before they return to the normal interval
+_SILENT_SECONDS = 1.0  # after this long without an answer, no other thread accesses the disk
+_CRASH_SECONDS = 0.5  # between two checks for a new checkpointer
 _AGAIN_SECONDS = 1.0
 _FOREVER = 3600.0
 _RESERVE_SEGMENTS, _RESERVE_SHARE = 2, 10
@@ -51,7 +53,7 @@ _PROMOTABLE = (Role.REPLICA, Role.DEMOTED)
 
 
 class Prober:
-    """`look` is for the loop's thread."""
+    """Runs the probes of one server. Only the loop's thread calls `look`."""
 
     def __init__(self, runtime: Runtime, on_change: Callable[[], None]) -> None:
         self._runtime, self._on_change = runtime, on_change
@@ -63,53 +65,56 @@ class Prober:
         }
         self._disks = {Proof.DATA: DiskProver(runtime.settings.data_dir, watch_space=True)}
         self._answers: dict[Proof, DiskAnswer] = {}
-        self._spaces = DiskProver(runtime.settings.data_dir)  # apart: a tablespace that hangs proves nothing
+        # A separate process, because a hanging tablespace is no fault.
+        self._spaces = DiskProver(runtime.settings.data_dir)
         self._connect = ConnectProver()
-        self._signs: dict[Proof, Writes | Children] = {}  # of the running tries
+        self._signs: dict[Proof, Writes | Children] = {}  # signs of progress for the running probes
         self._progress = WalProgress()
-        self._message = 0  # number of the last commit message
-        self._session: Connection | None = None  # of that message
-        self._sent = 0  # number of the last one whose session has begun
-        self._collected = (0, 0)  # pid of the postmaster, and what it had collected at the last look
+        self._commit_number = 0  # serial number of the last commit probe
+        self._session: Connection | None = None  # the session of that probe
+        self._sent = 0  # serial number of the last commit probe that has connected
+        self._collected = (0, 0)  # pid of the postmaster, and its `collected` at the last check
         self._checkpointer: Postmaster | None = None
         self._checkpointer_of = 0  # pid of the postmaster
         self._crashed_at: float | None = None  # Unix time; the server has no new checkpointer yet
-        self._crash_seen = 0.0  # monotonic; whoever decides what follows needs an answer of the disks after that
-        self._answered_after: dict[Proof, float] = {}  # the crash since which a disk has answered
+        self._crash_seen = 0.0  # monotonic time; the rules need a disk probe that began after it
+        self._answered_after: dict[Proof, float] = {}  # the last crash after which each disk has answered
         self._stopped = False  # the postmaster is in state T
-        self._to_promote = False  # a standby that holds the lock
+        self._to_promote = False  # a standby that holds the leader lock
         self.frozen = False
-        """It is so by order."""
-        self._told: object = None
+        """True while the daemon itself has suspended the server."""
+        self._reported: object = None
         self.place = ""
-        """Working directory of the server, as the kernel calls it."""
+        """The server's working directory, as the kernel reports it."""
         self._home_of = 0
         self._address: Mapping[str, Any] = {}
         self._started = self._closed = self._swept = False
-        self._news, self._bell = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         runtime.disk_silent, runtime.disk_full, runtime.ask_disk = self.disk_silent, self.disk_full, self.ask_disk
         runtime.on_crash = self._crashed
 
     def close(self) -> None:
-        """End the thread, which ends the rest."""
+        """Stop the thread, which then stops the child processes."""
         self._closed = True
-        self._ring()
+        self._wake_thread()
 
     def disk_silent(self) -> bool:
-        """Whether nobody should look into the data directory or at the WAL now. Takes no lock."""
-        for proof, prover in tuple(self._disks.items()):  # often called: a loop costs less than a generator
-            for since in (self._trials[proof].begun, prover.looking_since):
-                if since is not None and time.monotonic() >= since + _SILENT_SECONDS:
-                    return True
-        return False
+        """Return True if no thread should access the data directory or the WAL now. Takes no lock."""
+        return any(
+            since is not None and time.monotonic() >= since + _SILENT_SECONDS
+            for proof, prover in tuple(self._disks.items())
+            for since in (self._trials[proof].begun, prover.looking_since)
+        )
 
     def disk_full(self) -> bool:
-        """Takes no lock."""
+        """Return True if the last probe of a disk found it full. Takes no lock."""
         return any(self._trials[proof].tried.trouble is Trouble.NO_ROOM for proof in tuple(self._disks))
 
     def ask_disk(self) -> None:
-        """Before a look into the data directory: have the child look first, so that only the child hangs. Returns when
-        it has, or when `disk_silent` says that it does not."""
+        """Let the child process read the data directory before the caller does, so that only the child can hang.
+
+        Return when the child has answered, or when `disk_silent` has become True.
+        """
         with self._asking:
             if self._watch is None or self.disk_silent():
                 return
@@ -118,7 +123,7 @@ class Prober:
                 for prover in provers:
                     prover.look(now)
             if not all(prover.await_look(_SILENT_SECONDS) for prover in provers):
-                self._ring()  # a try begins
+                self._wake_thread()  # this starts a probe
 
     # -- the loop's view
 
@@ -127,7 +132,7 @@ class Prober:
         postmaster = self._runtime.postmaster()
         with self._lock:
             if watch is None:
-                return self._rest()
+                return self._turn_off()
             changed, self._watch = watch != self._watch, watch
             before, self._to_promote = self._to_promote, watch.leads and self._runtime.role in _PROMOTABLE
             if self._to_promote and not before:
@@ -136,26 +141,26 @@ class Prober:
                     self._trials[proof].ended = float("-inf")
             if not self._started:
                 start_thread("fitness", self._run)
-                self._started = True  # without a thread to be had the next look tries again
+                self._started = True  # if no thread is available, the next call tries again
             running = postmaster is not None and self._runtime.state is PgState.RUNNING
             if running and postmaster is not None:
-                self._look_at_processes(postmaster.pid, now)
-                self._look_at_wal(now)
+                self._check_processes(postmaster.pid, now)
+                self._check_wal(now)
             else:
-                self._look_at_stop()
+                self._check_shutdown()
                 self._trials[Proof.CONNECT].forget()
-            self._look_for_work(now)
-            if changed or self._picture(now) != self._told:
-                self._ring()
+            self._check_progress(now)
+            if changed or self._picture(now) != self._reported:
+                self._wake_thread()
             return self._vitals(now)
 
-    def _rest(self) -> Vitals:
-        """No proofs are wanted."""
+    def _turn_off(self) -> Vitals:
+        """Turn the probes off and remove the ballast file."""
         if (self._watch is not None or not self._swept) and not self.disk_silent():
             ballast.remove(self._runtime.settings.data_dir)
             self._watch, self._swept = None, True
             for trial in self._trials.values():
-                trial.forget()  # what was wrong before may have been repaired when they are wanted again
+                trial.forget()  # a fault may be fixed by the time that probes are turned on again
         return Vitals()
 
     def _vitals(self, now: float) -> Vitals:
@@ -177,7 +182,7 @@ class Prober:
         data = self._answers.get(Proof.DATA)
         return data.segment if data and data.segment else Vitals().wal_segment
 
-    def _look_at_processes(self, pid: int, now: float) -> None:
+    def _check_processes(self, pid: int, now: float) -> None:
         if self._home_of != pid:
             self.place, self._home_of = processes.home(pid), pid
             self._address = self._runtime.conn_kwargs()
@@ -185,17 +190,17 @@ class Prober:
             self._find_checkpointer(pid)
         connect, process = self._trials[Proof.CONNECT], processes.read(pid)
         if process is not None:
-            self._look_at_collected(process, now)
+            self._check_reaped_children(process, now)
         stopped = process is not None and process.state == "T" and not self.frozen
         if stopped and connect.tried.trouble is not Trouble.STOPPED:
             connect.failed(now, Trouble.STOPPED)
             self._connect.close()
         if self._stopped and not stopped:
-            self._ask_at_once()
+            self._probe_connection_now()
         self._stopped = stopped
 
-    def _look_at_collected(self, postmaster: processes.Process, now: float) -> None:
-        """Spare the postmaster a connection if it has taken care of a child since the last look: see `Children`."""
+    def _check_reaped_children(self, postmaster: processes.Process, now: float) -> None:
+        """Count it as a successful connection probe if the postmaster has reaped a child; see `Children`."""
         connect, (pid, before) = self._trials[Proof.CONNECT], self._collected
         self._collected = postmaster.pid, postmaster.collected
         at_rest = connect.begun is None and connect.tried.trouble is None
@@ -203,62 +208,64 @@ class Prober:
             connect.succeeded(now)
 
     def resumed(self) -> None:
-        """The server goes on: have that proved before it counts as unable."""
+        """Probe a resumed server immediately, before it counts as unhealthy."""
         with self._lock:
             self._stopped = False
-            self._ask_at_once()
+            self._probe_connection_now()
 
-    def _ask_at_once(self) -> None:
+    def _probe_connection_now(self) -> None:
         self._trials[Proof.CONNECT].ended = float("-inf")
-        self._ring()
+        self._wake_thread()
 
-    def _look_at_wal(self, now: float) -> None:
-        """Only a leader commits. One that does not answer the monitoring statement has to prove it, too."""
+    def _check_wal(self, now: float) -> None:
+        """Check that a primary flushes WAL. One that does not answer the monitoring statement gets a commit probe,
+        too."""
         trial, seen = self._trials[Proof.COMMIT], self._runtime.positions
         if self._watch is None or not self._watch.leads or seen is None:
             trial.forget()
             return
         flows = self._progress.seen(seen.inserted, seen.flushed, now) if seen.answered else False
         if flows:
-            self._message += 1  # what an older one still finds out does not count
+            self._commit_number += 1  # ignore the result of an older commit probe
             trial.succeeded(now)
         elif flows is False and trial.begun is None:
-            self._message += 1
+            self._commit_number += 1
             trial.begin(now)
-            self._commit(self._message)
+            self._start_commit_probe(self._commit_number)
 
-    def _look_at_stop(self) -> None:
-        """A fast stop ends each session within a moment, unless it waits for a disk or a lock as commits do."""
+    def _check_shutdown(self) -> None:
+        """Treat a fast shutdown as a commit probe. Sessions exit within a moment, unless they wait for a disk or a
+        lock."""
         trial, since = self._trials[Proof.COMMIT], self._runtime.held_up_since
         if since is None or self._watch is None or not self._watch.leads:
             trial.forget()
         elif trial.begun is None or self._session is not None:
-            self._message += 1  # the session of the last message ends with the others
+            self._commit_number += 1  # the last probe's session is terminated with the others
             self._session = None
             self._signs.pop(Proof.COMMIT, None)
             trial.begin(since)
 
-    def _commit(self, number: int) -> None:
+    def _start_commit_probe(self, number: int) -> None:
         trial = self._trials[Proof.COMMIT]
 
         def ended(trouble: Trouble | None, error: str) -> None:
             with self._lock:
-                if number != self._message or trial.begun is None:
+                if number != self._commit_number or trial.begun is None:
                     return
                 if trouble is None:
                     trial.succeeded(time.monotonic())
                 else:
                     trial.failed(time.monotonic(), trouble, error)
-            self._ring()
+            self._wake_thread()
 
         def skipped() -> None:
             with self._lock:
-                if number == self._message:
+                if number == self._commit_number:
                     trial.skipped(time.monotonic())
 
         def sent() -> None:
             with self._lock:
-                if number == self._message and trial.begun is not None:
+                if number == self._commit_number and trial.begun is not None:
                     self._sent = number
                     trial.goes_on(time.monotonic())
 
@@ -270,37 +277,41 @@ class Prober:
 
     # -- late answers
 
-    def _look_for_work(self, now: float) -> None:
-        """Tell load from a hang, before a late try counts as silent."""
+    def _check_progress(self, now: float) -> None:
+        """Distinguish load from a hang before a late probe counts as failed."""
         busy = False
         for proof, trial in self._trials.items():
             if now < trial.late_at or proof not in self._signs:
                 continue
             if proof is Proof.CONNECT and self._connect.waits and self._signs[proof].seen():
                 self._connect.close()
-                trial.succeeded(now)  # the postmaster accepts connections, and the next try may be luckier
+                trial.succeeded(now)  # the postmaster accepts connections; this one was unlucky
             elif proof in DISKS and self._signs[proof].seen():
                 trial.goes_on(now)
                 busy = True
             elif proof in DISKS and self._takes_wal(proof, trial.silent_since):
-                trial.goes_on(now - self._runtime.settings.limits.probe_late)  # it is late all the same
+                trial.goes_on(now - self._runtime.settings.limits.probe_late)  # it still counts as late
             elif proof is Proof.COMMIT and self._session is not None:
-                socket = self._session.descriptor  # no message is sent before it is accepted
+                socket = self._session.descriptor  # nothing is sent before the connection is accepted
                 if socket is not None and waits(socket) and self._signs[proof].seen():
                     trial.goes_on(now)
         commits = self._trials[Proof.COMMIT]
-        if now >= commits.late_at and (busy or self._kept_out()):
+        if now >= commits.late_at and (busy or self._only_logins_blocked()):
             commits.goes_on(now)
 
     def _takes_wal(self, proof: Proof, since: float) -> bool:
-        """Whether WAL was flushed to this disk since then. Not every file system has a device that tells of writes."""
+        """Return True if WAL was flushed to this disk after `since`. Not every file system has a device with write
+        statistics."""
         return self._progress.moved_after >= since and (proof is Proof.WAL or Proof.WAL not in self._disks)
 
-    def _kept_out(self) -> bool:
-        """Whether only new sessions wait, as they do for a lock on a catalog (REINDEX TABLE pg_class in a transaction):
-        then no message was sent, and the server answers the sessions that it has."""
+    def _only_logins_blocked(self) -> bool:
+        """Return True if only new sessions are blocked, as by a lock on a catalog (REINDEX TABLE pg_class in a
+        transaction).
+
+        The commit probe has then not connected, but the server answers its existing sessions.
+        """
         seen = self._runtime.positions
-        return self._session is not None and self._sent != self._message and seen is not None and seen.answered
+        return self._session is not None and self._sent != self._commit_number and seen is not None and seen.answered
 
     def _watch_children(self, proof: Proof) -> None:
         postmaster = self._runtime.held_postmaster
@@ -310,12 +321,12 @@ class Prober:
     # -- crashes
 
     def _crashed(self) -> None:
-        """The server has ended although nobody ordered it."""
+        """Note that the server has exited unexpectedly."""
         self._crash_seen = time.monotonic()
-        self._ring()
+        self._wake_thread()
 
     def _find_checkpointer(self, postmaster: int) -> None:
-        """A new one, after the old one has ended under the same postmaster, means that the server has crashed."""
+        """Find the checkpointer. A new one under the same postmaster means that the server has crashed."""
         pid = processes.checkpointer(postmaster)
         try:
             self._checkpointer = Postmaster(pid) if pid else None
@@ -325,29 +336,29 @@ class Prober:
             return
         at, self._crashed_at = self._crashed_at, None
         same, self._checkpointer_of = self._checkpointer_of == postmaster, postmaster
-        if at is not None and same:  # else the server was restarted within a moment
+        if at is not None and same:  # otherwise the server was restarted quickly
             logger.warning("PostgreSQL has crashed and recovers by itself")
             self._runtime.crashed(at)
 
-    def _look_for_crash(self) -> None:
+    def _check_for_crash(self) -> None:
         postmaster = self._runtime.held_postmaster
         if postmaster is None or not postmaster.alive or self._runtime.state is PgState.STOPPING:
-            self._crashed_at = None  # it was stopped, or is counted by whoever finds it gone
+            self._crashed_at = None  # it was stopped, or the monitor will count the crash
         else:
             self._find_checkpointer(postmaster.pid)
 
     # -- the thread
 
-    def _ring(self) -> None:
+    def _wake_thread(self) -> None:
         try:
-            os.write(self._bell, b"x")
+            os.write(self._wake_write, b"x")
         except OSError:
-            return  # it rings already, or nobody is there any more
+            return  # the pipe is full or closed
 
     def _run(self) -> None:
         while not self._closed:
             try:
-                self._turn()
+                self._run_once()
             except Exception:
                 logger.exception("Unexpected exception raised, please report it as a BUG")
                 time.sleep(_AGAIN_SECONDS)
@@ -356,15 +367,15 @@ class Prober:
             for prover in (*self._disks.values(), self._spaces):
                 prover.close()
 
-    def _turn(self) -> None:
-        """Begin what is due, wait for answers, and wake the loop if they change the picture."""
+    def _run_once(self) -> None:
+        """Start the probes that are due, wait for answers, and wake the loop if the results have changed."""
         poller = select.poll()
-        poller.register(self._news, select.POLLIN)
+        poller.register(self._wake_read, select.POLLIN)
         with self._lock:
             now = time.monotonic()
             self._follow_data(now)
-            self._look_for_work(now)
-            due = self._begin(now) if self._watch is not None else now + _FOREVER
+            self._check_progress(now)
+            due = self._start_due_probes(now) if self._watch is not None else now + _FOREVER
             disks = {p.descriptor: proof for proof, p in self._disks.items() if p.descriptor is not None}
             connect, checkpointer = self._connect.descriptor, self._checkpointer
             spaces = self._spaces.descriptor
@@ -377,8 +388,8 @@ class Prober:
         if checkpointer is not None and checkpointer.fd is not None:
             poller.register(checkpointer.fd, select.POLLIN)
         ready = {descriptor for descriptor, _ in poller.poll(max(0.0, due - now) * 1000 + 1)}
-        if self._news in ready:
-            os.read(self._news, 4096)
+        if self._wake_read in ready:
+            os.read(self._wake_read, 4096)
         with self._lock:
             now = time.monotonic()
             for descriptor in ready & disks.keys():
@@ -390,16 +401,18 @@ class Prober:
             if checkpointer is not None and checkpointer.fd in ready and checkpointer is self._checkpointer:
                 self._checkpointer, self._crashed_at = None, time.time()
             elif self._crashed_at is not None:
-                self._look_for_crash()
-            self._look_for_work(now)
+                self._check_for_crash()
+            self._check_progress(now)
             picture = self._picture(now)
-            changed, self._told = picture != self._told, picture
+            changed, self._reported = picture != self._reported, picture
         if changed:
             self._on_change()
 
     def _picture(self, now: float) -> object:
-        """What the loop has to know at once: each trouble, and after a crash also each answer of a disk. That a try is
-        running is no news: it would cost the leader a cycle every 30 seconds."""
+        """Return what the loop must learn immediately: each fault and, after a crash, each answer of a disk.
+
+        Running probes are left out, because they would cost the primary an extra cycle every 30 seconds.
+        """
         crash = self._crash_seen
         for proof in self._disks:
             if self._trials[proof].begun is None and self._trials[proof].started >= crash:
@@ -407,43 +420,42 @@ class Prober:
         answered = [self._answered_after.get(proof) == crash for proof in self._disks]
         return [(proof, trial.look(now).trouble) for proof, trial in self._trials.items()], answered
 
-    def _begin(self, now: float) -> float:
-        """Begin the tries that are due. Gives when to look again."""
+    def _start_due_probes(self, now: float) -> float:
+        """Start the probes that are due, and return when to check again."""
         assert self._watch is not None
         tried = [trial.look(now) for trial in self._trials.values()]
         young = any(t.row_since is not None and now - t.row_since < SETTLED_SECONDS for t in tried)
-        unknown = not self._trials[Proof.DATA].known  # the data directory may just be made
+        unknown = not self._trials[Proof.DATA].known  # the data directory may be under construction
         doubt = young or unknown or any(t.trouble is not None for t in tried)
         limits = self._runtime.settings.limits
-        period = min(LEADER_SECONDS, self._watch.after / 2) if self._watch.leads else limits.probe_interval
+        disk_period = min(LEADER_SECONDS, self._watch.after / 2) if self._watch.leads else limits.probe_interval
+        connect_period = limits.probe_interval
+        if doubt:
+            disk_period = connect_period = limits.failing_probe_interval
         times = [now + _CRASH_SECONDS] if self._crashed_at is not None else []
         for proof, prover in tuple(self._disks.items()):
             trial, looking = self._trials[proof], prover.looking_since
             silent = looking is not None and now >= looking + _SILENT_SECONDS
             urgent = silent or prover.became_full or trial.started < self._crash_seen
-            if trial.begun is None and (urgent or trial.due(limits.failing_probe_interval if doubt else period) <= now):
+            if trial.begun is None and (urgent or trial.due(disk_period) <= now):
                 trial.begin(looking if silent and looking is not None else now)
                 self._signs[proof] = Writes(prover.device)
                 if not prover.begin():
                     trial.skipped(now)
-            times.append(trial.due(limits.failing_probe_interval if doubt else period))
+            times.append(trial.due(disk_period))
         connect = self._trials[Proof.CONNECT]
         if self._address and self._runtime.state is PgState.RUNNING and not self._stopped:
             full = connect.begun is not None and self._connect.descriptor is None
-            if full or connect.due(limits.failing_probe_interval if doubt else limits.probe_interval) <= now:
+            if full or connect.due(connect_period) <= now:
                 self._begin_connect(now)
             full = connect.begun is not None and self._connect.descriptor is None
-            times.append(
-                now + _AGAIN_SECONDS
-                if full
-                else connect.due(limits.failing_probe_interval if doubt else limits.probe_interval)
-            )
+            times.append(now + _AGAIN_SECONDS if full else connect.due(connect_period))
         late = [trial.late_at for trial in self._trials.values()]
         times += [at if now < at else now + limits.failing_probe_interval for at in late]
         return min(now + _FOREVER, *times)
 
     def _follow_data(self, now: float) -> None:
-        """An upgrade to another major version gives the data another directory."""
+        """Switch to a new data directory, as after a major upgrade."""
         place = self._runtime.settings.data_dir
         if place == self._spaces.directory:
             return
@@ -476,13 +488,13 @@ class Prober:
         answer = prover.answer()
         if answer is None:
             if trial.begun is not None and prover.descriptor is None:
-                trial.skipped(now)  # the child has ended
+                trial.skipped(now)  # the child has exited
             elif trial.begun is not None and proof not in self._answers:
-                self._signs[proof] = Writes(prover.device)  # it is known before the first try is over
+                self._signs[proof] = Writes(prover.device)  # the device is reported before the first probe ends
             return
         self._answers[proof] = answer
         trouble = trouble_of(answer.error)
-        if trouble is None and answer.total and self._no_room(proof, answer):
+        if trouble is None and answer.total and self._is_full(proof, answer):
             trial.failed(now, Trouble.NO_ROOM, f"{answer.free >> 10} kB free")
         elif trouble is not None:
             trial.failed(now, trouble, words(answer.error))
@@ -491,20 +503,23 @@ class Prober:
             trial.skipped(now)
         else:
             trial.succeeded(now)
-            self._reserve(prover, answer)
+            self._maintain_ballast(prover, answer)
         if proof is Proof.DATA:
-            self._wal_apart(answer.apart)
+            self._update_wal_prober(answer.apart)
             if answer.spaces:
                 self._spaces.ask_tablespaces(now)
 
-    def _no_room(self, proof: Proof, answer: DiskAnswer) -> bool:
-        """A primary ends when there is no room for the next WAL segment, and does not start again without it, nor is a
-        standby promoted. What is left of the disk then is almost a segment, into which small files fit."""
+    def _is_full(self, proof: Proof, answer: DiskAnswer) -> bool:
+        """Return True if the disk counts as full.
+
+        Without space for the next WAL segment, a primary PANICs and cannot start again, and a standby cannot be
+        promoted. Almost a whole segment may still be free then, so small files do fit.
+        """
         holds_wal = proof is Proof.WAL or not answer.apart
         needs_segment = holds_wal and (self._to_promote or self._runtime.state in _FAILED)
         return answer.free < SCARCE or (needs_segment and not segment_fits(answer.free, self._segment))
 
-    def _wal_apart(self, apart: bool) -> None:
+    def _update_wal_prober(self, apart: bool) -> None:
         if apart and Proof.WAL not in self._disks:
             runtime = self._runtime
             directory = controldata.wal_dir(runtime.settings.data_dir, runtime.known_major)
@@ -514,9 +529,11 @@ class Prober:
             self._answers.pop(Proof.WAL, None)
             self._trials[Proof.WAL].forget()
 
-    def _reserve(self, prover: DiskProver, answer: DiskAnswer) -> None:
-        """Have the reserve: a tenth of what is free, up to the size that a last checkpoint needs. A small one still
-        lets a server start read-only. When there is more room, it grows."""
+    def _maintain_ballast(self, prover: DiskProver, answer: DiskAnswer) -> None:
+        """Maintain the ballast file at a tenth of the free space, up to the size that a shutdown checkpoint needs.
+
+        Even a small one lets the server start read-only. The file grows when more space becomes free.
+        """
         wanted = self._watch is not None and self._watch.reserve
         if not wanted:
             if answer.reserved:

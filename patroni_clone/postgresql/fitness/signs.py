@@ -1,6 +1,6 @@
-"""Signs that a server or a disk works although its answer is late: load delays answers, too.
+"""Signs that a server or a disk is making progress although its answer is late, as it can be under load.
 
-They are read from /proc and /sys, so that looking at them never waits for a disk.
+They are read from /proc and /sys, so checking them never waits for a disk.
 """
 
 from __future__ import annotations
@@ -14,16 +14,17 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def completed_writes(stat: str) -> int:
-    """The fifth field of the kernel's Documentation/block/stat.rst."""
+    """Return the fifth field of a block device's statistics (Documentation/block/stat.rst in the kernel)."""
     return int(stat.split()[4])
 
 
 class Writes:
-    """Writes that the block device of a file system (`st_dev`) has completed. A device that hangs completes none; but
-    LVM and md count a write when it is submitted before Linux 6.3.
+    """Counts the writes that the block device of a file system (`st_dev`) has completed.
 
-    Reads do not count: they go on while a file system is frozen. A file system without a device of its own, as NFS or
-    FUSE, gives no sign, and neither does a container that does not see /sys."""
+    A hanging device completes none, although before Linux 6.3, LVM and md count a write when it is submitted. Reads do
+    not count, because they continue while a file system is frozen. There is no sign for a file system without its own
+    device, such as NFS or FUSE, or in a container without /sys.
+    """
 
     def __init__(self, device: int) -> None:
         self._path = f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat"
@@ -37,19 +38,19 @@ class Writes:
             return None
 
     def seen(self) -> bool:
-        """Whether there was one since the last look."""
+        """Return True if a write has completed since the last call."""
         before, self._completed = self._completed, self._read()
         return before is not None and self._completed is not None and self._completed > before
 
 
 class Children:
-    """Children that a postmaster has started, or whose end it has noticed. It does both only in its main loop, and that
-    accepts connections, too."""
+    """Detects that a postmaster has started or reaped a child. It does so only in the loop that also accepts
+    connections."""
 
     def __init__(self, postmaster: int) -> None:
         self._postmaster = postmaster
         self._counted = set[int]()
-        """Children of the last look. Another one may have begun later in the same tick."""
+        """The children seen by the last call. Another one may have started later in the same tick."""
         self._collected, self._since = self._read()
 
     def _read(self) -> tuple[int, int]:
@@ -57,7 +58,7 @@ class Children:
         return process.collected if process else 0, int(time.clock_gettime(time.CLOCK_BOOTTIME) * _TICKS)
 
     def seen(self) -> bool:
-        """Whether there was one since the last look."""
+        """Return True if the postmaster has started or reaped a child since the last call."""
         collected, since, counted = self._collected, self._since, self._counted
         self._collected, self._since = self._read()
         self._counted = {c.pid for c in processes.children(self._postmaster) if c.started >= since}

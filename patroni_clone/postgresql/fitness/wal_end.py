@@ -1,4 +1,4 @@
-"""Where the WAL of a server ends that answers no statement, though its disk can be read."""
+"""Finds the end of the WAL in the files of a server that answers no statement, although its disk is readable."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ _END = re.compile(r"invalid record length at ([0-9A-F]+/[0-9A-F]+): ")
 
 
 def wal_end(settings: PgSettings, since: int, timeout: float) -> int | None:
-    """The end of the last record that was written, from `since` on. What was flushed ends there or before. None: it is
-    not certain, as the next record may have been half written."""
+    """Return the end of the last written record, reading from `since`. The flushed WAL ends there or earlier.
+
+    Return None if that is uncertain, because the next record may be partly written.
+    """
     major = controldata.major_version(settings.data_dir)
     timeline = timelines.newest_segment(controldata.wal_dir(settings.data_dir, major))
     program = settings.program("pg_xlogdump" if 0 < major < 100000 else "pg_waldump")
@@ -25,7 +27,7 @@ def wal_end(settings: PgSettings, since: int, timeout: float) -> int | None:
 
 
 def replayed_all(settings: PgSettings, position: int, timeout: float) -> bool:
-    """Whether no complete record follows the position that a standby has replayed."""
+    """Return True if no complete record follows the position that a standby has replayed."""
     major = controldata.major_version(settings.data_dir)
     wal_dir = controldata.wal_dir(settings.data_dir, major)
     # Replay may still be on an earlier timeline than that of the newest segment.
@@ -38,14 +40,14 @@ def replayed_all(settings: PgSettings, position: int, timeout: float) -> bool:
     else:
         return True
     program = settings.program("pg_xlogdump" if 0 < major < 100000 else "pg_waldump")
-    # without `-e` it waits 5 seconds for the next segment
+    # Without `-e`, the program waits 5 seconds for the next segment.
     argv = [program, "-t", str(timeline), "-s", format_lsn(position), "-e", format_lsn(end), "-n", "1"]
     done = controldata.run_tool(argv, data_dir=settings.data_dir, timeout=timeout)
     return done.code not in (None, 0) and not done.stdout.strip()
 
 
 def _end_of_files(wal_dir: str, timeline: int, position: int) -> int | None:
-    """Up to where there are segments without a gap. None: they cannot be read."""
+    """Return the LSN up to which the segments exist without a gap, or None if they cannot be read."""
     try:
         size = next((entry.stat().st_size for entry in os.scandir(wal_dir) if len(entry.name) == 24), 0)
     except OSError:

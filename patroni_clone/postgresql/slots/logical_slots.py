@@ -1,20 +1,20 @@
-"""Copies of logical slots on a standby, so that subscribers lose no change at a failover.
+"""Maintains copies of logical slots on a standby, so that subscribers lose no change at a failover.
 
-PostgreSQL does not replicate slots before version 17. This module does it in four steps:
+PostgreSQL does not replicate slots before version 17. This module does so in four steps:
 
-1. *Copy.* The state file of the leader's slot is placed into pg_replslot while the standby restarts, since a server
-   reads these files only when it starts.
-2. *Protect.* The slot needs old catalog rows. `hot_standby_feedback` reports the copy's needs to the leader, by the
-   physical slot of this standby (`tether`). `is_safe` compares the transaction numbers: until the leader holds back
-   enough, the copy may lack rows that the leader removed before.
-3. *Advance.* The copy follows the position that the leader's client confirms, never beyond what this standby has
-   replayed.
-4. *Promote.* `halted` stops the advance, and reports the slots that were not safe yet.
+1. *Copy.* The state file of the primary's slot is put into pg_replslot during a restart of the standby, because a
+   server reads these files only at its start.
+2. *Protect.* The slot needs old catalog rows. `hot_standby_feedback` reports that to the primary through this standby's
+   physical slot (the feedback slot, `tether`). `is_safe` compares the transaction IDs: until the primary retains
+   enough, the copy may need rows that the primary has already removed.
+3. *Advance.* The copy follows the LSN that the consumer confirms on the primary, but never passes this standby's replay
+   position.
+4. *Promote.* `halted` stops the advancing, and reports the slots that were not safe yet.
 
-PostgreSQL's own synchronization (version 17 and later) handles the slots with `failover`; they are never touched here.
+Slots with `failover` are left to PostgreSQL's own synchronization (version 17 and later).
 
-A thread does the slow parts: the server reads WAL to advance a slot, and the leader is asked over the network. Each
-round works with the last snapshot of the loop, and leaves its findings for the next cycle.
+A background thread does the slow parts, because advancing a slot reads WAL and the primary is queried over the network.
+Each round works with the loop's last snapshot, and leaves its findings for the next cycle.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ from .slot_copy import LeaderSlot, leader_slots, place, places_left, prepare, wa
 logger = logging.getLogger(__name__)
 
 _APPLICATION = "Patroni slots"
-_HALT_SECONDS = 2.0  # a promotion waits no longer for the end of a statement that moves a slot
-# a statement that moves a slot reads all WAL in between, and has achieved nothing if it is ended early
+_HALT_SECONDS = 2.0  # the longest that a promotion waits for a statement that advances a slot
+# Advancing a slot reads all WAL in between, and achieves nothing if it is cancelled.
 _STRIDE, _STRIDE_SECONDS = 1 << 30, 600
 _GONE = ("58P01", "55000")  # undefined_file: the WAL is not there; object_not_in_prerequisite_state: invalidated
 _ADVANCE = "SELECT pg_catalog.pg_replication_slot_advance(%s, %s)"
@@ -64,8 +64,10 @@ _LOCAL = (
 
 
 class _Local(Struct, frozen=True):
-    """The standby's own side. `xmins`: catalog_xmin of its logical slots. `synchronizing`: PostgreSQL copies the slots
-    with `failover` by itself."""
+    """The standby's own state. `xmins` has the catalog_xmin of its logical slots.
+
+    `synchronizing` is true if PostgreSQL itself synchronizes the slots with `failover`.
+    """
 
     feedback: bool
     wal_level: str
@@ -78,8 +80,10 @@ class _Local(Struct, frozen=True):
 
 @dataclass
 class _Findings:
-    """What rounds have found out. `about`: since when the server runs, and its leader; another one may have removed
-    what a slot needs before it knew of it."""
+    """The results of the rounds so far. They are valid for the server start time and the leader in `about`.
+
+    A different primary may have removed rows that a slot needs before it learned of the slot.
+    """
 
     about: tuple[str | None, str] = (None, "")
     present: set[str] = field(default_factory=set)
@@ -89,20 +93,24 @@ class _Findings:
 
 
 def follows(xid: int, other: int) -> bool:
-    """Whether a transaction number is `other` or a later one; they go round (manual, "Routine Vacuuming")."""
+    """Return True if `xid` equals or follows `other`, allowing for wraparound (PostgreSQL manual, "Routine
+    Vacuuming")."""
     return (xid - other) % 0x1_0000_0000 < 0x8000_0000
 
 
 def is_safe(leader: LeaderSlot, tether: LeaderSlot | None, local_xmin: int | None) -> bool:
-    """Whether the leader keeps the catalog rows that a copied slot needs: its own slot does not hold more back than
-    the one that this standby's feedback arrives at, nor that one more than the copy."""
+    """Return True if the primary retains the catalog rows that a copied slot needs.
+
+    The catalog_xmin of the primary's slot must not follow that of the feedback slot, which must not follow that of the
+    copy.
+    """
     if tether is None or tether.catalog_xmin is None or leader.catalog_xmin is None or local_xmin is None:
         return False
     return follows(tether.catalog_xmin, leader.catalog_xmin) and follows(local_xmin, tether.catalog_xmin)
 
 
 class LogicalSlots:
-    """The copies on one standby. `follow` is for the loop, `copy` and `halted` for long actions."""
+    """The slot copies on one standby. The loop calls `follow`, and long actions call `copy` and `halted`."""
 
     def __init__(
         self,
@@ -112,7 +120,8 @@ class LogicalSlots:
         *more: Any,
         monitor: object = None,
     ) -> None:
-        """`wal_level`: the value for the next start. `restart`: restarts the server and calls a function in between.
+        """`wal_level` returns the value for the next start. `restart` restarts the server and calls a function in
+        between.
 
         The earlier form `(runtime, monitor, wal_level, restart)` is also accepted; `monitor` is not used.
         """
@@ -127,14 +136,15 @@ class LogicalSlots:
         self._found = _Findings()
         self._look_at = 0.0
         self._copied: dict[str, LeaderSlot] = {}
-        self._spoiled: dict[str, LeaderSlot] = {}  # as they were when they were copied in vain
+        self._spoiled: dict[str, LeaderSlot] = {}  # the state of slots whose copy became unusable
         self._log_once = LogOnce(logger)
         self._failures: list[str] = []  # since the last round began
 
     # -- for the loop
 
     def follow(self, plan: SlotPlan, snapshot: ServerSnapshot, missing: Sequence[str]) -> Sequence[str]:
-        """Begin a round if none is under way; gives the slots that a `copy` could get, as the last round found."""
+        """Start a round unless one is running. Return the slots that, according to the last round, `copy` could
+        fetch."""
         with self._lock:
             if not snapshot.in_recovery or not plan.logical or plan.leader is None:
                 self._found, self._failures = _Findings(), []
@@ -152,18 +162,18 @@ class LogicalSlots:
             if not self._halted and (self._thread is None or not self._thread.is_alive()):
                 self._runtime.remarks.put("logical slots", *self._failures)
                 found.obtainable, self._failures = set(), []
-                self._begin(plan, snapshot, found)
+                self._start_round(plan, snapshot, found)
         return obtainable
 
-    def _begin(self, plan: SlotPlan, snapshot: ServerSnapshot, found: _Findings) -> None:
+    def _start_round(self, plan: SlotPlan, snapshot: ServerSnapshot, found: _Findings) -> None:
         try:
             self._thread = start_thread("logical slots", self._round, plan, snapshot, found)
-        except RuntimeError as error:  # no thread to be had: another cycle tries again
-            self._tell("thread", f"The logical replication slots are not maintained: {error}")
+        except RuntimeError as error:  # no thread is available; a later cycle tries again
+            self._warn("thread", f"The logical replication slots are not maintained: {error}")
 
     @contextmanager
     def halted(self) -> Iterator[None]:
-        """Move no slot while the server is promoted. Warns of slots that may be unusable afterwards."""
+        """Advance no slot during a promotion, and warn about slots that may be unusable afterwards."""
         with self._lock:
             self._halted, thread = True, self._thread
             unsafe = sorted(self._found.present - self._found.safe)
@@ -183,7 +193,7 @@ class LogicalSlots:
                 self._halted = False
 
     def _interrupt(self) -> None:
-        """End the statement that moves a slot: meanwhile no client could use the slot."""
+        """Cancel the statement that advances a slot, because no consumer can use the slot while it runs."""
         try:
             self._runtime.heartbeat.query(_INTERRUPT, (_APPLICATION,), timeout=_HALT_SECONDS)
         except QueryError as error:
@@ -204,10 +214,10 @@ class LogicalSlots:
             if uncertain and plan.leader is not None and not self._halted:
                 self._compare(plan, plan.leader, uncertain, found)
         except QueryError as error:
-            self._tell("", f"The logical replication slots could not be compared with the leader's: {error}")
+            self._warn("", f"The logical replication slots could not be compared with the leader's: {error}")
 
     def _advance(self, plan: SlotPlan, snapshot: ServerSnapshot, found: _Findings) -> None:
-        """Move what lags behind the leader, never further than what this server has replayed."""
+        """Advance the slots that lag behind the primary's, but not past this server's replay position."""
         for name, wanted in plan.logical.items():
             slot = snapshot.slots.get(name)
             target = min(int(wanted.get("lsn") or 0), snapshot.replay_lsn)
@@ -222,7 +232,7 @@ class LogicalSlots:
                 if error.sqlstate in _GONE:
                     found.broken.add(name)
                 if not self._halted:
-                    self._tell(name, f"Logical replication slot {name} could not be advanced: {error}")
+                    self._warn(name, f"Logical replication slot {name} could not be advanced: {error}")
 
     def _move(self, name: str, database: str | None, lsn: int) -> None:
         kwargs = {**self._runtime.long_conn_kwargs(), "dbname": database}
@@ -234,11 +244,11 @@ class LogicalSlots:
             session.close()
 
     def _compare(self, plan: SlotPlan, source: Upstream, names: set[str], found: _Findings) -> None:
-        """Which copies are safe by now, and which slots could be copied."""
+        """Determine which copies have become safe, and which slots could be copied."""
         theirs = leader_slots(self._runtime.settings, source, {*names, *([plan.tether] if plan.tether else ())})
         local = self._local()
         if not local.feedback:
-            self._tell(
+            self._warn(
                 "feedback",
                 "Logical slots need hot_standby_feedback = on, but it is off: look into postgresql.auto.conf",
             )
@@ -257,14 +267,14 @@ class LogicalSlots:
                 continue
             problem = self._problem(name, plan.logical[name], leaders, local)
             if problem:
-                self._tell(name, f"Logical replication slot {name} cannot be copied from {source.name}: {problem}")
+                self._warn(name, f"Logical replication slot {name} cannot be copied from {source.name}: {problem}")
             else:
                 found.obtainable.add(name)
 
     def _leave_to_server(self, name: str, copied: bool, local: _Local) -> None:
-        """PostgreSQL synchronizes slots with `failover`. A copy of the same name would end that for all slots."""
+        """Drop the copy of a slot with `failover`, because it would stop PostgreSQL's synchronization of all slots."""
         if not local.synchronizing:
-            self._tell(
+            self._warn(
                 name,
                 f"Logical replication slot {name} has failover = true on the leader, but sync_replication_slots is off "
                 "on this member: turn it on, with wal_level = logical, or a failover loses the slot",
@@ -277,7 +287,7 @@ class LogicalSlots:
         return _Local(*rows[0])
 
     def _problem(self, name: str, wanted: Mapping[str, Any], slot: LeaderSlot, local: _Local) -> str | None:
-        """Why it would be of no use to restart for a copy of this slot; None if there is nothing against it."""
+        """Return why a restart to copy this slot would be useless, or None."""
         data_dir = self._runtime.settings.data_dir
         if not slot.fits(wanted):
             return f"it is {slot.type} of {slot.database}, {slot.plugin} there, and not as configured"
@@ -285,7 +295,7 @@ class LogicalSlots:
             return "it is not complete or has lost its WAL there"
         if not local.feedback:
             return "hot_standby_feedback is off here"
-        # from 19 a server raises the level by itself while it has logical slots
+        # From PostgreSQL 19, a server with logical slots raises the level itself.
         if self._runtime.major < 190000 and (local.wal_level != "logical" or self._wal_level() != "logical"):
             return "wal_level is not logical here"
         if places_left(data_dir, local.max_slots, [name]) < 1:
@@ -300,15 +310,15 @@ class LogicalSlots:
             return "its last copy became unusable on this member"
         return None
 
-    def _tell(self, topic: str, text: str) -> None:
-        """Once while it does not change."""
+    def _warn(self, topic: str, text: str) -> None:
+        """Record a failure, and log it as a warning only when it is new."""
         self._log_once.log(logging.WARNING, "%s", text, topic=topic)
         self._failures.append(text)
 
     # -- copying
 
     def copy(self, source: Upstream, wanted: Mapping[str, Mapping[str, Any]], task: CriticalTask | None) -> bool:
-        """Stop, place the leader's slots, start. True when the server was stopped for it."""
+        """Stop the server, put the primary's slots in place, and start it. Return True if it was restarted."""
         runtime = self._runtime
         try:
             found = leader_slots(runtime.settings, source, wanted, states=True)
@@ -319,23 +329,25 @@ class LogicalSlots:
         places = places_left(runtime.settings.data_dir, local.max_slots, found)
         slots = [s for s in found.values() if s.fits(wanted[s.name]) and s.state and not s.failover][:places]
         task = task or CriticalTask()
-        if not slots or not self._replayed(max(s.confirmed_flush_lsn or 0 for s in slots), task):
+        if not slots or not self._await_replay(max(s.confirmed_flush_lsn or 0 for s in slots), task):
             return False
         try:
             prepare(runtime.settings.data_dir, slots)
-        except OSError as error:  # as it would be after a restart, which would be repeated without end
-            self._tell("file", f"The logical replication slots could not be written: {error}")
+        except OSError as error:  # a restart would not help, and would be repeated endlessly
+            self._warn("file", f"The logical replication slots could not be written: {error}")
             return False
         with task:
             if runtime.commands.cancelled or task.cancelled:
                 return False
-            task.complete(None)  # a restart that has begun is not given up: without its second half there is no server
+            # A restart that has begun is not cancelled, because that would leave the server stopped.
+            task.complete(None)
         self._copied.update((s.name, s) for s in slots)
         logger.info("Restarting PostgreSQL with logical replication slots of %s", source.name)
         return self._restart(slots, task)
 
-    def _replayed(self, lsn: int, task: CriticalTask) -> bool:
-        """A slot ahead of its server would skip changes that are written here after a promotion."""
+    def _await_replay(self, lsn: int, task: CriticalTask) -> bool:
+        """Wait until this standby has replayed `lsn`. A slot ahead of its server would skip changes after a
+        promotion."""
 
         def reached() -> bool:
             try:

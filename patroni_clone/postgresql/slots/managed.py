@@ -1,7 +1,7 @@
-"""Which slots are the daemon's own: those of members, and permanent ones. Only these are dropped.
+"""Remembers which slots the daemon manages: member slots and permanent slots. Only these are dropped.
 
-Their names are kept in a file of the data directory. A member may be removed while this machine is down; without the
-file the next daemon would take its slot for one of a backup tool, and the slot would keep WAL until the disk is full.
+Their names are stored in the data directory, because a member may be removed while this machine is down. The next
+daemon would otherwise mistake its slot for that of a backup tool, and the slot would retain WAL until the disk is full.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ FILE = "patroni.slots.json"
 
 
 class ManagedSlots:
-    """Names of slots that are planned, or were and still exist."""
+    """The names of the slots that are planned, or were planned and still exist."""
 
     def __init__(self, data_dir: str = "") -> None:
-        """Without a data directory the names are forgotten with this object."""
+        """Without a data directory, the names are kept only in memory."""
         self.data_dir, self._path = data_dir, os.path.join(data_dir, FILE)
         self._names: frozenset[str] | None = None
         self._written: tuple[int, int] | None = None
-        """Inode and time of the file as this object has written it. A copy or a rewind brings another server's file."""
+        """The inode and mtime of the file as this object wrote it. A clone or a rewind brings another server's file."""
         self._log_once = LogOnce(logger, debug_repeats=False)
 
     def __contains__(self, name: str) -> bool:
@@ -39,18 +39,18 @@ class ManagedSlots:
                 with open(self._path, encoding="utf-8") as file:
                     content = json.load(file)
             except (OSError, ValueError):
-                content = None  # there is none yet, or it is damaged
+                content = None  # the file does not exist yet, or is damaged
             self._names = frozenset(map(str, content if isinstance(content, list) else ()))
         return self._names
 
     def update(self, planned: Set[str], existing: Collection[str]) -> None:
-        """What the plan names is managed from now on. Names without a slot are forgotten."""
+        """Add the planned slots, and forget the others once they no longer exist."""
         names = planned | (self._known() & frozenset(existing))
-        if self.data_dir and (names != self._names or self._written is None or self._written != self._found()):
+        if self.data_dir and (names != self._names or self._written is None or self._written != self._file_identity()):
             self._write(names)
         self._names = frozenset(names)
 
-    def _found(self) -> tuple[int, int] | None:
+    def _file_identity(self) -> tuple[int, int] | None:
         try:
             found = os.stat(self._path)
         except OSError:
@@ -65,5 +65,5 @@ class ManagedSlots:
             text = "The names of the managed slots could not be saved in %s: %s"
             self._log_once.log(logging.WARNING, text, self._path, error, key=True)
             return
-        self._written = self._found()
+        self._written = self._file_identity()
         self._log_once.forget()

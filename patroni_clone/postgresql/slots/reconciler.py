@@ -1,7 +1,7 @@
-"""Replication slots of the local server: made, advanced and dropped until they are as planned.
+"""Creates, advances and drops the local server's replication slots until they match a plan.
 
-What they ought to be is decided elsewhere; here it is only carried out, one slot after the other, so that trouble with
-one does not keep the others waiting.
+The rules make the plan. This module carries it out one slot at a time, so that an error with one does not block the
+others.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from .managed import ManagedSlots
 
 logger = logging.getLogger(__name__)
 
-_WAITS_SECONDS = 1.0  # a slot that takes longer waits for a transaction
-_SECONDS = 5.0  # the lock is not renewed meanwhile
+_WAITS_SECONDS = 1.0  # a creation that takes longer is waiting for a transaction
+_SECONDS = 5.0  # the leader lock is not renewed meanwhile
 
 Query = Callable[..., Sequence[tuple[Any, ...]]]
-"""`query(sql, *parameters)` gives rows; raises QueryError, or Unreachable when the server does not answer."""
+"""`query(sql, *parameters)` returns rows. It raises QueryError, or Unreachable if the server does not answer."""
 
 _CREATE_PHYSICAL = (
     "SELECT pg_catalog.pg_create_physical_replication_slot(%s, true)"
@@ -44,7 +44,7 @@ _ADVANCE = (
     " FROM ROWS FROM (pg_catalog.unnest(%s::pg_catalog.name[]), pg_catalog.unnest(%s::pg_catalog.pg_lsn[]))"
     " AS slot(name, lsn)"
 )
-_MAKE_ANEW = (
+_RECREATE = (
     "SELECT pg_catalog.pg_drop_replication_slot(slot_name),"
     " pg_catalog.pg_create_physical_replication_slot(slot_name, true)"
     " FROM pg_catalog.pg_replication_slots, pg_catalog.pg_control_checkpoint() AS last"
@@ -52,8 +52,10 @@ _MAKE_ANEW = (
     " AND pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_last_wal_replay_lsn(), last.redo_lsn) > COALESCE("
     "(SELECT setting::bigint << 20 FROM pg_catalog.pg_settings WHERE name = 'wal_keep_size'), 0)"
 )
-"""If a standby has WAL before this slot that the first checkpoint after its promotion would remove. One statement, as
-the promotion waits for it, and an error between two would cost the slot."""
+"""Recreates a slot if the standby has earlier WAL that the first checkpoint after its promotion would remove.
+
+This is one statement because the promotion waits for it, and because an error between two would lose the slot.
+"""
 _LEFT_BY_PRIMARY = (
     "it is a logical slot of a former primary, where it only retains WAL. To have it on every primary, add it to "
     "`slots`. To leave it here, add it to `ignore_slots` or set `keep_former_primary_slots`"
@@ -62,7 +64,8 @@ _AT_ONCE = 20  # slots that are advanced by one statement
 
 
 def ignored(slot: SlotInfo, matchers: Sequence[Mapping[str, Any]]) -> bool:
-    """Whether one of the entries of `ignore_slots` fits: all of name, database, plugin and type that it gives."""
+    """Return True if an entry of `ignore_slots` matches in each of name, database, plugin and type that it
+    specifies."""
     facts = {"name": slot.name, "database": slot.database, "plugin": slot.plugin, "type": slot.type}
     return any(
         any(key in facts for key in matcher) and all(facts[key] == matcher[key] for key in facts if key in matcher)
@@ -71,7 +74,7 @@ def ignored(slot: SlotInfo, matchers: Sequence[Mapping[str, Any]]) -> bool:
 
 
 class Slots:
-    """Brings the slots of one server to a plan. `query_in(database)` gives a query function for that database."""
+    """Makes the slots of one server match a plan. `query_in(database)` returns a query function for that database."""
 
     def __init__(
         self,
@@ -81,54 +84,59 @@ class Slots:
         managed: ManagedSlots | None = None,
         patient_in: Callable[[str], Query] | None = None,
     ) -> None:
-        """`seconds`: no statement of a cycle begins later. The next cycle does the rest. `patient_in`: like `query_in`,
-        without a limit, for other threads."""
+        """No statement begins later than `seconds` into a cycle; the next cycle does the rest.
+
+        `patient_in` is like `query_in` without a timeout, for background threads.
+        """
         self._query = query
         self._query_in = query_in
         self._seconds = seconds
         self._deadline = Deadline(seconds)
         self.managed = managed or ManagedSlots()
         self._patient_in = patient_in or query_in
-        self._making: set[str] = set()  # logical slots that a thread waits for
-        self._leader = ""  # the slot of the last one
-        self._told: set[str] = set()  # complaints of this cycle and of the one before
-        self._told_before: set[str] = set()
+        self._creating: set[str] = set()  # logical slots that a background thread is creating
+        self._leader_slot = ""  # the slot name of the last known leader
+        self._warned: set[str] = set()  # the warnings of this cycle; `_warned_before` has those of the previous one
+        self._warned_before: set[str] = set()
         self.failures: list[str] = []
-        """What the last `apply` could not do."""
+        """The errors of the last `apply`."""
 
     def apply(self, plan: SlotPlan, snapshot: ServerSnapshot) -> Sequence[str]:
-        """Carry the plan out, given the slots in `snapshot` (a running server's); trouble is logged and met again in
-        the next cycle. Gives the names of logical slots that a standby lacks."""
+        """Carry out the plan, given a running server's `snapshot`. Return the logical slots that a standby lacks.
+
+        Errors are logged, and the next cycle tries again.
+        """
         if snapshot.in_recovery is None:
             return []
-        self._leader = slot_name(plan.leader.name) if plan.leader else self._leader
-        self._told_before, self._told = self._told, set()
+        self._leader_slot = slot_name(plan.leader.name) if plan.leader else self._leader_slot
+        self._warned_before, self._warned = self._warned, set()
         self.failures = []
         self._deadline = Deadline(self._seconds)
         self.managed.update(plan.physical.keys() | plan.logical.keys() | plan.retained, snapshot.slots)
         try:
             existing = self._drop_unfit(plan, snapshot)
-            self._make_physical(plan, existing, snapshot)
-            return self._make_logical(plan, existing, standby=snapshot.in_recovery)
+            self._create_physical(plan, existing, snapshot)
+            return self._create_logical(plan, existing, standby=snapshot.in_recovery)
         except Unreachable as error:
             logger.warning("The replication slots could not be brought up to date: %s", error)
             return []
 
     def keep_for_rewind(self, query: Query) -> None:
-        """Before a promotion: keep the WAL that the former leader needs after pg_rewind. Its recovery begins at the
-        last common checkpoint, which may lie minutes before the end of the WAL that its slot is for.
+        """Before a promotion, retain the WAL that the former primary will need after pg_rewind.
 
-        A slot that a standby makes anew begins at the last restartpoint, and the WAL from there on is still here."""
+        Its recovery starts at the last common checkpoint, which may be minutes before its slot's position. A slot that
+        is recreated on a standby starts at the last restartpoint, and that WAL still exists.
+        """
         try:
-            if self._leader and query(_MAKE_ANEW, self._leader):
-                logger.info("Replication slot %s keeps the WAL since the last restartpoint", self._leader)
+            if self._leader_slot and query(_RECREATE, self._leader_slot):
+                logger.info("Replication slot %s keeps the WAL since the last restartpoint", self._leader_slot)
         except QueryError as error:
             logger.warning("WAL for a rewind of the former leader may be removed: %s", error)
 
     # -- dropping
 
     def _drop_unfit(self, plan: SlotPlan, snapshot: ServerSnapshot) -> dict[str, SlotInfo]:
-        """Drop unwanted and unusable slots. Returns the others."""
+        """Drop unwanted and unusable slots, and return the others."""
         left = dict(snapshot.slots)
         for name, slot in snapshot.slots.items():
             reason = self._why_drop(plan, snapshot, slot)
@@ -140,7 +148,7 @@ class Slots:
 
     def _why_drop(self, plan: SlotPlan, snapshot: ServerSnapshot, slot: SlotInfo) -> str | None:
         if slot.failover and slot.type == "logical":
-            # the server synchronizes it; only a leftover of a switchover is in its way
+            # The server synchronizes such a slot. Only a leftover from a switchover would block that.
             left_behind = snapshot.in_recovery and plan.may_drop_xmin and not slot.synced and not plan.keep_all
             return "a failover slot that is not synchronized from the primary" if left_behind else None
         if slot.name not in plan.physical and slot.name not in plan.logical:
@@ -174,7 +182,7 @@ class Slots:
     def _report_unmanaged(self, slot: SlotInfo, *, standby: bool) -> None:
         """Warn about an inactive slot that a subscriber, an operator or a backup tool has left on a standby."""
         if standby and not slot.active and slot.restart_lsn is not None:
-            self._complain(
+            self._warn(
                 f"Replication slot {slot.name} is inactive and retains WAL on this standby. The daemon has not created "
                 f"it. If no consumer needs it here: SELECT pg_drop_replication_slot('{slot.name}')",
                 failure=False,
@@ -194,14 +202,14 @@ class Slots:
 
     def _drop(self, slot: SlotInfo, reason: str) -> bool:
         if slot.active:
-            self._complain(f"Replication slot {slot.name} is to be dropped ({reason}), but it is in use", failure=False)
+            self._warn(f"Replication slot {slot.name} is to be dropped ({reason}), but it is in use", failure=False)
             return False
         try:
             dropped = bool(self._query(_DROP, slot.name))
         except Unreachable:
             raise
         except QueryError as error:
-            self._complain(f"Replication slot {slot.name} could not be dropped ({reason}): {error}")
+            self._warn(f"Replication slot {slot.name} could not be dropped ({reason}): {error}")
             return False
         if dropped:
             level = logging.WARNING if reason is _LEFT_BY_PRIMARY else logging.INFO
@@ -210,7 +218,7 @@ class Slots:
 
     # -- creating and advancing
 
-    def _make_physical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], snapshot: ServerSnapshot) -> None:
+    def _create_physical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], snapshot: ServerSnapshot) -> None:
         behind: dict[str, str] = {}
         for name, position in plan.physical.items():
             slot = existing.get(name)
@@ -225,13 +233,13 @@ class Slots:
             except Unreachable:
                 raise
             except QueryError as error:
-                self._complain(f"Physical replication slot {name} could not be created: {error}")
+                self._warn(f"Physical replication slot {name} could not be created: {error}")
         names = list(behind)
         for first in range(0, len(names), _AT_ONCE):
             self._advance({name: behind[name] for name in names[first : first + _AT_ONCE]})
 
     def _advance(self, positions: Mapping[str, str]) -> None:
-        """In one statement; one by one when that fails, to find out which slot is to blame."""
+        """Advance the slots in one statement. If that fails, advance them one by one to find the failing slot."""
         if self._deadline.passed:
             return
         try:
@@ -240,15 +248,15 @@ class Slots:
             raise
         except QueryError as error:
             if len(positions) == 1:
-                self._complain(f"Physical replication slot {next(iter(positions))} could not be advanced: {error}")
+                self._warn(f"Physical replication slot {next(iter(positions))} could not be advanced: {error}")
                 return
             for name, position in positions.items():
                 self._advance({name: position})
 
-    def _make_logical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], *, standby: bool) -> list[str]:
+    def _create_logical(self, plan: SlotPlan, existing: Mapping[str, SlotInfo], *, standby: bool) -> list[str]:
         missing = []
         for name, wanted in plan.logical.items():
-            if name in existing or name in self._making:
+            if name in existing or name in self._creating:
                 continue
             if standby:
                 missing.append(name)
@@ -260,20 +268,21 @@ class Slots:
             try:
                 self._query_in(database)(_CREATE_LOGICAL, name, plugin, name)
                 logger.info("Created logical replication slot %s (database %s, plugin %s)", name, database, plugin)
-                if wanted.get("lsn") is not None:  # it existed: on a former leader, or until an operator dropped it
+                if wanted.get("lsn") is not None:  # it existed on a former primary, or until an operator dropped it
                     last = format_lsn(int(wanted["lsn"]))
                     logger.warning(
                         "Replication slot %s was created again: its client misses all changes after %s", name, last
                     )
-            except QueryError as error:  # also of a database that is not there
+            except QueryError as error:  # the database may not exist
                 if time.monotonic() - begun >= _WAITS_SECONDS:
-                    self._make_patiently(name, database, plugin)
+                    self._create_in_background(name, database, plugin)
                     continue
-                self._complain(f"Logical replication slot {name} could not be created in {database}: {error}")
+                self._warn(f"Logical replication slot {name} could not be created in {database}: {error}")
         return missing
 
-    def _make_patiently(self, name: str, database: str, plugin: str) -> None:
-        """PostgreSQL waits for the end of all transactions that write, and some take hours."""
+    def _create_in_background(self, name: str, database: str, plugin: str) -> None:
+        """Create the slot in the background, because PostgreSQL waits for all writing transactions, which may take
+        hours."""
 
         def make() -> None:
             try:
@@ -282,24 +291,26 @@ class Slots:
             except QueryError as error:
                 logger.warning("Logical replication slot %s could not be created in %s: %s", name, database, error)
             finally:
-                self._making.discard(name)
+                self._creating.discard(name)
 
         logger.info("Logical replication slot %s waits for transactions that have begun before it", name)
-        self._making.add(name)
+        self._creating.add(name)
         if not try_start_thread(f"slot {name}", make):
-            self._making.discard(name)  # the next cycle tries again
+            self._creating.discard(name)  # the next cycle tries again
 
-    def _complain(self, text: str, *, failure: bool = True) -> None:
-        """Warn once while it holds, then quietly."""
+    def _warn(self, text: str, *, failure: bool = True) -> None:
+        """Log a warning when a problem is new, and at DEBUG while it lasts."""
         if failure:
             self.failures.append(text)
-        logger.log(logging.DEBUG if text in self._told_before else logging.WARNING, "%s", text)
-        self._told.add(text)
+        logger.log(logging.DEBUG if text in self._warned_before else logging.WARNING, "%s", text)
+        self._warned.add(text)
 
 
 def _target(plan: SlotPlan, slot: SlotInfo, position: int | None, snapshot: ServerSnapshot) -> int:
-    """The position to which an idle slot without an expected client moves; 0: it stays. A standby that has just started
-    may not have replayed up to its slots yet."""
+    """Return the LSN to which an idle slot without an expected consumer is advanced, or 0 to leave it.
+
+    A standby that has just started may not have replayed up to its slots yet.
+    """
     if snapshot.server_version < 110000 or slot.type != "physical" or slot.active or slot.name in plan.active:
         return 0
     if slot.xmin or position is None or slot.restart_lsn is None:

@@ -1,7 +1,7 @@
-"""Reads logical replication slots of another server, and places copies in the local data directory.
+"""Reads logical replication slots from another server, and puts copies into the local data directory.
 
-A slot is a file that the server reads when it starts. It is copied as it is, which only servers of one database cluster
-and one major version can do.
+A slot is a file that the server reads at its start. The file is copied unchanged, which works only within one database
+cluster and one major version.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _STATE = (
 
 
 class LeaderSlot(Struct, frozen=True):
-    """A replication slot of the leader; positions in bytes. `state`: the content of its file, if it was asked for."""
+    """A replication slot of the primary, with LSNs in bytes. `state` is the content of its file, if requested."""
 
     name: str
     type: str
@@ -51,16 +51,16 @@ class LeaderSlot(Struct, frozen=True):
     state: bytes | None = None
 
     def fits(self, wanted: Mapping[str, Any]) -> bool:
-        """Whether it is the logical slot that the configuration describes."""
+        """Return True if this is the logical slot that the configuration describes."""
         return (self.type, self.database, self.plugin) == ("logical", wanted.get("database"), wanted.get("plugin"))
 
 
 def leader_slots(
     settings: PgSettings, source: Upstream, names: Iterable[str], *, states: bool = False
 ) -> dict[str, LeaderSlot]:
-    """The leader's slots of these names, with the rewind role's login; `states`: with the content of their files.
+    """Read the named slots from the source, using the rewind role. With `states`, include their files.
 
-    Raises QueryError, also when it is no primary.
+    Raises QueryError, also if the source is not a primary.
     """
     major = major_version(settings.data_dir)
     conn = {
@@ -80,7 +80,8 @@ def leader_slots(
 
 
 def places_left(data_dir: str, limit: int, names: Collection[str]) -> int:
-    """How many slots of these names fit into `max_replication_slots` beside others; a server with more cannot start."""
+    """Return how many of these slots fit into `max_replication_slots` beside the others. With more, the server cannot
+    start."""
     with contextlib.suppress(OSError):
         entries = os.listdir(os.path.join(data_dir, "pg_replslot"))
         return max(0, limit - sum(1 for entry in entries if entry not in names and not entry.endswith(".tmp")))
@@ -88,7 +89,7 @@ def places_left(data_dir: str, limit: int, names: Collection[str]) -> int:
 
 
 def wal_present(data_dir: str, segment_bytes: int, lsn: int) -> bool:
-    """Whether the segment with this position is in pg_wal, on whatever timeline."""
+    """Return True if pg_wal has the segment with this LSN, on any timeline."""
     if not segment_bytes:
         return False
     number, per_file = lsn // segment_bytes, 0x1_0000_0000 // segment_bytes
@@ -99,8 +100,10 @@ def wal_present(data_dir: str, segment_bytes: int, lsn: int) -> bool:
 
 
 def prepare(data_dir: str, slots: Sequence[LeaderSlot]) -> None:
-    """Write the slots beside those of a server, which may be running: it takes no notice of what ends in `.tmp`, and
-    removes it when it starts. Raises OSError."""
+    """Write the slots under names that end in `.tmp`. Raises OSError.
+
+    The server may be running. It ignores such directories, and removes them when it starts.
+    """
     for slot in slots:
         assert slot.state is not None
         target = os.path.join(data_dir, "pg_replslot", slot.name)
@@ -113,7 +116,7 @@ def prepare(data_dir: str, slots: Sequence[LeaderSlot]) -> None:
 
 
 def place(data_dir: str, slots: Sequence[LeaderSlot]) -> None:
-    """Give a stopped server the slots that have been prepared, each as a whole or not at all. Raises OSError."""
+    """Move the prepared slots into place in a stopped server, each atomically. Raises OSError."""
     parent = os.path.join(data_dir, "pg_replslot")
     for slot in slots:
         target = os.path.join(parent, slot.name)
