@@ -1,4 +1,4 @@
-"""The real loop of several nodes in a deterministic world: simulated store, servers, network and time.
+"""Runs the real loop of several members in a deterministic simulation of the DCS, servers, network and time.
 
-One seed is one history: the same seed replays it exactly.
+A seed determines one history, and the same seed replays it exactly.
 """

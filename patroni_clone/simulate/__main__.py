@@ -1,4 +1,4 @@
-"""`python -m patroni_clone.simulate`: histories of a cluster under faults, one for each seed."""
+"""`python -m patroni_clone.simulate` runs one history of a cluster under faults for each seed."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ except ModuleNotFoundError as missing:
 from ..domain.timing import adjusted
 from ..system import console
 from ..system.arguments import Parser
-from .batch import MODES as MODES  # programs import the modes, plans and runs here
+from .batch import MODES as MODES  # released programs import these names from here
 from .batch import TIMERS
 from .batch import Plan as Plan
 from .batch import Run as Run
 from .batch import run as run
 from .batch import runs as runs
 
-_SHOWN_LINES = 80  # of the timeline of a failure, unless --trace asks for all of it
+_SHOWN_LINES = 80  # the end of a failed history that is printed without --trace
 
 
 def argument_parser() -> argparse.ArgumentParser:
-    """The options; the reference is made of them."""
+    """Return the parser, from which the reference page is generated, too."""
     parser = Parser(
         prog="python -m patroni_clone.simulate",
         description="Runs the real high availability loop of several nodes in simulated worlds full of faults, and "
@@ -79,8 +79,8 @@ def _plan(options: argparse.Namespace) -> Plan:
     return replace(plan, digests=options.digests)
 
 
-def _again(plan: Plan, seed: int) -> str:
-    """The command that replays a seed."""
+def _replay_command(plan: Plan, seed: int) -> str:
+    """Return the command that replays a seed."""
     words = [f"--seeds 1 --seed {seed} --nodes {plan.nodes} --mode {plan.mode} --minutes {plan.minutes:g}"]
     words += [f"--{name.replace('_', '-')} {seconds}" for name, seconds in plan.timers.items()]
     words += [f"--drift {plan.drift:g}"] if plan.drift != Plan().drift else []
@@ -97,7 +97,7 @@ def _show(found: Run, trace: bool) -> None:
         print(f"BROKEN: {found.problem}", flush=True)
 
 
-def _simulated(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     return f"{seconds / 3600:.1f} simulated hours" if seconds >= 3600 else f"{seconds / 60:.1f} simulated minutes"
 
 
@@ -120,7 +120,7 @@ def _write_stories(directory: Path) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Simulate, print, and give the exit code."""
+    """Run the histories, print the results and return the exit code."""
     options = _arguments(argv)
     try:
         import greenlet  # noqa: F401
@@ -150,19 +150,19 @@ def main(argv: Sequence[str] | None = None) -> int:
             broken.append(found.seed)
         if time.monotonic() - shown_at > 5.0:
             shown_at = time.monotonic()
-            text = f"{count} of {options.seeds} seeds, {_simulated(simulated)}, {len(broken)} broken"
+            text = f"{count} of {options.seeds} seeds, {_format_duration(simulated)}, {len(broken)} broken"
             print(text, file=sys.stderr, flush=True)
     wall = time.monotonic() - begun
     if broken and not options.trace:
         _replay(plan, broken[0])
     print(
-        f"{options.seeds} seeds, {options.nodes} nodes, {options.mode}: {_simulated(simulated)} in "
+        f"{options.seeds} seeds, {options.nodes} nodes, {options.mode}: {_format_duration(simulated)} in "
         f"{wall:.1f} s ({simulated / 60 / wall:.0f} minutes a second, {simulated / 60 / max(cpu, 0.001):.0f} a second "
         f"of one processor), {len(broken)} broken"
     )
     if broken:
         print(f"broken seeds: {' '.join(map(str, broken))}")
-        print(f"replay: {_again(plan, broken[0])}")
+        print(f"replay: {_replay_command(plan, broken[0])}")
     return 1 if broken else 0
 
 

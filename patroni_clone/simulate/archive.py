@@ -17,14 +17,14 @@ class Archive:
         self._timelines: dict[tuple[str, int], Data] = {}
 
     def store(self, data: Data, *, switch: bool = False) -> None:
-        """Archive the complete segments of a primary. A clean shutdown `switch`es to a new segment first."""
+        """Archive a primary's complete segments. With `switch`, as at a clean shutdown, include the current one."""
         length = len(data.wal) if switch else len(data.wal) // SEGMENT * SEGMENT
         known = self._timelines.get((data.system_identifier, data.timeline))
         if length >= data.length_at_promotion + 1 and (known is None or len(known.wal) < length):
             self._timelines[data.system_identifier, data.timeline] = replace(data.copy(), wal=data.wal[:length])
 
     def restore(self, data: Data) -> None:
-        """Extend the WAL of a standby along the latest timeline, if that continues it."""
+        """Extend a standby's WAL along the latest timeline, unless the standby has diverged from it."""
         latest = max((timeline for system, timeline in self._timelines if system == data.system_identifier), default=0)
         found = self._timelines.get((data.system_identifier, latest))
         if found is not None and latest >= data.timeline and data.is_prefix_of(found):

@@ -1,6 +1,6 @@
-"""Many histories, one for each seed, in processes side by side.
+"""Runs many histories, one for each seed, in parallel processes.
 
-Those processes import this module by its name: from Python 3.14 on they inherit nothing from `__main__`.
+The workers import this module by name, because from Python 3.14 on they inherit nothing from `__main__`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MODES: Mapping[str, Mapping[str, Any]] = {
     "unable-quorum": {"unable_primary": {"mode": "on", "after": 10}, "synchronous_mode": "quorum"},
     "any": {},
 }
-"""What the dynamic configuration has beside the timers. `any`: whatever `settings` draws from the seed."""
+"""The dynamic settings of each mode, apart from the timers. In the mode `any`, `settings` draws them from the seed."""
 TIMERS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 
 
@@ -37,51 +37,51 @@ class Run(Struct, frozen=True):
 
     seed: int
     problem: str | None
-    """The broken invariant."""
+    """The invariant that was violated, if any."""
     seconds: float
-    """Simulated time."""
+    """The simulated time."""
     timeline: tuple[str, ...] = ()
-    """Empty unless asked for, or an invariant is broken."""
+    """Empty unless the plan asks for a trace or an invariant was violated."""
     cpu: float = 0.0
-    """Seconds of processor time."""
+    """The CPU time in seconds."""
     digest: str = ""
     """The checksums of the history, if the plan asks for them."""
 
 
 class Plan(Struct, frozen=True):
-    """What is simulated."""
+    """The parameters that all histories of a batch share."""
 
     nodes: int = 3
     mode: str = "async"
     """A key of `MODES`."""
     minutes: float = 2.0
-    """How long faults happen in each history."""
+    """How long faults are injected in each history."""
     trace: bool = False
     """Keep the whole timeline."""
     timers: Mapping[str, int] = field(default_factory=dict)
-    """Seconds of ttl, loop_wait and retry_timeout where they differ from the usual ones."""
+    """The values of ttl, loop_wait and retry_timeout that differ from `TIMERS`."""
     drift: float = 0.001
     """The fraction by which a clock may run fast or slow."""
     focus: str | None = None
-    """A fault that happens every second time."""
+    """A fault that is chosen half of the time."""
     digests: bool = False
     """Compute the checksums of each history."""
 
     @property
     def dynamic(self) -> dict[str, Any]:
-        """The dynamic configuration of the cluster, as far as it is the same for all seeds."""
+        """The part of the dynamic configuration that is the same for all seeds."""
         return {**TIMERS, **self.timers, **MODES[self.mode]}
 
     def configuration(self, seed: int) -> dict[str, Any]:
-        """The dynamic configuration of the cluster in one history."""
+        """Return the dynamic configuration for one history."""
         return {**settings.drawn(seed), **self.timers} if self.mode == "any" else self.dynamic
 
 
 def run(plan: Plan, seed: int) -> Run:
-    """One history."""
+    """Run one history."""
     begun = time.process_time()
     outcome = _history(plan, seed)
-    gc.collect(0)  # a world is full of reference cycles, and the automatic collection is rare
+    gc.collect(0)  # a world has many reference cycles, and automatic collection is rare
     return replace(outcome, cpu=time.process_time() - begun)
 
 
@@ -114,7 +114,7 @@ def _work(task: tuple[Plan, int]) -> Run:
 
 
 def _prepare_process() -> None:
-    """Exempt what is loaded now from garbage collection; a history makes many short-lived values and few cycles."""
+    """Exempt the loaded modules from garbage collection and make it rare, because most values are short-lived."""
     from . import history  # noqa: F401
 
     gc.freeze()
@@ -122,7 +122,7 @@ def _prepare_process() -> None:
 
 
 def runs(plan: Plan, seeds: Sequence[int], jobs: int) -> Iterator[Run]:
-    """The outcomes in the order of the seeds, from `jobs` processes side by side."""
+    """Yield the outcomes in the order of the seeds, using `jobs` processes."""
     tasks = [(plan, seed) for seed in seeds]
     if jobs <= 1:
         _prepare_process()

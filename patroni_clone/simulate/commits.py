@@ -1,5 +1,7 @@
-"""The acknowledged commits. A commit is acknowledged when the standbys that the server requires have it. After that no
-takeover may lose it."""
+"""Tracks the acknowledged commits.
+
+A commit is acknowledged once the server's synchronous standbys have it. After that, no failover may lose it.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ from . import excuses
 from .data import FIRST, RECORD, Commit, Data, Promise
 from .ports import Node, World
 
-CLIENTS = 5  # commits that may wait on one server
+CLIENTS = 5  # the number of commits that can wait on one server
 
 
 class _Waiting(Struct, frozen=True):
@@ -33,26 +35,26 @@ class Commits:
         self.newest: Promise | None = None
         self._waiting: dict[str, list[_Waiting]] = {}
         self.forced: str | None = None
-        """The member that leads because of a manual failover, which may lose commits."""
+        """The member that is the leader because of a manual failover, which may lose commits."""
         self.requested: str | None = None
         """The member that took the lock because a switchover or a failover named it."""
         self.left: Promise | None = None
-        """The last record of a primary that was shut down cleanly and released the lock, until somebody leads."""
+        """The last record of a primary that stopped cleanly and released the lock. The next promotion clears it."""
         self._request = 0
         self._served: set[int] = set()
 
     def take_back(self) -> None:
-        """The synchronous mode is switched off, if only for a moment: earlier promises end."""
+        """Cancel all earlier promises, as when synchronous mode is switched off, even for a moment."""
         self.acknowledged.clear()
         self.newest = None
 
     def rolled_back(self) -> None:
-        """The store has lost its last writes: earlier promises end, and a request that was served may be back."""
+        """Handle a DCS that has lost its last writes. Earlier promises end, and a finished request may reappear."""
         self.take_back()
         self._served.clear()
 
     def acquired(self, node: Node) -> None:
-        """This node has the lock now."""
+        """Record that this member has taken the leader lock."""
         request = node.loop.view.failover if node.loop is not None else None  # a later request did not cause this
         named = request is not None and request.candidate == node.name
         self.requested = node.name if named else None
@@ -60,18 +62,22 @@ class Commits:
         self._request = (request.revision or 0) if request is not None and named else 0
 
     def released(self, data: Data, end: int) -> None:
-        """A primary is down in order, and its lock is about to be free: nothing before `end` may be lost. In the
-        synchronous modes only what was acknowledged may not, also if the mode is switched off before somebody leads."""
+        """Record that a primary has stopped cleanly and is about to release the lock, so nothing before `end` may be
+        lost.
+
+        In the synchronous modes only acknowledged commits are protected, even if the mode is switched off before the
+        next promotion.
+        """
         length = (min(end, data.commit_end) - FIRST) // RECORD
         if length and not self._world.synchronous and (self.left is None or self.left.record != data.wal[length - 1]):
             self.left = Promise(length, data.wal[length - 1], self._world.kernel.now)
 
     def promised(self, data: Data) -> set[int]:
-        """Return the records of this data directory that no takeover may lose."""
+        """Return the records of this data directory that no failover may lose."""
         return self.acknowledged.intersection(data.wal) if self._world.synchronous else set()
 
     def write(self, node: Node, data: Data) -> None:
-        """An idle client writes its commit record, and waits."""
+        """Let an idle client write its commit record and wait for the acknowledgement."""
         waiting = self._waiting.setdefault(node.name, [])
         if len(waiting) < CLIENTS:
             record = Commit(self._world.record())
@@ -109,7 +115,7 @@ class Commits:
                 if commit.end > limit:
                     kept.append(commit)
                 elif limit == math.inf and excuses.promoted_by_hand(server):
-                    continue  # somebody promoted it in pause, and its server does not take the setting
+                    continue  # an operator promoted it while paused, and its server ignores the setting
                 elif safe and name == holder:
                     strict = self._world.kernel.now > self._world.strict_since + 2 * self._world.ttl
                     if limit == math.inf and strict and not excuses.checkpointer_stuck(server):
@@ -126,7 +132,7 @@ class Commits:
         if not self._world.synchronous or not node.server.bound or names is None or not names.count:
             return
         if self.forced not in (None, node.name, *names.names):
-            return  # a person has put a member in its place that none of its commits waits for
+            return  # an operator has failed over to a member that these commits do not wait for
         limit, waiting = self._confirmed(node, names), self._waiting.get(node.name, [])
         confirmed = [c for c in waiting if c.generation == node.server.generation and c.end <= limit]
         if confirmed:
@@ -140,12 +146,12 @@ class Commits:
 
     @staticmethod
     def _confirmed(node: Node, required: SyncNames) -> int:
-        """Up to where as many standbys as are required have the WAL of the node's server."""
+        """Return the position up to which the required number of standbys have this server's WAL."""
         have = [s.server.end for s in node.server.standbys() if s.name in required.names and not s.asleep]
         return sorted(have, reverse=True)[required.count - 1] if len(have) >= required.count else 0
 
     def promoted(self, node: Node) -> None:
-        """A standby became the primary: it must have every acknowledged commit."""
+        """Check that a newly promoted standby has every acknowledged commit."""
         if node.name == self.requested and self._request:
             if self._request in self._served:
                 self._world.fail(f"{node.name} is promoted for the second time by the same request")
@@ -155,7 +161,7 @@ class Commits:
         lost = self.acknowledged - set(data.wal if data else ())
         held = self._world.store.keys.get(LEADER)
         if held is None or held.value != node.name:
-            return  # too late: its commits are no promises, and it will be stopped
+            return  # it has lost the lock, so its commits are not promises and it will be stopped
         if lost:
             self.newest = None
         if self.left is not None and data is not None and not excuses.forced_failover(self._world, node.name):

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from msgspec import Struct
 
 FIRST = 0x3000000
-RECORD = 200_000  # bytes of WAL that one commit stands for
+RECORD = 200_000  # the bytes of WAL that one record represents
 
 
 class Commit(int):
@@ -24,7 +24,7 @@ class Data:
 
     system_identifier: str
     wal: list[int] = field(default_factory=list)
-    """The numbers of its records."""
+    """The numbers of its WAL records."""
     timeline: int = 1
     ended: list[tuple[int, int]] = field(default_factory=list)
     """Earlier timelines, with the position at which each ended."""
@@ -37,16 +37,16 @@ class Data:
     slots: dict[str, int] = field(default_factory=dict)
     """The restart_lsn of each physical replication slot."""
     kept: Data | None = None
-    """The data from before an upgrade, whole beside these."""
+    """The complete data directory from before an upgrade, if it is kept next to this one."""
     before: Data | None = None
-    """Where the WAL leads that is kept from before an upgrade to another major version."""
+    """The state that is reached by replaying the WAL that is kept from before a major upgrade."""
 
     verdict: str = ""
-    """What a daemon has found out about it."""
+    """The saved result of the divergence check."""
 
     @property
     def checkpointed_timeline(self) -> int:
-        """The timeline that pg_control shows: that of the last checkpoint."""
+        """The timeline of the last checkpoint, which is the one that pg_control shows."""
         if not self.ended or self.checkpoint >= self.ended[-1][1]:
             return self.timeline
         return next((tl for tl, end in self.ended if self.checkpoint < end), self.timeline)
@@ -64,11 +64,11 @@ class Data:
 
     @property
     def stopped_cleanly(self) -> bool:
-        """Whether the last primary here was shut down, and not recovered from a crash by a single-user server."""
+        """True if the last primary here was shut down, as opposed to recovered from a crash in single-user mode."""
         return self.control == "shut down" and self.wal[-1] > 0
 
     def copy(self) -> Data:
-        """The result of pg_basebackup or pg_rewind. Slots are not copied."""
+        """Return the result of pg_basebackup or pg_rewind. Slots are not copied."""
         return replace(
             self,
             wal=list(self.wal),
@@ -82,14 +82,14 @@ class Data:
         )
 
     def is_mistaken_for(self, other: Data) -> bool:
-        """Whether the other one has another timeline of the same number, with the same history before it."""
+        """Return True if `other` has a different timeline with the same number and the same preceding history."""
         known = (other.timeline, *(timeline for timeline, _ in other.ended))
         before = [line for line in other.ended if line[0] < self.timeline]
         same = self.system_identifier == other.system_identifier
         return other is not self and same and self.timeline in known and before == self.ended
 
     def recovered_apart_from(self, other: Data | None) -> bool:
-        """Whether crash recovery by a single-user server has added a record here that the other one does not have."""
+        """Return True if crash recovery in single-user mode has added a record here that `other` lacks."""
         theirs = other.wal if other is not None else []
         return any(record < 0 and record not in theirs[at : at + 1] for at, record in enumerate(self.wal))
 

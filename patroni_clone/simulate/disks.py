@@ -1,4 +1,4 @@
-"""The disk of a simulated machine: able, full, hanging, failing or slow, and changing at any moment."""
+"""The disk of a simulated machine. At any moment it can become healthy, full, slow, hanging or failing."""
 
 from __future__ import annotations
 
@@ -10,39 +10,39 @@ from ..postgresql.fitness.trial import Trial
 from .ports import Node
 
 Kind = Literal["able", "low", "slow", "full", "hanging", "failing", "stopped"]
-"""`low`: little room is left, and nothing fails yet; `slow`: a write takes seconds; `stopped`: the disk is well, but
-somebody has stopped the postmaster by a signal."""
+"""`low` means that little space is left, but nothing fails yet. `slow` means that a write takes seconds. `stopped`
+means that the disk is healthy, but the postmaster has received SIGSTOP."""
 
 _SEGMENT = 16 << 20
 _FREE = {"full": 0, "low": 4}  # WAL segments
 _SLOW_SECONDS, _HURRY_SECONDS = 8.0, 5.0
-_AGAIN_SECONDS = 40.0  # after a trouble the server has to prove for so long that it is over
+_AGAIN_SECONDS = 40.0  # after a fault, the probes must succeed for this long
 
 
 class SimDisk:
-    """A disk, and `domain.ports.Fitness`, which tries it. Results are looked at once a cycle."""
+    """A disk, together with the `domain.ports.Fitness` that probes it. The results are collected once per cycle."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self.kind: Kind = "able"
         self.troubled_until = float("-inf")
-        """When it was last unable to take writes."""
+        """When its last fault ended."""
         self.was_full = False
-        """It was full then, or so shortly before that trouble that the server could not prove its room in between."""
+        """That fault was a full disk, or followed one so closely that the probes could not clear it in between."""
         self._since = 0.0
         self.reserve = True
         self.all_crashes = 0
-        """Also those that earlier daemons have seen."""
+        """The number of crashes, including those that earlier daemons have seen."""
         self.frozen = False
-        """The server stands still, but for what passes WAL on."""
+        """All server processes are stopped, except the walsenders."""
         self.killed_at: int | None = None
-        """Where the WAL ended of a server that was killed while it stood still."""
+        """The end of the WAL of a server that was killed while it was frozen."""
         self.undying = 0
-        """So many times a process survives SIGKILL, and may still write."""
+        """The number of times that a process survives SIGKILL and may still write."""
         self.forget()
 
     def forget(self) -> None:
-        """A new daemon knows nothing."""
+        """Clear the probe results and the crashes, as when a new daemon starts."""
         self._trials: dict[Proof, Trial] = {}
         self.crashes: list[float] = []
 
@@ -54,7 +54,7 @@ class SimDisk:
 
     @property
     def writes(self) -> bool:
-        """Whether a commit is acknowledged."""
+        """True if a commit can be acknowledged."""
         return self.takes_wal and not self.frozen
 
     @property
@@ -74,7 +74,7 @@ class SimDisk:
         self.all_crashes += 1
         self.crashes.append(self._node.runtime.wall().timestamp())
 
-    # ------------------------------------------------------------------------------ proofs
+    # ------------------------------------------------------------------------------ probes
 
     def look(self, watch: Watch | None) -> Vitals:
         if watch is None:
@@ -84,12 +84,12 @@ class SimDisk:
         if server.alive and server.accepting and not server.recovering:
             applies.append(Proof.COMMIT)
         for proof in applies:
-            self._try(proof, watch, now)
+            self._run_probe(proof, watch, now)
         tried = {proof: self._trials[proof].look(now) for proof in applies}
         room = Room(_FREE.get(self.kind, 500) * _SEGMENT, 1000 * _SEGMENT)
         return Vitals(tried, {"data": room, "wal": room}, _SEGMENT, tuple(self.crashes), self.reserve)
 
-    def _try(self, proof: Proof, watch: Watch, now: float) -> None:
+    def _run_probe(self, proof: Proof, watch: Watch, now: float) -> None:
         trial = self._trials.setdefault(proof, Trial())
         known = trial.look(now)
         young = known.row_since is not None and now - known.row_since < _AGAIN_SECONDS
@@ -106,7 +106,7 @@ class SimDisk:
             trial.failed(now, trouble)
 
     def _result(self, proof: Proof, elapsed: float) -> Trouble | None:
-        """None: it succeeds."""
+        """Return the fault that the probe finds, or None if it succeeds."""
         if proof is Proof.CONNECT:
             return Trouble.STOPPED if self.kind == "stopped" else None
         match self.kind:
@@ -120,7 +120,7 @@ class SimDisk:
                 return Trouble.NO_ROOM if proof is Proof.DATA else None
         return None
 
-    # ------------------------------------------------------------------------------ acts
+    # ------------------------------------------------------------------------------ actions
 
     def resume(self) -> None:
         if self.kind == "stopped":

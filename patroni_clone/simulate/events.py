@@ -1,4 +1,4 @@
-"""What happens to a simulated cluster, one thing at a time: faults, and the actions of operators."""
+"""The single events that can happen to a simulated cluster: faults and the actions of operators."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .machine import SimNode
 from .process import FULL_DISK, FULL_TMP
 from .world import World
 
-_WOKEN_BY_ITS_SUCCESSOR = 0.3  # the share of suspended leaders
+_WOKEN_BY_ITS_SUCCESSOR = 0.3  # the share of suspended leaders that resume just as the lock is taken
 
 
 def leader_of(world: World) -> SimNode | None:
@@ -34,7 +34,7 @@ def leader_of(world: World) -> SimNode | None:
 
 
 def well_led(world: World) -> bool:
-    """Whether no fault, request or long action is in effect."""
+    """Return True if the cluster has a writable primary, and no fault, request or long action is in effect."""
     leader = leader_of(world)
     if leader is None or leader.loop is None or leader.loop.status().action is not None:
         return False
@@ -45,7 +45,7 @@ def well_led(world: World) -> bool:
 
 
 def crash_node(world: World, node: SimNode) -> None:
-    """The machine loses its power for a while."""
+    """The machine loses power for a while."""
     node.power_off()
     world.after(1, 60, node.power_on)
 
@@ -56,7 +56,7 @@ def crash_server(world: World, node: SimNode) -> None:
 
 
 def kill_daemon(world: World, node: SimNode) -> None:
-    """The daemon is killed and started again later; the server goes on."""
+    """The daemon is killed and started again later. The server keeps running."""
     node.kill_daemon()
     world.after(0.5, 10, node.start_daemon)
 
@@ -69,14 +69,14 @@ def stop_daemon(world: World, node: SimNode) -> None:
 
 
 def freeze(world: World, node: SimNode) -> None:
-    """The machine freezes, or only its daemon."""
+    """Either the whole machine or only its daemon freezes."""
     node.freeze(machine=world.random.random() < 0.6)
     world.after(1, 60, node.thaw)
 
 
 def suspend(world: World, node: SimNode) -> None:
-    """A virtual machine is suspended with its clock, as while it is saved or moved. It cannot notice it. Some go on in
-    the worst moment: another member has just taken the lock."""
+    """A virtual machine is suspended together with its clock, as for a snapshot or a migration, so it cannot notice the
+    gap. Some resume at the worst moment, just after another member has taken the leader lock."""
     node.freeze(machine=True, clock=True)
     world.after(1, 2 * world.ttl, node.thaw)
     chance = random.Random(f"woken {world.seed} {world.kernel.now}")
@@ -104,26 +104,26 @@ def lossy_network(world: World, node: SimNode) -> None:
 
 
 def cut_from_store(world: World, node: SimNode) -> None:
-    """The machine reaches the other machines, but not the store."""
+    """The machine can reach the other machines, but not the DCS."""
     world.cut_from_store.add(node.name)
     if node.dcs is not None:
         node.dcs.cut()
 
 
 def store_outage(world: World, node: SimNode) -> None:
-    """The store answers nobody."""
+    """The DCS is down for all members."""
     world.store.available = False
 
 
 def slow_store(world: World, node: SimNode) -> None:
-    """The store answers slowly, perhaps too late."""
+    """The DCS answers slowly, and perhaps too late."""
     for other in world.nodes.values():
         if other.dcs is not None:
             other.dcs.slow = world.random.uniform(0.5, 12)
 
 
 def store_near_limit(world: World, node: SimNode) -> None:
-    """Every answer of the store takes nearly as long as retry_timeout allows."""
+    """Every answer of the DCS takes nearly as long as retry_timeout allows."""
     seconds = world.random.uniform(0.4, 1.0) * float(world.dynamic["retry_timeout"])
     for other in world.random.choice([[node], list(world.nodes.values())]):
         if other.dcs is not None:
@@ -131,25 +131,25 @@ def store_near_limit(world: World, node: SimNode) -> None:
 
 
 def lossy_link_to_store(world: World, node: SimNode) -> None:
-    """A part of the packets between the machine and the store is lost, and sent again by TCP."""
+    """Some packets between the machine and the DCS are lost, and TCP retransmits them."""
     if node.dcs is not None:
         node.dcs.packet_loss = world.random.uniform(0.1, 0.4)
 
 
 def lost_answers(world: World, node: SimNode) -> None:
-    """The store carries out the requests of the machine, but half of its answers get lost."""
+    """The DCS executes the machine's requests, but half of its answers are lost."""
     if node.dcs is not None:
         node.dcs.lose_answers = 0.5
 
 
 def late_watch(world: World, node: SimNode) -> None:
-    """The watch of the machine reports changes in the store late."""
+    """The machine's watch reports changes in the DCS late."""
     if node.dcs is not None:
         node.dcs.watch_delay = world.random.uniform(0.1, 5)
 
 
 def clock_set(world: World, node: SimNode) -> None:
-    """The time of day jumps, as when a clock is set right or wrong."""
+    """The wall clock jumps forward or backward."""
     node.host.wall_error = world.random.choice((0.0, 1.0, -1.0)) * 10 ** world.random.uniform(0, 6)
 
 
@@ -164,7 +164,7 @@ def _mend_later(world: World, node: SimNode, lasting: bool) -> None:
 
 
 def dirty_buffers(world: World, node: SimNode) -> None:
-    """Every checkpoint takes long for a while, that before a stop included."""
+    """For a while every checkpoint is slow, including the one before a stop."""
     node.server.dirty = world.random.uniform(2, 2 * world.ttl)
 
 
@@ -175,20 +175,20 @@ def setting_ignored(world: World, node: SimNode, *, lasting: bool = False) -> No
 
 
 def full_tmp(world: World, node: SimNode, *, lasting: bool = False) -> None:
-    """The machine has no room for temporary files for a while: some operations raise errors."""
+    """For a while the machine has no space for temporary files, so some operations raise errors."""
     node.server.fail(*world.random.sample(FULL_TMP, world.random.randint(1, len(FULL_TMP))))
     _mend_later(world, node, lasting)
 
 
 def full_disk(world: World, node: SimNode, *, lasting: bool = False) -> None:
-    """The data directory has no room for a while: the server crashes, and whatever writes there raises errors."""
+    """For a while the data disk is full. The server crashes, and every operation that writes there raises an error."""
     node.server.crash()
     node.server.fail(*FULL_DISK)
     _mend_later(world, node, lasting)
 
 
 def disk_trouble(world: World, node: SimNode) -> None:
-    """The disk fills, hangs, fails or gets slow, or somebody stops the postmaster by a signal; perhaps for a while."""
+    """The disk fills up, hangs, fails or becomes slow, or the postmaster gets SIGSTOP. The fault may be temporary."""
     kind: Kind = world.random.choice(("low", "slow", "full", "full", "hanging", "hanging", "failing", "stopped"))
     world.note(f"the disk of {node.name}: {kind}")
     node.disk.becomes(kind)
@@ -200,18 +200,19 @@ def disk_trouble(world: World, node: SimNode) -> None:
 
 
 def long_checkpoint(world: World, node: SimNode) -> None:
-    """A long checkpoint begins, as for a base backup. Until it ends the server reads no configuration."""
+    """A long checkpoint begins, as for a base backup. The checkpointer does not reload the configuration until it
+    ends."""
     node.server.begin_checkpoint(10.0)
 
 
 def stuck_checkpointer(world: World, node: SimNode, *, lasting: bool = False) -> None:
-    """The checkpointer hangs, as in archive_cleanup_command, and reads no configuration."""
+    """The checkpointer hangs, as in archive_cleanup_command, and does not reload the configuration."""
     node.server.checkpointer_stuck = True
     _mend_later(world, node, lasting)
 
 
 def stuck_replay(world: World, node: SimNode, *, lasting: bool = False) -> None:
-    """A standby restarts and does not get to the end of its own WAL, as with a restore_command that hangs."""
+    """A standby restarts and does not reach the end of its own WAL, as with a restore_command that hangs."""
     if node.server.recovering:
         node.server.replay_stuck = True
         node.server.crash()
@@ -219,13 +220,13 @@ def stuck_replay(world: World, node: SimNode, *, lasting: bool = False) -> None:
 
 
 def failing_starts(world: World, node: SimNode) -> None:
-    """The next starts of the server fail, as with a full disk or a setting that it refuses."""
+    """The next starts of the server fail, as with a full disk or an invalid setting."""
     node.server.broken_starts = world.random.randint(1, 4)
 
 
 def disk_lost(world: World, node: SimNode) -> None:
-    """The disk of a standby is replaced by an empty one. Synchronous standbys are spared: if the primary died, too, no
-    member could lead."""
+    """A standby's disk is replaced by an empty one. Synchronous standbys are spared, because no member could be
+    promoted if the primary failed, too."""
     leader, raw = leader_of(world), world.store.keys.get(SYNC)
     sync = world.sync_state(raw) if raw is not None else None
     if sync is not None and (node.name == sync.leader or node.name in sync.voters):
@@ -237,7 +238,7 @@ def disk_lost(world: World, node: SimNode) -> None:
 
 
 def heal(world: World, node: SimNode) -> None:
-    """All faults in effect end."""
+    """All current faults end."""
     world.heal()
 
 
@@ -252,7 +253,7 @@ def submit(world: World, request: Any) -> None:
 
 
 def switchover(world: World, node: SimNode) -> None:
-    """An operator asks for a switchover, at once or within a minute."""
+    """An operator requests a switchover, either immediate or scheduled within a minute."""
     leader = leader_of(world)
     if leader is not None:
         candidate = world.random.choice([None, node.name])
@@ -262,7 +263,7 @@ def switchover(world: World, node: SimNode) -> None:
 
 
 def upgrade(world: World, node: SimNode) -> None:
-    """An operator begins an upgrade to another major version; the next time the way back is used, or given up."""
+    """An operator begins a major upgrade. If one has taken place, the operator rolls it back or finalizes it."""
     leader, raw = leader_of(world), world.store.keys.get(UPGRADE)
     last = parse_upgrade(raw)[0] if raw is not None else None
     holders = [last.reserve, *last.holders] if last is not None and last.phase in ("follow", "done", "back") else []
@@ -277,7 +278,7 @@ def upgrade(world: World, node: SimNode) -> None:
 
 
 def failover(world: World, node: SimNode) -> None:
-    """An operator asks for a failover to this member."""
+    """An operator requests a failover to this member."""
     submit(world, WriteFailover(None, node.name))
 
 
@@ -300,7 +301,7 @@ def pause(world: World, node: SimNode) -> None:
 
 
 def settings_changed(world: World, node: SimNode) -> None:
-    """An operator changes timers and other settings. The original ones return when all faults are over."""
+    """An operator changes timers and other settings. The original values are restored after the faults have ended."""
     changes = {
         "synchronous_node_count": world.random.choice((None, 1, 2)),
         "loop_wait": world.random.choice((3, 5, 10)),
@@ -353,7 +354,7 @@ def demote_cluster(world: World, node: SimNode) -> None:
 
 
 def outside_promoted(world: World, node: SimNode) -> None:
-    """The followed cluster has a new primary on a new timeline."""
+    """The remote cluster gets a new primary on a new timeline."""
     data = world.outside.server.data if world.outside is not None else None
     if data is not None:
         data.ended.append((data.timeline, FIRST + RECORD * len(data.wal)))
@@ -363,7 +364,7 @@ def outside_promoted(world: World, node: SimNode) -> None:
 
 
 def cut_from_outside(world: World, node: SimNode) -> None:
-    """One machine, or every machine, cannot reach the followed cluster."""
+    """One machine or all machines cannot reach the remote cluster."""
     world.cut_outside(world.random.choice([{node.name}, set(world.nodes)]))
 
 

@@ -22,7 +22,7 @@ ADMITTED: dict[str, str] = {}
 """The name of each excuse, and the beginning of its line in docs/limits.md."""
 
 _Excuse = TypeVar("_Excuse", bound=Callable[..., bool])
-_CONFIRMED_SECONDS = 5.0  # a primary asks for 3 s who has its WAL, and the DCS answers the release after that
+_CONFIRMED_SECONDS = 5.0  # a primary waits 3 s for its standbys to confirm, and then for the DCS
 
 
 def _admitted(line: str) -> Callable[[_Excuse], _Excuse]:
@@ -54,7 +54,7 @@ def suspended(node: Node) -> bool:
 
 @_admitted("The primary's daemon is killed or frozen")
 def unsupervised(world: World, node: Node) -> bool:
-    """The daemon has not completed a cycle, or has had no moment yet to notice that it was frozen."""
+    """The daemon has not completed a cycle, or has not yet had time to notice that it was frozen."""
     awake = not node.host.frozen and world.kernel.now > node.host.running_since + 1.0
     return not (awake and node.loop is not None and node.loop.status().message)
 
@@ -108,7 +108,7 @@ def reinitialized_just_now(world: World, node: Node) -> bool:
 
 @_admitted("A major upgrade is rolled back")
 def upgrade_rolled_back(world: World) -> bool:
-    """`/sync` is still that of the new version, whose members are never promoted again."""
+    """`/sync` still belongs to the new version, whose members are never promoted again."""
     key, initialized = _upgrade(world), world.store.keys.get(INITIALIZE)
     return key is not None and key.phase == "back" and initialized is not None and initialized.value != key.new
 
@@ -131,7 +131,7 @@ def demoted_since(world: World, node: Node, left: Promise) -> bool:
 
 @_admitted("The standby with the most WAL cannot be promoted")
 def cannot_be_promoted(node: Node, other: Node, answer: PeerAnswer, view: Cluster) -> bool:
-    """`node` need not wait for `other`, whose WAL is further."""
+    """`node` need not wait for `other`, although `other` has more WAL."""
     unable = answer.able is False and not answer.no_room
     unlisted = bool(view.failsafe) and answer.name not in (view.failsafe or {})
     other_version = node.server.data is not None and answer.system_identifier != node.server.data.system_identifier

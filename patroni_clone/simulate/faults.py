@@ -1,4 +1,4 @@
-"""All that can happen to a simulated cluster, and the choice of what happens next."""
+"""The table of all faults and operator actions, and the random choice of the next one."""
 
 from __future__ import annotations
 
@@ -137,9 +137,9 @@ FAULTS: Mapping[str, Fault] = {
         remote_site_down,
     )
 }
-_OF_DISKS = (disk_trouble, disk_trouble, unable_leader, unable_leader, crashing_statement, scarce_room, slow_disks)
-"""Drawn where a leader that cannot serve gives way."""
-_OF_STANDBY_CLUSTERS = (promote_cluster, demote_cluster, demote_cluster, outside_promoted, cut_from_outside)
+_DISK_FAULTS = (disk_trouble, disk_trouble, unable_leader, unable_leader, crashing_statement, scarce_room, slow_disks)
+"""These are drawn more often if `unable_primary` is configured."""
+_STANDBY_CLUSTER_EVENTS = (promote_cluster, demote_cluster, demote_cluster, outside_promoted, cut_from_outside)
 _VARIANTS: Mapping[Fault, tuple[Fault, ...]] = {
     pause: (done_by_hand, paused_in_trouble),
     long_checkpoint: (stuck_checkpointer,),
@@ -149,18 +149,18 @@ _VARIANTS: Mapping[Fault, tuple[Fault, ...]] = {
 """Each variant replaces a share of its fault, so that adding one leaves most histories of earlier seeds unchanged."""
 _VARIANT_SHARE = 0.3
 _ON_REQUEST = (store_rolled_back, upgrade, paused_meanwhile, *(one for some in _VARIANTS.values() for one in some))
-"""Not drawn directly, but by `--focus`."""
+"""These are not drawn directly. They occur through `--focus` or as variants."""
 _DRAWN = (
-    *(fault for fault in FAULTS.values() if fault not in _OF_STANDBY_CLUSTERS and fault not in _ON_REQUEST),
+    *(fault for fault in FAULTS.values() if fault not in _STANDBY_CLUSTER_EVENTS and fault not in _ON_REQUEST),
     *(heal, heal),
 )
 
 
 def strike(world: World, focus: str | None = None) -> None:
-    """Let something happen: every second time `focus`, if given."""
+    """Inject one random fault. If `focus` is given, it is chosen half of the time."""
     node = world.random.choice(list(world.nodes.values()))
-    drawn = _DRAWN if world.outside is None else (*_DRAWN, *_OF_STANDBY_CLUSTERS)
-    kind = world.random.choice((*drawn, *_OF_DISKS * 4) if world.dynamic.get("unable_primary") else drawn)
+    drawn = _DRAWN if world.outside is None else (*_DRAWN, *_STANDBY_CLUSTER_EVENTS)
+    kind = world.random.choice((*drawn, *_DISK_FAULTS * 4) if world.dynamic.get("unable_primary") else drawn)
     if focus is not None and world.random.random() < 0.5:
         kind = FAULTS[focus]
     if kind in _VARIANTS:

@@ -1,4 +1,4 @@
-"""One history: a cluster is created, suffers faults, and must recover when they are over."""
+"""Runs one history, in which a cluster is created, suffers faults, and must recover after they end."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _PACES = (
     6.0,
     15.0,
     30.0,
-)  # seconds between two faults: some faults do harm only in quick succession
-_BORN_IN_TROUBLE = 0.2  # the share of clusters in which faults begin during the bootstrap
-_LOSS_SHARE = 0.5  # of the histories, in which a member is lost for good
-_ARCHIVE_SHARE = 0.25  # of the clusters, which have a WAL archive
+)  # the mean seconds between faults; some faults do harm only in quick succession
+_EARLY_FAULT_SHARE = 0.2  # the share of clusters in which faults begin during the bootstrap
+_LOSS_SHARE = 0.5  # the share of histories in which a member is lost permanently
+_ARCHIVE_SHARE = 0.25  # the share of clusters that have a WAL archive
 
 
 class _Capture(logging.Handler):
@@ -52,12 +52,13 @@ def simulate(
     focus: str | None = None,
     on_created: Callable[[World], object] = lambda world: None,
 ) -> World:
-    """Run one history, and raise Violation if an invariant breaks. The fault `focus` happens every second time."""
+    """Run one history, and raise Violation if an invariant is violated. The fault `focus` is chosen half of the
+    time."""
     world = World(seed, nodes, dynamic=dynamic, drift=drift)
     on_created(world)
-    with _captured(world, trace):
+    with _log_to_timeline(world, trace):
         try:
-            _live(world, minutes, focus)
+            _run_phases(world, minutes, focus)
         except Violation as violation:
             world.note(f"VIOLATION (seed {seed}): {violation}")
             violation.args = (f"seed {seed}: {violation}", world)
@@ -67,12 +68,12 @@ def simulate(
     return world
 
 
-def _live(world: World, minutes: float, focus: str | None) -> None:
-    """Bootstrap, which faults may disturb; faults; recovery."""
+def _run_phases(world: World, minutes: float, focus: str | None) -> None:
+    """Bootstrap the cluster, inject faults, and wait for it to recover. Faults may begin during the bootstrap."""
     if world.outside is None and random.Random(f"archive {world.seed}").random() < _ARCHIVE_SHARE:
         world.archive = Archive()
     world.start()
-    if random.Random(f"birth {world.seed}").random() >= _BORN_IN_TROUBLE:
+    if random.Random(f"birth {world.seed}").random() >= _EARLY_FAULT_SHARE:
         world.settle(120.0)
     end, pace = world.kernel.now + minutes * 60, world.random.choice(_PACES)
     while world.kernel.now < end:
@@ -87,14 +88,14 @@ def _live(world: World, minutes: float, focus: str | None) -> None:
     world.settle(300.0)
 
 
-def _captured(world: World, trace: bool) -> AbstractContextManager[None]:
-    """The program's log goes into the world's timeline."""
+def _log_to_timeline(world: World, trace: bool) -> AbstractContextManager[None]:
+    """Redirect the program's log to the world's timeline."""
     return captured(_Capture(world), logging.INFO if trace else logging.ERROR)
 
 
 @contextmanager
 def captured(handler: logging.Handler, lowest: int) -> Iterator[None]:
-    """The program's log from this level on goes to the handler alone; afterwards logging is as it was."""
+    """Temporarily send the program's log records of level `lowest` and above only to `handler`."""
     logger = logging.getLogger("patroni_clone")
     before = logger.propagate, logger.level, logger.handlers[:]
     logger.propagate, logger.handlers[:] = False, [handler]

@@ -1,7 +1,7 @@
-"""What must hold in every history; see the list of invariants in docs/architecture.md.
+"""The invariants that must hold in every history; docs/architecture.md lists them.
 
-Each function looks at the world at one kind of moment, and names what is wrong by `world.fail`. The situations in which
-a check is skipped are in `excuses`.
+Each function checks the world at one kind of event, and reports a violation through `world.fail`. `excuses` lists the
+situations in which a check is skipped.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from .data import Commit, Data, Promise
 from .ports import Node, World
 from .watchdogs import MARGIN
 
-_FULL_SECONDS = 90.0  # after its end a server must first prove that it is able again
-_TROUBLE_SECONDS = 25.0  # until the daemon has seen the end of another trouble
+_FULL_SECONDS = 90.0  # after a full disk, the probes must succeed for a while before the server is healthy
+_TROUBLE_SECONDS = 25.0  # the time that a daemon needs to notice the end of any other fault
 
 
 class Violation(Exception):
@@ -40,7 +40,7 @@ class Violation(Exception):
 
 
 def at_any_time(world: World) -> None:
-    """One primary, one lease."""
+    """Check that there is at most one writable primary and at most one valid lease."""
     held, holders = world.store.keys.get(LEADER), []
     for node in world.nodes.values():
         if excuses.suspended(node):
@@ -68,8 +68,11 @@ def _fenced(world: World, node: Node) -> bool:
 
 
 def electable(world: World, promise: Promise) -> None:
-    """No acknowledged commit can get lost in a synchronous mode: no group of members that is large enough, by `/sync`,
-    to elect a leader lacks the newest one. A member whose data directory was replaced since does not count."""
+    """Check that no acknowledged commit can be lost in a synchronous mode.
+
+    Every group of members that `/sync` allows to elect a leader must contain one with the newest commit. A member whose
+    data directory has been replaced since that commit is not counted.
+    """
     raw = world.store.keys.get(SYNC)
     if raw is None or not world.synchronous or excuses.upgrade_rolled_back(world):
         return
@@ -88,7 +91,7 @@ def electable(world: World, promise: Promise) -> None:
 
 
 def acquired(world: World, node: Node) -> None:
-    """The member has just created the lock."""
+    """Check that the member which has just created the leader lock was entitled to it."""
     loop, server = node.loop, node.server
     if loop is None or server.data is None:
         return
@@ -105,7 +108,7 @@ def acquired(world: World, node: Node) -> None:
     limit = loop.status().dynamic.maximum_lag_on_failover
     lag = view.status.optime - server.end
     if world.outside is not None and server.source is world.outside.server:
-        last = view.status.followed  # what the last leader had of its own, as after a drill, does not count
+        last = view.status.followed  # WAL that the last leader wrote itself, as during a drill, does not count
         most = max(other.server.end for other in world.nodes.values() if other.server.data is not None)
         lag = min(last.position, most) - server.end if last and server.data.timeline <= last.timeline else 0
     stop = view.status.clean_stop
@@ -121,22 +124,22 @@ def acquired(world: World, node: Node) -> None:
         further = answer.position > server.end
         if view.config is None or not view.config.data.get("standby_cluster"):
             further = (answer.timeline, answer.position) > (server.data.timeline, server.end)
-        if world.outside is not None and _common(world.outside, other) < _common(world.outside, node):
-            continue  # what it has beyond is from a time when this standby cluster was a primary one
+        if world.outside is not None and _shared_records(world.outside, other) < _shared_records(world.outside, node):
+            continue  # its additional WAL dates from a time when this standby cluster was promoted
         if excuses.lags_on_later_timeline(world, node, answer, view):
             continue
         if further and world.dynamic.get("synchronous_mode") in (None, False):
             world.fail(f"{node.name} takes the lock although {answer.name} told that it has more WAL")
 
 
-def _common(outside: Node, node: Node) -> int:
-    """How many records the member has of the outside server."""
+def _shared_records(outside: Node, node: Node) -> int:
+    """Return the number of WAL records that the member shares with the remote server."""
     theirs, data = outside.server.data, node.server.data
     return sum(a == b for a, b in zip(theirs.wal, data.wal, strict=False)) if theirs and data else 0
 
 
 def releasing(world: World, node: Node) -> None:
-    """The member is about to delete its lock."""
+    """Check that it is safe for the member to delete the leader lock now."""
     server = node.server
     if excuses.paused(node):
         return
@@ -158,9 +161,11 @@ def releasing(world: World, node: Node) -> None:
 
 
 def successor(world: World, node: Node, left: Promise) -> None:
-    """The node leads after a primary that was stopped in an orderly way, without synchronous replication. It must have
-    every commit of that primary, unless no member that confirmed to have it still does. In the synchronous modes
-    `/sync` names the members with every acknowledged commit."""
+    """Check the member that is promoted after a clean stop of an asynchronous primary.
+
+    It must have every commit of that primary, unless none of the members that confirmed those commits still has them.
+    In the synchronous modes, `/sync` names the members that have every acknowledged commit.
+    """
     raw = world.store.keys.get(STATUS)
     if world.synchronous or raw is None or node.server.data is None or left.kept_by(node.server.data):
         return
@@ -174,9 +179,11 @@ def successor(world: World, node: Node, left: Promise) -> None:
 
 
 def erasing(world: World, node: Node, data: Data, promised: set[int] | None) -> None:
-    """The daemon is about to delete or rewind a data directory. It must not be the only one that has a commit.
+    """Check that a data directory which is about to be deleted or rewound does not hold the only copy of a commit.
 
-    A rewind removes commits that were never `promised`, which is its purpose. A deletion (None) removes none."""
+    A rewind may remove the commits that are not in `promised`, because that is its purpose. For a deletion, `promised`
+    is None, and no commit may be lost.
+    """
     machines = (*world.nodes.values(), *filter(None, (world.outside,)))
     only_here = {record for record in data.wal if isinstance(record, Commit)} if promised is None else set(promised)
     for other in machines:
@@ -188,8 +195,11 @@ def erasing(world: World, node: Node, data: Data, promised: set[int] | None) -> 
 
 
 def _received(world: World, node: Node, end: int | None = None) -> bool:
-    """Whether a member that may take over has everything up to `end`, or to the checkpoint of the shutdown in progress.
-    One whose reinitialization a person has requested since may have confirmed it just before."""
+    """Return True if a member that may be promoted has the WAL up to `end`, by default up to the shutdown checkpoint.
+
+    A member that an operator has just reinitialized counts, too, because it may have confirmed the WAL a moment
+    earlier.
+    """
     checkpoint = end or (node.server.data.checkpoint if node.server.data is not None else None)
     others = [n for n in world.nodes.values() if n is not node and not n.config.tags.nofailover]
     return checkpoint is not None and any(
@@ -198,7 +208,7 @@ def _received(world: World, node: Node, end: int | None = None) -> bool:
 
 
 def cycle_ended(world: World, node: Node) -> None:
-    """The member's loop has carried out a cycle."""
+    """Check a primary after its loop has completed a cycle."""
     loop, server = node.loop, node.server
     obs = loop.last if loop is not None else None
     if obs is None or obs.pause or not server.writable or obs.memory.bootstrapping:
@@ -214,7 +224,7 @@ def cycle_ended(world: World, node: Node) -> None:
 
 
 def giving_way(world: World, node: Node) -> None:
-    """A leader gives way because it cannot serve, never because it is slow, and not again and again."""
+    """Check that a leader steps down only for a real fault, never for slowness, and that leaders do not flap."""
     now, disk = world.kernel.now, node.disk
     dynamic = Dynamic(world.dynamic)
     crashed = disk.all_crashes >= dynamic.unable_crashes
@@ -223,14 +233,14 @@ def giving_way(world: World, node: Node) -> None:
         world.fail(f"{node.name} gives way although its disk is {disk.kind}")
     led, changes = now - world.led_since, world.changes_of_leader() - 1
     least = dynamic.unable_after / 2 * 2.0 ** (changes - 1)
-    if disk.kind == "full":  # only a member with room takes over, and a server that is down is not waited for
+    if disk.kind == "full":  # the successor has disk space, and there is no waiting for a server that is down
         least = min(least, dynamic.unable_after) if node.server.alive else 0.0
     if changes > 1 and led < least and not crashed and node.server.role is Role.PRIMARY:
         world.fail(f"{node.name} gives way after {led:.0f} s, and {changes} others have done so within the hour")
 
 
 def decided(world: World, node: Node, obs: Observation, decision: Decision) -> None:
-    """In pause a member does only what an operator asked for, and what that requires."""
+    """Check a decision. While paused, a member may do only what an operator has requested, and what that requires."""
     if any(isinstance(getattr(step, "procedure", None), GiveWay) for step in decision.steps):
         giving_way(world, node)
     for step in decision.steps:
@@ -246,21 +256,21 @@ def decided(world: World, node: Node, obs: Observation, decision: Decision) -> N
             asked = obs.cluster.failover
             allowed = world.requested == node.name or (asked is not None and asked.candidate == node.name)
             stop = obs.cluster.status.clean_stop
-            allowed = allowed or (stop is not None and len(stop.members) > 1)  # a daemon that ended has handed over
-            allowed = allowed or obs.memory.handing_over  # it takes back a switchover that has failed
-            allowed = allowed or obs.memory.postponed_since is not None  # it had the lock, and was held up
+            allowed = allowed or (stop is not None and len(stop.members) > 1)  # a daemon handed over as it exited
+            allowed = allowed or obs.memory.handing_over  # it undoes a failed switchover
+            allowed = allowed or obs.memory.postponed_since is not None  # it already held the lock, but was delayed
         elif isinstance(begun, StartStandby):
             allowed = obs.memory.rewind is Rewind.SUCCESS or obs.memory.handing_over
         elif isinstance(begun, StartPrimary):
             allowed = obs.memory.handing_over
         else:
-            # a cluster whose creation began before the pause is completed: until then it has no leader at all
+            # A bootstrap that began before the pause is completed, because the cluster has no leader until then.
             completes = isinstance(begun, AfterBootstrap) and obs.memory.bootstrapping
             allowed = begun is None or completes or isinstance(begun, (GracefulDemote, RewindFrom, RecoverCrash))
             allowed = allowed or isinstance(begun, (ComeAlong, GoBack))  # an operator has begun the upgrade
-        upgrade = getattr(obs.cluster, "upgrade", None)  # a daemon of an earlier version knows none
+        upgrade = getattr(obs.cluster, "upgrade", None)  # the views of earlier releases lack this field
         replaced = upgrade is not None and upgrade.outdated(obs.server.system_identifier)
-        # it gives up a promotion, which an earlier daemon may have ordered already
+        # The member abandons a promotion, which an earlier daemon may already have requested.
         postponed = obs.memory.postponed_since is not None and not obs.server.primary
         gives_up = isinstance(step, Demote) and step.release and postponed
         if not allowed or (isinstance(step, (Demote, AbortStart)) and not replaced and not gives_up):
@@ -268,8 +278,11 @@ def decided(world: World, node: Node, obs: Observation, decision: Decision) -> N
 
 
 def rewinding(world: World, node: Node, source: Node) -> None:
-    """pg_rewind reads the timeline in pg_control, which changes only at the checkpoint after a promotion. Before that a
-    member on the old timeline would be told that it needs no rewind."""
+    """Check that the source has had a checkpoint since its promotion.
+
+    pg_rewind reads the timeline from pg_control, which changes only at that checkpoint. Until then it would report that
+    a member on the old timeline needs no rewind.
+    """
     mine, theirs = node.server.data, source.server.data
     if source is world.outside or mine is None or theirs is None:
         return
@@ -278,7 +291,7 @@ def rewinding(world: World, node: Node, source: Node) -> None:
 
 
 def slot_dropped(world: World, node: Node, name: str) -> None:
-    """A member that was down for a while must still find its WAL, on any later leader."""
+    """Check that a member which was down for a while can still find its WAL on any later leader."""
     held, member = world.store.keys.get(LEADER), world.nodes.get(name)
     leader = held.value if held is not None else None
     follows = member is not None and member.server.upstream == node.name and not member.server.slotless
@@ -289,7 +302,7 @@ def slot_dropped(world: World, node: Node, name: str) -> None:
 
 
 def slot_advanced(world: World, node: Node, name: str, position: int) -> None:
-    """A standby's copy of a slot releases WAL only when the member has reported that it has it."""
+    """Check that a standby's copy of a slot releases only WAL that the slot's member has received."""
     member, told = world.nodes.get(name), node.loop.view.member(name) if node.loop is not None else None
     if member is None or member.server.data is None or told is None or not told.lsn:
         return
@@ -298,11 +311,10 @@ def slot_advanced(world: World, node: Node, name: str, position: int) -> None:
 
 
 def watchdog_acts(world: World, node: Node) -> None:
-    """The device is about to reset the machine, or the guardian to kill the server. Near the end of the lease that is
-    right."""
+    """Check that the watchdog resets the machine, or the guardian kills the server, only near the end of the lease."""
     loop = node.loop
     if loop is None or node.host.frozen or excuses.paused(node) or not node.watchdog.running:
-        return  # after a killed daemon, the next one cannot feed the device before it leads
+        return  # after a daemon was killed, the next one cannot feed the device until it is the leader
     left = loop.status().lease_until - node.runtime.monotonic()
     if left > MARGIN + 1.0:
         world.fail(f"the watchdog stops {node.name}, which renewed its lock {left:.1f} s before the lease ends")

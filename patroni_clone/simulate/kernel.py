@@ -1,4 +1,5 @@
-"""Virtual time. Every thread of every simulated node is a greenlet; one of them runs at a time, and time jumps."""
+"""Virtual time. Each thread of each simulated member is a greenlet. One runs at a time, and time jumps between
+events."""
 
 from __future__ import annotations
 
@@ -46,7 +47,7 @@ class Kernel:
             self.now = end
 
     def skipped(self, seconds: float) -> bool:
-        """Let the time pass for the greenlet that runs, if nothing else happens meanwhile. That saves two switches."""
+        """Advance the time for the running greenlet if no other event is due first. This saves two context switches."""
         then, heap = self.now + seconds, self._heap
         if seconds <= 0 or then > self._end or self.stopped or (heap and heap[0][0] <= then):
             return False
@@ -55,30 +56,30 @@ class Kernel:
 
 
 class Host:
-    """A machine. Its greenlets run, freeze and end together."""
+    """A machine. Its greenlets run, freeze and are killed together."""
 
     def __init__(self, kernel: Kernel, name: str, rate: float = 1.0) -> None:
         self.kernel, self.name, self.rate = kernel, name, rate
-        """`rate`: the speed of its clock; 1.0 is exact."""
+        """`rate` is the speed of its clock, where 1.0 is exact."""
         self.missed = 0.0
-        """Seconds for which its clock stood still."""
+        """The total seconds for which its clock was stopped."""
         self.wall_error = 0.0
-        """Seconds by which its time of day is wrong."""
+        """The error of its wall clock in seconds."""
         self.frozen = False
         self.running_since = 0.0
-        """When it last went on after it had stood still."""
+        """When it last resumed after a freeze."""
         self.incarnation = 0
         """Counts how often all greenlets were killed; events of an earlier incarnation are dropped."""
         self._greenlets: set[Any] = set()
         self._deferred: list[Callable[[], None]] = []
 
     def clock(self) -> float:
-        """Seconds on this host's clock."""
+        """Return the seconds on this host's clock."""
         return (self.kernel.now - self.missed) * self.rate
 
     @property
     def current(self) -> bool:
-        """Whether it is this machine that runs now."""
+        """True if the running greenlet belongs to this host."""
         return getcurrent() in self._greenlets
 
     def spawn(self, function: Callable[[], None]) -> None:
@@ -95,7 +96,7 @@ class Host:
         self.kernel.after(0.0, partial(self.resume, thread, incarnation))
 
     def resume(self, thread: Any, incarnation: int) -> None:
-        """Let a greenlet run until it waits again. A frozen host does so when it thaws; a killed one never does."""
+        """Run a greenlet until it waits again. On a frozen host this is deferred, and on a killed one it is dropped."""
         if incarnation != self.incarnation or thread.dead:
             return
         if self.frozen:
@@ -104,15 +105,15 @@ class Host:
             thread.switch()
 
     def after(self, seconds: float, function: Callable[[], None]) -> None:
-        """Call it after `seconds` of this host's clock."""
-        self.kernel.after(seconds / self.rate, partial(self._ring, self.clock() + seconds, function))
+        """Call `function` after `seconds` on this host's clock."""
+        self.kernel.after(seconds / self.rate, partial(self._fire_timer, self.clock() + seconds, function))
 
-    def _ring(self, due: float, function: Callable[[], None]) -> None:
+    def _fire_timer(self, due: float, function: Callable[[], None]) -> None:
         left = due - self.clock()
         if self.frozen:
-            self._deferred.append(partial(self._ring, due, function))
-        elif left > _INSTANT:  # the clock stood still meanwhile
-            self.kernel.after(left / self.rate, partial(self._ring, due, function))
+            self._deferred.append(partial(self._fire_timer, due, function))
+        elif left > _INSTANT:  # the clock was stopped in the meantime
+            self.kernel.after(left / self.rate, partial(self._fire_timer, due, function))
         else:
             function()
 
@@ -127,7 +128,7 @@ class Host:
         return getcurrent() in self._greenlets and not self.frozen and self.kernel.skipped(seconds / self.rate)
 
     def when_running(self, function: Callable[[], None]) -> None:
-        """Call it now, or when the host thaws."""
+        """Call `function` now, or when the host thaws if it is frozen."""
         if self.frozen:
             self._deferred.append(function)
         else:
@@ -143,7 +144,7 @@ class Host:
             self.kernel.after(0.0, function)
 
     def kill(self) -> None:
-        """End all greenlets, as SIGKILL does."""
+        """Kill all greenlets, as SIGKILL does."""
         self.incarnation += 1
         self.frozen = False
         self._deferred.clear()
@@ -154,7 +155,7 @@ class Host:
 
 
 class SimLock(AbstractContextManager["SimLock"]):
-    """A mutex between greenlets that its owner may take again."""
+    """A reentrant mutex for greenlets."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -208,17 +209,17 @@ class SimAlarm:
 
 
 class SimRuntime:
-    """`ports.Runtime` of a simulated host."""
+    """Implements `ports.Runtime` for a simulated host."""
 
     def __init__(self, host: Host) -> None:
         self._host, self._kernel = host, host.kernel
 
     def monotonic(self) -> float:
         host = self._host
-        return (self._kernel.now - host.missed) * host.rate + 1000.0  # Host.clock, which is read very often
+        return (self._kernel.now - host.missed) * host.rate + 1000.0  # Host.clock, inlined for speed
 
     def at(self, monotonic: float) -> float:
-        """The true time at which this clock will show `monotonic`, unless it stops before."""
+        """Return the true time at which this clock will show `monotonic`, unless it is stopped first."""
         return (monotonic - 1000.0) / self._host.rate + self._host.missed
 
     def wall(self) -> datetime:

@@ -51,7 +51,7 @@ class SimConfig:
 
 
 class SimPeers:
-    """`ports.Peers`: what a member would answer now, if it can."""
+    """Implements `ports.Peers` by asking the other simulated members directly."""
 
     def __init__(self, node: SimNode) -> None:
         self._node = node
@@ -102,7 +102,7 @@ class SimPeers:
             else:
                 answers[member.name] = node.loop.accept_failsafe(ping)
                 if self._node.world.random.random() < 0.02:
-                    answers[member.name] = Consent(member.name, "no answer")  # it was lost on the way back
+                    answers[member.name] = Consent(member.name, "no answer")  # the answer was lost
         silent = {a.name for a in answers.values() if a.error == "no answer"}
         if silent:
             host.sleep(1.0 if silent.isdisjoint(m.name for m in members) else 2 * seconds)
@@ -111,7 +111,7 @@ class SimPeers:
     def examine(
         self, members: Sequence[Member], to: int, bin_dir: str | None
     ) -> Callable[[Callable[[], bool]], dict[str, Examination]]:
-        """A machine that was lost or stands still does not even refuse."""
+        """A machine that is down or frozen does not refuse the connection, so the request waits for it."""
 
         def answer(name: str, enough: Callable[[], bool]) -> Examination:
             node = self._node.world.nodes[name]
@@ -163,7 +163,7 @@ class SimPeers:
 
 
 class SimVerdict:
-    """`domain.ports.KeptVerdict`."""
+    """Implements `domain.ports.KeptVerdict`."""
 
     def __init__(self, server: SimServer) -> None:
         self._server = server
@@ -190,7 +190,7 @@ class SimNote:
 
 
 class SimNode:
-    """A machine with a server and a daemon. `ports.Node` explains what others may use."""
+    """A machine with a server and a daemon. `ports.Node` describes the attributes that other parts may use."""
 
     def __init__(self, world: World, name: str, random_: random.Random, rate: float, watchdog: Kind) -> None:
         self.world, self.name, self._random = world, name, random_
@@ -220,12 +220,12 @@ class SimNode:
 
     @property
     def paused(self) -> bool:
-        """Whether the loop last saw the cluster in pause."""
+        """True if the loop last saw the cluster paused."""
         return self.loop is not None and self.loop.status().dynamic.pause
 
     @property
     def silent_for(self) -> float:
-        """Seconds since the server last said anything to its upstream."""
+        """The seconds since the server last sent anything to its upstream."""
         return self.host.kernel.now - self._asleep_since if self.asleep else 0.0
 
     @property
@@ -243,7 +243,7 @@ class SimNode:
                 self.host.kernel.after(1.0, self.start_daemon)
             return
         if self._begun == self.host.incarnation:
-            return  # it waits for the store
+            return  # the daemon is running and waits for the DCS
         self._begun = self.host.incarnation
         self.config = SimConfig(self.config.dynamic, self.config.tags)
         self.host.spawn(self._main)
@@ -299,7 +299,7 @@ class SimNode:
         self._begun = -1
         self.watchdog.reset(power=True)
         dcs.close()
-        if code:  # it has given up, as after a failed bootstrap: somebody starts it again
+        if code:  # it has failed, as after a failed bootstrap, so the service manager restarts it
             self.host.kernel.after(10.0, self.start_daemon)
 
     def _cycle_ended(self) -> None:
@@ -317,7 +317,7 @@ class SimNode:
         self.world.cycle_ended(self)
 
     def freeze(self, *, machine: bool, clock: bool = False) -> None:
-        """Nothing runs here any more; without `machine` only the daemon stands still, with `clock` its clock too."""
+        """Freeze the daemon. With `machine`, the server freezes as well, and with `clock`, the clock stops."""
         if machine and not self.asleep:
             self.asleep, self._asleep_since = True, self.host.kernel.now
         if clock and self._clock_stopped is None:

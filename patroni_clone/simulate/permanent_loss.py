@@ -1,4 +1,4 @@
-"""The end of a history: one member is lost for good, all other faults end, and the cluster must have a primary."""
+"""The end of a history, in which one member is lost permanently and the others must provide a primary."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _TTLS = 5  # the lock expires, a member waits for missing WAL, and another one m
 
 
 def lose_member(world: World) -> None:
-    """Take one member away, perhaps with another trouble that does not end, and wait for a primary."""
+    """Remove one member and end all other faults, perhaps add one lasting fault, and wait for a primary."""
     chance = random.Random(f"loss {world.seed}")
     leader, other = leader_of(world), chance.choice(list(world.nodes.values()))
     victim = leader if leader is not None and chance.random() < _LEADER_SHARE else other

@@ -1,4 +1,4 @@
-"""What the parts of a simulated world know of each other. `world` makes them; none of them imports it."""
+"""The protocols through which the parts of a simulated world use each other, so that none of them imports `world`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .store import Store
 
 
 class Server(Protocol):
-    """The PostgreSQL of a machine, as others see it."""
+    """A machine's PostgreSQL, as the other parts see it."""
 
     data: Data | None
     alive: bool
@@ -29,13 +29,13 @@ class Server(Protocol):
     shutting_down: bool
     last_standbys: frozenset[str]
     upstream: str | None
-    """Whom it follows as a standby."""
+    """The name of the server that it follows as a standby."""
     generation: int
-    """Which start of the server this is."""
+    """A counter that changes at each start and each exit."""
     role: Role
     synchronous_standby_names: str | None
     by_hand: bool
-    """A person has promoted it."""
+    """An operator has promoted or started it manually."""
     rewinds: bool
     """Whether pg_rewind can be used here."""
     slotless: bool
@@ -44,12 +44,12 @@ class Server(Protocol):
 
     @property
     def writable(self) -> bool:
-        """Whether a client's commit would be acknowledged."""
+        """True if a client's commit would be acknowledged."""
         ...
 
     @property
     def could_write(self) -> bool:
-        """The same, were its disk well."""
+        """True if a client's commit would be acknowledged with a healthy disk."""
         ...
 
     @property
@@ -59,26 +59,26 @@ class Server(Protocol):
 
     @property
     def bound(self) -> bool:
-        """Whether commits wait for the standbys that are named."""
+        """True if commits wait for the standbys in synchronous_standby_names."""
         ...
 
     @property
     def source(self) -> Server | None:
-        """The server this standby can stream from right now."""
+        """The server that this standby can currently stream from, if any."""
         ...
 
     def live_status(self) -> ServerSnapshot: ...
 
     def standbys(self) -> Sequence[Node]:
-        """The machines that stream from this server."""
+        """Return the machines that stream from this server."""
         ...
 
     def stream(self) -> None:
-        """Receive what the upstream has."""
+        """Receive the upstream's new WAL."""
         ...
 
     def crash(self) -> None:
-        """The postmaster is gone at once."""
+        """Kill the postmaster at once."""
         ...
 
 
@@ -109,14 +109,14 @@ class Disk(Protocol):
 
     @property
     def writes(self) -> bool:
-        """Whether a commit is acknowledged."""
+        """True if a commit can be acknowledged."""
         ...
 
     @property
     def troubled(self) -> bool: ...
 
     def forget(self) -> None:
-        """A new daemon knows nothing."""
+        """Clear the probe results and the crashes, as when a new daemon starts."""
         ...
 
     def seen_crash(self) -> None: ...
@@ -141,13 +141,13 @@ class Node(Protocol):
     runtime: SimRuntime
     loop: HaLoop | None
     asleep: bool
-    """The whole machine stands still, as a virtual machine may."""
+    """The whole machine is frozen, as a virtual machine can be."""
     on_awake: list[Callable[[], None]]
-    """What is overdue when it goes on."""
+    """The functions to call when the machine resumes."""
     unaware: bool
-    """It stood still with its clock and has not heard from the store since: it cannot know that its lease is over."""
+    """Its clock was frozen, too, and it has not reached the DCS since, so it cannot know that its lease has ended."""
     lost: bool
-    """The machine does not come back."""
+    """The machine is lost permanently."""
     copied_at: float
     """When its data directory was last replaced."""
     answers: dict[str, PeerAnswer]
@@ -170,12 +170,12 @@ class Node(Protocol):
 
     @property
     def paused(self) -> bool:
-        """Whether its loop last saw the cluster in pause."""
+        """True if its loop last saw the cluster paused."""
         ...
 
     @property
     def silent_for(self) -> float:
-        """Seconds since its server last said anything to its upstream."""
+        """The seconds since its server last sent anything to its upstream."""
         ...
 
     def power_off(self) -> None: ...
@@ -191,23 +191,23 @@ class World(Protocol):
     kernel: Kernel
     cut_from_store: set[str]
     loss: float
-    """The share of questions between members that get no answer."""
+    """The share of requests between members that get no answer."""
     store: Store
     archive: Archive | None
     dynamic: dict[str, Any]
     """The dynamic configuration that the cluster was created with."""
     ttl: float
     clock_error: float
-    """Seconds by which two clocks may differ within a lease."""
+    """The seconds by which two clocks may drift apart during a lease."""
     synchronous: bool
-    """Whether the cluster is to keep all acknowledged commits."""
+    """Whether the cluster must keep all acknowledged commits."""
     strict_since: float
 
     led_since: float
     """When the last primary was promoted."""
 
     def changes_of_leader(self) -> int:
-        """How often another member was promoted within the last hour."""
+        """Return the number of leader changes within the last hour."""
         ...
 
     @property
@@ -233,17 +233,17 @@ class World(Protocol):
         ...
 
     def connected(self, one: str, other: str) -> bool:
-        """Whether what `one` sends reaches the `other`."""
+        """Return True if traffic from `one` reaches `other`."""
         ...
 
     def reached(self, one: str, other: str) -> Node | None:
-        """The machine that `one` follows or copies, if the network lets them talk."""
+        """Return the machine `other` if `one` can reach it, otherwise None."""
         ...
 
     def sync_state(self, raw: RawKey) -> SyncState: ...
 
     def fail(self, text: str) -> None:
-        """An invariant does not hold."""
+        """Report a violated invariant."""
         ...
 
     def note(self, text: str) -> None:
@@ -251,43 +251,43 @@ class World(Protocol):
         ...
 
     def record(self) -> int:
-        """The number of a new WAL record."""
+        """Return the number of a new WAL record."""
         ...
 
     def system_identifier(self) -> str: ...
 
     def commit(self, node: Node) -> None:
-        """A client commits on this server, if it lets it."""
+        """Let a client commit on this server, if it accepts writes."""
         ...
 
     def woken(self, node: Node) -> None:
-        """The machine goes on after it stood still: its server does so before anything can stop it."""
+        """Called when a frozen machine resumes. Its server runs for a moment before anything can stop it."""
         ...
 
     def removed(self, name: str, data: Data | None, how: Literal["moved", "deleted", "rewound"] = "moved") -> None:
-        """A data directory is about to be replaced."""
+        """Called before a data directory is replaced."""
         ...
 
     def promoting(self, node: Node) -> None:
-        """The server is about to be told to promote."""
+        """Called before the server is asked to promote."""
         ...
 
     def promoted(self, node: Node) -> None: ...
 
     def shut_down(self, data: Data, end: int) -> None:
-        """A primary was stopped in an orderly way and is about to release the lock."""
+        """Called when a primary has stopped cleanly and is about to release the leader lock."""
         ...
 
     def leads_after(self, node: Node, left: Promise) -> None:
-        """The node leads after a primary that was stopped in an orderly way."""
+        """Called when a member is promoted after a clean stop of the previous primary."""
         ...
 
     def watchdog_acts(self, node: Node) -> None: ...
 
     def decided(self, node: Node, obs: Observation, decision: Decision) -> None:
-        """The rules have answered the loop of a member."""
+        """Called when the rules have made a decision for a member."""
         ...
 
     def cycle_ended(self, node: Node) -> None:
-        """The loop of a member has carried out a cycle."""
+        """Called when a member's loop has completed a cycle."""
         ...

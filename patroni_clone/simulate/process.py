@@ -1,4 +1,4 @@
-"""A PostgreSQL process: streaming, slow starts and stops, promotion."""
+"""A simulated PostgreSQL process, with streaming, promotion, and slow starts and stops."""
 
 from __future__ import annotations
 
@@ -37,17 +37,17 @@ FULL_DISK = (
     "rewind",
     "reserve_timelines",
 )
-"""What fails on a machine whose data disk has no room."""
+"""The operations that fail if the data disk is full."""
 FULL_TMP = ("set_synchronous_standby_names", "apply_slots", "follow", "start", "restart", "timeline_history", "promote")
-"""What may need room elsewhere: temporary files, files of parameters."""
+"""The operations that may need disk space elsewhere, for temporary files or configuration files."""
 
 
 class NoSpace(OSError):
-    """A simulated operation found no room."""
+    """A simulated operation has run out of disk space."""
 
 
 class SimProcess:
-    """The disk (`data`) outlives the process, the process outlives the daemon."""
+    """A postmaster. It outlives the daemon, and its data directory (`data`) outlives it."""
 
     def __init__(self, node: Node, random_: random.Random) -> None:
         self._node, self._random = node, random_
@@ -57,7 +57,7 @@ class SimProcess:
         self.recovering = True
         self.shutting_down = False
         self.last_standbys: frozenset[str] = frozenset()
-        """Those that were connected when the shutdown began: it admits no others."""
+        """The standbys that were connected when the shutdown began. No others are admitted."""
         self.upstream: str | None = None
         self.slotless = False
         self.synchronous_standby_names: str | None = None
@@ -68,42 +68,42 @@ class SimProcess:
         self.slow = 1.0
         """The factor by which everything takes longer."""
         self.broken_starts = 0
-        """The number of coming starts that fail."""
+        """The number of future starts that will fail."""
         self.dirty = 0.0
-        """Seconds that each checkpoint takes beyond the usual, that of a shutdown included."""
+        """The additional seconds that each checkpoint takes, including the shutdown checkpoint."""
         self.stubborn = False
         """Whether it ignores changes of synchronous_standby_names, as after ALTER SYSTEM."""
         self._failing: tuple[str, ...] = ()
-        self.unfinished: Unfinished | None = None  # what the last daemon was killed in the middle of
-        self._note: Unfinished | None = None  # beside the data directory, what is being made
-        self.unreplayed = 0  # records of its own WAL that a started standby has still to replay
+        self.unfinished: Unfinished | None = None  # the work during which the last daemon was killed
+        self._note: Unfinished | None = None  # the note of unfinished work next to the data directory
+        self.unreplayed = 0  # the records of its own WAL that a started standby must still replay
         self.streamed = False  # it has received WAL since its start
         self._checkpointing_until = 0.0
-        self._bound_since = 0.0  # commits do not wait for standbys before, whatever the names say
+        self._bound_since = 0.0  # before this time, commits ignore synchronous_standby_names
         self._cancelled = False
         self._reserved = 0
         self._quitting = False
-        """Told to stop immediately. A process that waits for the disk then ends before it answers its client."""
+        """An immediate stop was requested, so a backend that waits for the disk exits without answering."""
         self.by_hand = False
-        """A person has promoted it."""
+        """An operator has promoted or started it manually."""
         self.rewinds = True
         """Whether pg_rewind can be used here."""
         self.checkpointer_stuck = False
-        """The checkpointer reads no configuration until `mend`."""
+        """The checkpointer does not reload the configuration until `mend`."""
         self._unread = False  # synchronous_standby_names has become non-empty meanwhile
         self.replay_stuck = False
-        """After a start, the standby does not get to the end of its own WAL until `mend`."""
+        """After a start, the standby does not reach the end of its own WAL until `mend` is called."""
 
     # ------------------------------------------------------------------------------ for the world
 
     @property
     def writable(self) -> bool:
-        """Whether a client's commit would be acknowledged."""
+        """True if a client's commit would be acknowledged."""
         return self.could_write and self._node.disk.writes and not self._quitting
 
     @property
     def could_write(self) -> bool:
-        """The same, were its disk well."""
+        """True if a client's commit would be acknowledged with a healthy disk."""
         up = self.alive and self.accepting and not self.recovering and not self.shutting_down
         return up and not self._node.asleep
 
@@ -113,52 +113,52 @@ class SimProcess:
 
     @property
     def bound(self) -> bool:
-        """Whether commits wait for the standbys that are named."""
+        """True if commits wait for the standbys in synchronous_standby_names."""
         return self._node.host.kernel.now >= self._bound_since and not self._unread
 
     def crash(self) -> None:
-        """The postmaster is gone at once."""
+        """Kill the postmaster at once."""
         if self.alive:
-            self._gone()
+            self._exit()
             if self.data:
                 self.data.control = "in archive recovery" if self.data.standby else "in production"
 
     def stop_by_hand(self) -> None:
-        """`pg_ctl stop`."""
+        """Simulate `pg_ctl stop`."""
         if self.alive and self.accepting and self.data is not None:
             if self.recovering:
                 self.data.control = "shut down in recovery"
             else:
                 self._write_shutdown_checkpoint(self.data)
-            self._gone()
+            self._exit()
 
     def start_by_hand(self) -> None:
-        """Or by the distribution's own service."""
+        """Simulate `pg_ctl start`, or a start by the distribution's own service."""
         assert self.data is not None
         self._spawn(Role.REPLICA if self.data.standby else Role.PRIMARY, None)
         self.by_hand = True
 
     def promote_by_hand(self) -> None:
-        """`pg_ctl promote`."""
+        """Simulate `pg_ctl promote`."""
         if self.alive and self.accepting and self.recovering:
             self.by_hand = True
-            self._out_of_recovery(self.generation)
+            self._end_recovery(self.generation)
 
     def fail(self, *operations: str) -> None:
-        """From now on these methods raise NoSpace, until `mend`."""
+        """Make these methods raise NoSpace until `mend` is called."""
         self._failing = (*self._failing, *operations)
         for name in operations:
             setattr(self, name, _no_space)
 
     def mend(self) -> None:
-        """End all troubles of this server."""
+        """End all faults of this server."""
         self.slow, self.broken_starts, self.dirty, self.stubborn = 1.0, 0, 0.0, False
         self.checkpointer_stuck = self._unread = self.replay_stuck = False
         for name in set(self._failing):
             delattr(self, name)
         self._failing = ()
 
-    def _gone(self) -> None:
+    def _exit(self) -> None:
         self.alive = self.accepting = self.shutting_down = self._node.disk.frozen = False
         self._quitting = self.by_hand = self._unread = False
         self.unreplayed = 0
@@ -169,7 +169,7 @@ class SimProcess:
             loop.server_exited()
 
     def stream(self) -> None:
-        """Receive what the upstream has."""
+        """Receive the upstream's new WAL, or restore it from the archive if there is no upstream."""
         mine, source = self.data, self.source
         theirs = source.data if source is not None else None
         if mine is None or self._node.asleep or not self._node.disk.takes_wal:
@@ -193,17 +193,17 @@ class SimProcess:
             theirs.slots[self._node.name] = self.end
 
     def standbys(self) -> list[Node]:
-        """Nodes that stream from this server."""
+        """Return the machines that stream from this server."""
         me, nodes = self._node.name, self._node.world.nodes.values()
         return [node for node in nodes if node.server.upstream == me and node.server.source is self._node.server]
 
     @property
     def source(self) -> Server | None:
-        """The server this standby can stream from right now."""
+        """The server that this standby can currently stream from, if any."""
         if not (self.alive and self.accepting and self.recovering) or self.upstream is None or self.data is None:
             return None
         if self.unreplayed:
-            return None  # it asks for more only then
+            return None  # it connects only after it has replayed its own WAL
         node = self._node.world.reached(self._node.name, self.upstream)
         if node is None:
             return None
@@ -220,7 +220,7 @@ class SimProcess:
 
     @property
     def connected(self) -> bool:
-        """Whether the connection to an upstream is open: it stays so while that machine stands still."""
+        """True if the connection to the upstream is open. It remains open while the upstream's machine is frozen."""
         if self.source is not None:
             return True
         running = self.alive and self.accepting and self.recovering and not self.unreplayed
@@ -297,7 +297,7 @@ class SimProcess:
                 self.broken_starts -= 1
                 control = self.data.control
                 self.crash()
-                self.data.control = control  # PostgreSQL refuses its configuration before it looks at the data
+                self.data.control = control  # PostgreSQL rejects its configuration before it reads the data
             else:
                 self.accepting = True
                 host = self._node.host
@@ -309,7 +309,7 @@ class SimProcess:
         self._node.host.kernel.after(seconds, ready)
 
     def _replay(self, records: int) -> None:
-        """A standby accepts connections before it has come to the end of its own WAL."""
+        """Replay the standby's own WAL in the background. It accepts connections before it has reached the end."""
         generation, self.unreplayed = self.generation, self._random.randint(0, min(records, 8))
 
         def replayed() -> None:
@@ -348,13 +348,13 @@ class SimProcess:
         checkpoint_timeout: float | None = None,
     ) -> bool:
         dirty = self.dirty
-        if self.alive and not self._node.disk.writes and self._not_in_order(mode, checkpoint, timeout):
+        if self.alive and not self._node.disk.writes and self._stop_with_disk_fault(mode, checkpoint, timeout):
             if on_safe:
                 on_safe()
             self._set(PgState.STOPPED)
             return True
         if checkpoint and self.alive and mode is not StopMode.IMMEDIATE and self.accepting:
-            self._sleep(0.02, 0.5)  # and takes writes
+            self._sleep(0.02, 0.5)  # the server accepts writes during this checkpoint
             self._node.host.sleep(self.dirty)
             dirty = 0.0
         if not self.alive:
@@ -366,18 +366,18 @@ class SimProcess:
             self._node.world.commit(self._node)
             self.crash()
         else:
-            self._fast(on_shutdown, on_safe, dirty, timeout and max(timeout, checkpoint_timeout or 0.0))
+            self._stop_fast(on_shutdown, on_safe, dirty, timeout and max(timeout, checkpoint_timeout or 0.0))
         if on_safe:
             on_safe()
         self._set(PgState.STOPPED)
         return True
 
-    def _not_in_order(self, mode: StopMode, checkpoint: bool, timeout: float | None) -> bool:
-        """A stop while the disk takes no writes. True: the server has crashed, or was killed in the end."""
+    def _stop_with_disk_fault(self, mode: StopMode, checkpoint: bool, timeout: float | None) -> bool:
+        """Begin a stop while the disk accepts no writes. Return True if the server has crashed or had to be killed."""
         disk, generation = self._node.disk, self.generation
         if disk.kind == "full" and not disk.frozen and mode is not StopMode.IMMEDIATE:
             if disk.reserve and not checkpoint:
-                disk.reserve = False  # removed after the order to stop, so that the last checkpoint has room
+                disk.reserve = False  # the ballast is removed to make space for the shutdown checkpoint
                 return False
             self.crash()
             return True
@@ -394,7 +394,7 @@ class SimProcess:
             return True
         return False
 
-    def _fast(
+    def _stop_fast(
         self,
         on_shutdown: Callable[[ShutdownLsns], object] | None,
         on_safe: Callable[[], None] | None,
@@ -422,10 +422,10 @@ class SimProcess:
             if on_shutdown:
                 on_shutdown(ShutdownLsns(at, at, self.data.timeline, self.data.commit_end))
         if self.generation == generation:
-            self._gone()
+            self._exit()
 
     def _write_shutdown_checkpoint(self, data: Data) -> int:
-        """Its position. The standbys receive it."""
+        """Write the shutdown checkpoint, send it to the standbys, and return its position."""
         at = self.end
         if self._node.world.archive is not None and not self.by_hand:
             self._node.world.archive.store(data, switch=True)
@@ -486,11 +486,11 @@ class SimProcess:
                 self._node.world.promoting(self._node)
                 task.complete(True)
         self.stream()
-        self.upstream = None  # the receiver ends first
+        self.upstream = None  # the walreceiver exits first
         generation = self.generation
         self.set_role(Role.PROMOTED)
         kernel = self._node.host.kernel
-        kernel.after((0.02 + self._random.random() * 0.98) * self.slow, lambda: self._out_of_recovery(generation))
+        kernel.after((0.02 + self._random.random() * 0.98) * self.slow, lambda: self._end_recovery(generation))
         until = kernel.now + wait_seconds
         while self.generation == generation and self.recovering and kernel.now < until:
             self._node.host.sleep(0.1)
@@ -498,16 +498,16 @@ class SimProcess:
             self.set_role(Role.PRIMARY)
         return True
 
-    def _out_of_recovery(self, generation: int) -> None:
-        """The server does this by itself, whatever has become of the daemon that ordered it."""
+    def _end_recovery(self, generation: int) -> None:
+        """Complete a promotion. The server does this even if the daemon that requested it has died."""
         if self.generation != generation or self.data is None:
             return
         if self._node.asleep:
             kernel = self._node.host.kernel
-            self._node.on_awake.append(lambda: kernel.after(0.01, lambda: self._out_of_recovery(generation)))
+            self._node.on_awake.append(lambda: kernel.after(0.01, lambda: self._end_recovery(generation)))
             return
         if self._node.disk.kind == "full":
-            self.crash()  # no room for the first WAL segment of the new timeline
+            self.crash()  # there is no space for the first WAL segment of the new timeline
             return
         self.data.ended.append((self.data.timeline, self.end))
         self.data.timeline = max(self.data.timeline, self._reserved) + 1
@@ -520,7 +520,8 @@ class SimProcess:
         self._reserved = max((line.timeline + 1 for line in known), default=0)
 
     def begin_checkpoint(self, longest: float) -> float:
-        """An immediate one. Gives its seconds, in which the checkpointer reads no configuration."""
+        """Begin an immediate checkpoint and return its duration. The checkpointer does not reload the configuration
+        during it."""
         seconds = (0.1 + self._random.random() * longest) * self.slow + self.dirty
         self._checkpointing_until = max(self._checkpointing_until, self._node.host.kernel.now + seconds)
         return seconds
@@ -541,7 +542,7 @@ class SimProcess:
         if self.alive or self.data is None or self.generation != generation:
             return False
         self.data.checkpoint = self.end
-        # a checkpoint without any change: two behind the same record are one
+        # This checkpoint changes nothing, so two servers that write it after the same record have the same WAL.
         self.data.wal.append(-1 - abs(hash((len(self.data.wal), *self.data.wal[-1:]))))
         self.data.control = "shut down"
         return True

@@ -1,4 +1,4 @@
-"""What happens to a simulated cluster: sequences of events that are hard to survive."""
+"""Sequences of events that are hard for a cluster to survive."""
 
 from __future__ import annotations
 
@@ -28,23 +28,23 @@ from .events import (
 from .machine import SimNode
 from .world import World
 
-_HAND_OVER_SECONDS = 60.0  # to stop, to pass WAL on, and to be promoted, at a loop every 10 seconds
-_ALONE_SHARE = 0.3  # of the disks that hang just after replication has broken
-_PATIENCE = 6  # times ttl: a member that cannot lead keeps the lock for one, and lets others go first for one
+_HAND_OVER_SECONDS = 60.0  # time to stop, transfer WAL and promote, with a loop_wait of 10 seconds
+_ALONE_SHARE = 0.3  # the share of hanging disks that follow a break in replication
+_RECOVERY_TTLS = 6  # in ttl; a member that cannot be promoted holds the lock for one ttl, then abstains for one
 
 
 def promotion_frozen(world: World, node: SimNode) -> None:
-    """The next member that takes the lock freezes around its promotion, perhaps until another member has the lock."""
+    """The next member that takes the leader lock freezes around its promotion, perhaps until it has lost the lock."""
     machine, delay = world.random.random() < 0.5, world.random.choice((0.02, 0.4)) * world.random.random()
     seconds = world.ttl * world.random.uniform(0.2, 2.0)
 
     def taken(winner: SimNode) -> None:
-        def stand_still() -> None:
+        def freeze() -> None:
             world.note(f"{winner.name} freezes around its promotion")
             winner.freeze(machine=machine)
             world.kernel.after(seconds, winner.thaw)
 
-        world.kernel.after(delay, stand_still)
+        world.kernel.after(delay, freeze)
 
     world.when_acquired = taken
     leader = leader_of(world)
@@ -53,7 +53,7 @@ def promotion_frozen(world: World, node: SimNode) -> None:
 
 
 def stopped_while_alone(world: World, node: SimNode) -> None:
-    """The leader is cut off from its standbys and stopped a moment later: they lack its last records."""
+    """The leader is cut off from its standbys and stopped a moment later, so they lack its last records."""
     leader = leader_of(world)
     if leader is None:
         return
@@ -67,7 +67,7 @@ def stopped_while_alone(world: World, node: SimNode) -> None:
 
 
 def woken_late(world: World, node: SimNode) -> None:
-    """The leader's daemon freezes for about ttl, and its watch reports late what happened meanwhile."""
+    """The leader's daemon freezes for about ttl, and its watch is late in reporting what has changed."""
     leader = leader_of(world)
     if leader is None:
         return
@@ -78,7 +78,7 @@ def woken_late(world: World, node: SimNode) -> None:
 
 
 def power_cut(world: World, node: SimNode) -> None:
-    """All machines lose their power at once. The leader's comes back last."""
+    """All machines lose power at once. The leader's machine comes back last."""
     leader = leader_of(world)
     for other in world.nodes.values():
         other.power_off()
@@ -94,7 +94,8 @@ def key_lost(world: World, node: SimNode) -> None:
 
 
 def primary_left_behind(world: World, node: SimNode) -> None:
-    """The leader's daemon is killed until another member leads. Then that member dies, and the first daemon returns."""
+    """The leader's daemon is killed until another member is promoted. That member then fails, and the daemon
+    returns."""
     leader = leader_of(world)
     if leader is None:
         return
@@ -109,7 +110,7 @@ def primary_left_behind(world: World, node: SimNode) -> None:
 
 
 def cut_off_while_busy(world: World, node: SimNode) -> None:
-    """A slow store or a long checkpoint keeps the leader busy with a request, and then its network is cut."""
+    """The leader's network is cut while a slow DCS or a long checkpoint keeps it busy with a request."""
     leader = leader_of(world)
     if leader is None or leader.dcs is None or leader.loop is None:
         return
@@ -124,8 +125,8 @@ def cut_off_while_busy(world: World, node: SimNode) -> None:
 
 
 def done_by_hand(world: World, node: SimNode) -> None:
-    """In pause a person stops the primary, promotes a standby, or both. The promoted one leads if the other is stopped.
-    After the pause there is one primary."""
+    """While the cluster is paused, an operator stops the primary, promotes a standby, or does both. The promoted server
+    becomes the leader if the other one is stopped. After the pause there is only one primary."""
     leader = leader_of(world)
     if leader is None or not well_led(world) or world.outside is not None:
         return
@@ -139,14 +140,14 @@ def done_by_hand(world: World, node: SimNode) -> None:
         leader.server.stop_by_hand()
     if promoted and node is not leader:
         world.note(f"{node.name} is promoted by hand")
-        world.commits.take_back()  # the person answers for what this standby lacks
+        world.commits.take_back()  # the operator accepts the loss of what this standby lacks
         node.server.promote_by_hand()
         mine, theirs = node.server.data, leader.server.data
         if mine is not None and theirs is not None and mine.timeline == theirs.timeline and mine.ended != theirs.ended:
             world.numbered_twice.add(mine.timeline)  # it had not followed the leader
     began = world.kernel.now
     behind = node.server.data and leader.server.data and node.server.data.timeline < leader.server.data.timeline
-    world.run(2 * max(world.ttl, node.config.timing.ttl))  # a promise in failsafe mode lasts as long
+    world.run(2 * max(world.ttl, node.config.timing.ttl))  # consent in failsafe mode lasts this long
     able = node.server.alive and not behind and not node.host.frozen and node.host.running_since <= began
     if stopped and node.server.by_hand and able and leader_of(world) is not node:
         world.fail(f"{node.name} was promoted by hand while nobody led, and does not get the lock")
@@ -157,8 +158,8 @@ def done_by_hand(world: World, node: SimNode) -> None:
         world.fail(f"{' and '.join(writable)} take writes after the end of the pause")
 
 
-def _written_within(world: World, seconds: float) -> SimNode | None:
-    """The leader that takes writes, as soon as there is one; None if there is none in this time."""
+def _wait_for_primary(world: World, seconds: float) -> SimNode | None:
+    """Run until the leader accepts writes, and return it. Return None if that does not happen within `seconds`."""
     until = world.kernel.now + seconds
     while world.kernel.now < until:
         world.run(5.0)
@@ -169,7 +170,7 @@ def _written_within(world: World, seconds: float) -> SimNode | None:
 
 
 def paused_meanwhile(world: World, node: SimNode) -> None:
-    """The cluster is paused while its leader stops for a switchover. One member takes writes all the same."""
+    """The cluster is paused while its leader stops for a switchover. It must still get a primary."""
     leader = leader_of(world)
     if leader is None or not well_led(world) or world.outside is not None or leader.paused or world.when_acquired:
         return
@@ -177,19 +178,19 @@ def paused_meanwhile(world: World, node: SimNode) -> None:
     submit(world, WriteFailover(leader.name, node.name if named else None))
     world.run(world.random.uniform(0.0, 2.0), step=0.05)
     submit(world, ChangeConfig({"pause": True}))
-    if _written_within(world, 2 * world.ttl) is None:
+    if _wait_for_primary(world, 2 * world.ttl) is None:
         world.fail("nobody leads since the cluster was paused during a switchover")
     submit(world, ChangeConfig({"pause": None}))
 
 
 def paused_in_trouble(world: World, node: SimNode) -> None:
-    """A switchover runs into trouble after the primary has begun to stop, and the cluster is paused before it has a
-    primary again. One member takes writes when the trouble is over, without the end of the pause."""
+    """A fault interrupts a switchover after the primary has begun to stop, and the cluster is paused before it has a
+    primary again. It must get one when the fault ends, even though it is still paused."""
     leader = leader_of(world)
     if leader is None or not well_led(world) or world.outside is not None or leader.paused or world.when_acquired:
         return
     submit(world, WriteFailover(leader.name, node.name if node is not leader else None))
-    if not _happens(world, 15.0, lambda: leader.server.shutting_down):
+    if not _run_until(world, 15.0, lambda: leader.server.shutting_down):
         return
     trouble = world.random.choice(("dcs", "standbys", "both", "candidate"))
     world.note(f"trouble during the switchover: {trouble}")
@@ -205,19 +206,21 @@ def paused_in_trouble(world: World, node: SimNode) -> None:
     def has_primary() -> bool:
         return any(other.server.could_write for other in world.nodes.values())
 
-    restored = _happens(world, wait, has_primary)  # then the switchover is over, and the trouble may stop that primary
+    restored = _run_until(
+        world, wait, has_primary
+    )  # then the switchover is over, and the trouble may stop that primary
     if not restored:
         world.configure(pause=True)
-        restored = _happens(world, world.random.uniform(0.0, 1.5 * world.ttl), has_primary)
+        restored = _run_until(world, world.random.uniform(0.0, 1.5 * world.ttl), has_primary)
     if trouble != "candidate":
         world.heal()
-    if not restored and _written_within(world, _PATIENCE * world.ttl) is None:
+    if not restored and _wait_for_primary(world, _RECOVERY_TTLS * world.ttl) is None:
         world.fail("the cluster has had no primary since it was paused during a switchover")
     world.heal()
     world.configure(pause=None)
 
 
-def _happens(world: World, seconds: float, condition: Callable[[], bool]) -> bool:
+def _run_until(world: World, seconds: float, condition: Callable[[], bool]) -> bool:
     """Run until the condition holds, which is checked every 20 ms. Return False if it does not within this time."""
     until = world.kernel.now + seconds
     while not condition() and world.kernel.now < until:
@@ -226,7 +229,7 @@ def _happens(world: World, seconds: float, condition: Callable[[], bool]) -> boo
 
 
 def _can_lead_without(world: World, node: SimNode) -> bool:
-    """Whether another member could lead now."""
+    """Return True if a member other than `node` could be promoted now."""
     return any(_can_lead(world, other) for other in world.nodes.values() if other is not node)
 
 
@@ -239,26 +242,27 @@ def _can_lead(world: World, other: SimNode) -> bool:
 
 
 def trouble_under_the_lock(world: World, node: SimNode) -> None:
-    """A member cannot do what a leader must, and the lock changes hands. Some member takes writes soon all the same."""
+    """One member cannot perform a leader's duties, and the leader lock changes hands. The cluster must still get a
+    primary soon."""
     leader = leader_of(world)
     if leader is None or not well_led(world) or world.outside is not None:
         return
     if leader.paused or not _can_lead_without(world, node):
-        return  # in pause no member takes over by itself
+        return  # there is no automatic failover while paused
     others = [other for other in world.nodes.values() if other is not node and _can_lead(world, other)]
     trouble = world.random.choice((full_tmp, full_disk, setting_ignored))
     world.note(f"{trouble.__name__} at {node.name}")
     trouble(world, node, lasting=True)
     change = world.random.choice((switchover, crash_server, kill_daemon, restart))
     change(world, node if change is switchover else leader)
-    if _written_within(world, _PATIENCE * world.ttl) is None and not all(map(excuses.disk_full, others)):
-        world.fail(f"no member has taken writes for {_PATIENCE} ttl because of {trouble.__name__} at {node.name}")
+    if _wait_for_primary(world, _RECOVERY_TTLS * world.ttl) is None and not all(map(excuses.disk_full, others)):
+        world.fail(f"no member has taken writes for {_RECOVERY_TTLS} ttl because of {trouble.__name__} at {node.name}")
     world.run(world.random.uniform(0.0, world.ttl))
     node.server.mend()
 
 
-def _all_well(world: World) -> SimNode | None:
-    """The leader of a cluster in which a leader that cannot serve has to give way; None if something is wrong."""
+def _healthy_leader(world: World) -> SimNode | None:
+    """Return the leader if the cluster is healthy and a disk fault would make the leader step down, otherwise None."""
     leader = leader_of(world)
     if leader is None or not well_led(world) or world.outside is not None or leader.paused:
         return None
@@ -267,12 +271,13 @@ def _all_well(world: World) -> SimNode | None:
     return leader if _can_lead_without(world, leader) else None
 
 
-def _another_leads_in_time(world: World, leader: SimNode) -> SimNode:
-    """The patience, a second one if nobody has all WAL, and ttl for members that let others go first."""
+def _expect_primary(world: World, leader: SimNode) -> SimNode:
+    """Wait for a writable leader and return it. The limit allows for `unable_primary.after`, for a second such period
+    if no standby has all WAL, and for members that abstain for a ttl."""
     dynamic = Dynamic(world.dynamic)
     patience = dynamic.unable_after * 2.0 ** world.changes_of_leader()
     limit = 2 * patience + 3 * world.ttl + _HAND_OVER_SECONDS
-    leading = _written_within(world, limit)
+    leading = _wait_for_primary(world, limit)
     if leading is None:
         world.fail(
             f"no member has taken writes for {limit:.0f} s because the disk of {leader.name} is {leader.disk.kind}"
@@ -281,8 +286,9 @@ def _another_leads_in_time(world: World, leader: SimNode) -> SimNode:
 
 
 def unable_leader(world: World, node: SimNode) -> None:
-    """The leader holds the lock and cannot write, while all others are well. One of them takes writes in time."""
-    leader = _all_well(world)
+    """The leader holds the lock but cannot write, while all other members are healthy. The cluster must get a writable
+    primary in time."""
+    leader = _healthy_leader(world)
     if leader is None:
         return
     kind: Kind = world.random.choice(("full", "hanging", "failing"))
@@ -298,33 +304,34 @@ def unable_leader(world: World, node: SimNode) -> None:
         leader.server.crash()
     if kind == "hanging":
         world.after(0, world.ttl, lambda: leader.disk.becomes("able"))
-    _another_leads_in_time(world, leader)
+    _expect_primary(world, leader)
     world.run(world.random.uniform(0.0, 2 * world.ttl))
     leader.disk.becomes("able")
 
 
 def scarce_room(world: World, node: SimNode) -> None:
-    """The disk of the leader is full, and one standby has little room. Another one takes over, if there is one."""
-    leader = _all_well(world)
+    """The leader's disk is full, and one standby has little disk space. Another standby must be promoted if there is
+    one."""
+    leader = _healthy_leader(world)
     if leader is None or node is leader or leader.disk.troubled:
         return
     node.disk.becomes("low")
-    world.run(2.5 * world.ttl)  # until all know
-    direct = [n for n in leader.server.standbys() if n is not node]  # one that streams from another standby is later
+    world.run(2.5 * world.ttl)  # until all members have seen it
+    direct = [n for n in leader.server.standbys() if n is not node]  # a cascading standby lags more
     others = [n for n in map(world.nodes.__getitem__, (n.name for n in direct)) if n.disk.kind == "able"]
     if leader is not leader_of(world) or not well_led(world) or not any(_can_lead(world, n) for n in others):
         return
     world.note(f"the disk of {leader.name}, which leads: full")
     leader.disk.becomes("full")
-    began, successor = world.kernel.now, _another_leads_in_time(world, leader)
-    able = any(not n.host.frozen and n.host.running_since < began for n in others)  # all the time
+    began, successor = world.kernel.now, _expect_primary(world, leader)
+    able = any(not n.host.frozen and n.host.running_since < began for n in others)  # without interruption
     if successor is node and node.disk.kind == "low" and able:
         world.fail(f"{node.name} leads with as little room as {leader.name} had")
     leader.disk.becomes("able")
 
 
 def slow_disks(world: World, node: SimNode) -> None:
-    """All disks need seconds for each write, for some minutes. That moves no leader."""
+    """For some minutes, every write to any disk takes seconds. This must not cause a failover."""
     for other in world.nodes.values():
         if not other.disk.troubled:
             other.disk.becomes("slow")
@@ -332,7 +339,7 @@ def slow_disks(world: World, node: SimNode) -> None:
 
 
 def crashing_statement(world: World, node: SimNode) -> None:
-    """The clients send a statement that crashes the server of whoever leads, for some minutes."""
+    """For some minutes, clients send a statement that crashes whichever server is the primary."""
     until = world.kernel.now + world.random.uniform(60, 400)
     while world.kernel.now < until:
         world.run(world.random.uniform(4, 12))
@@ -342,8 +349,8 @@ def crashing_statement(world: World, node: SimNode) -> None:
 
 
 def store_rolled_back(world: World, node: SimNode) -> None:
-    """All machines lose their power, and the store returns without its last writes. Commits may be lost then, but one
-    member leads, and the cluster recovers. A store that writes to disk before it confirms does not do this."""
+    """All machines lose power, and the DCS returns without its last writes. Commits may be lost, but the cluster must
+    recover with one primary. This does not happen with a DCS that syncs each write before confirming it."""
     if not world.calm():
         return
     kept = {key: raw for key, raw in world.store.keys.items() if not raw.session}

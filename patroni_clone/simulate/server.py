@@ -1,4 +1,4 @@
-"""A PostgreSQL server as far as high availability is concerned: WAL, timelines, replication, slow starts and stops."""
+"""The aspects of a PostgreSQL server that matter for high availability: WAL, timelines, replication and cloning."""
 
 from __future__ import annotations
 
@@ -41,12 +41,13 @@ _OPTIONS = ServerOptions(use_pg_rewind=True, has_bootstrap_section=True)
 
 
 class SimServer(SimProcess):
-    """`domain.ports.Server`."""
+    """Implements `domain.ports.Server`."""
 
     # ------------------------------------------------------------------------------ facts
 
     def daemon_started(self) -> None:
-        """A new daemon looks at what is there. A shutdown that the last one ordered has gone on without it."""
+        """Determine the state as a new daemon does. A shutdown that the last daemon requested has continued without
+        it."""
         self._node.disk.forget()
         if self.shutting_down and self.alive:
             self.crash()
@@ -82,7 +83,7 @@ class SimServer(SimProcess):
         data, up, end = self.data, self.alive and self.accepting, self.end
         standby, primary = up and self.recovering, up and not self.recovering
         source = self.source if standby else None
-        # a receiver that will be refused is shown as streaming for a moment, at each attempt
+        # A walreceiver that will be rejected appears as streaming for a moment at each attempt.
         trying = standby and self.upstream is not None and self._random.random() < 0.1
         return replace(
             _NOTHING,
@@ -146,8 +147,11 @@ class SimServer(SimProcess):
         )
 
     def timeline_history(self, timeline: int) -> tuple[HistoryLine, ...]:
-        """A walreceiver fetches the files of its upstream's timelines, also if it is refused after that. Of a number
-        that a promotion has skipped there is a file without a line."""
+        """Return the lines of a history file.
+
+        A walreceiver fetches the files of its upstream's timelines even if it is rejected afterwards. A timeline that a
+        promotion has skipped has an empty file.
+        """
         data = self.data
         if data is None or timeline <= 1:
             return ()
@@ -182,7 +186,7 @@ class SimServer(SimProcess):
         return self.writable
 
     def clone(self, source: Upstream | None, *, basebackup_only: bool = False, creating: bool = False) -> bool:
-        self.data, self.unfinished = None, None  # a half-made copy leaves nothing here
+        self.data, self.unfinished = None, None  # an incomplete base backup leaves no data here
         self._note = Unfinished.BOOTSTRAP if creating else Unfinished.COPY
         self._set(PgState.CREATING_REPLICA)
         self._sleep(1.0, 5.0)
@@ -212,7 +216,7 @@ class SimServer(SimProcess):
         return True
 
     def lose_data(self) -> None:
-        """The disk of a machine without power is replaced."""
+        """Replace the disk of a machine that is powered off."""
         self.clear_data_directory("a fault")
 
     def initialize_key_wanted(self) -> None:
@@ -304,7 +308,7 @@ class SimServer(SimProcess):
 
     def set_synchronous_standby_names(self, value: str | None, *, prevail: bool = False) -> bool:
         if self.stubborn:
-            return True  # the file is written, but another setting prevails
+            return True  # the file is written, but another setting overrides it
         if value and not self.synchronous_standby_names:
             self._bound_since = max(self._node.host.kernel.now, self._checkpointing_until)
             self._unread = self.checkpointer_stuck and self.alive

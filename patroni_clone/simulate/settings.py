@@ -1,4 +1,4 @@
-"""Dynamic configurations drawn from a seed. With any valid combination of settings a cluster must have a leader."""
+"""Draws dynamic configurations from a seed. A cluster must have a leader with any valid combination of settings."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from ..domain.key import Key
 from ..domain.timing import adjusted
 
 _LEFT_OUT = ("pause", "standby_cluster", "postgresql.use_slots")
-"""In pause nobody has to lead; a standby cluster is a mode of its own; simulated standbys stream by slots only."""
-_SHARE = 0.3  # of the settings that a configuration has
+"""A paused cluster need not have a leader, standby clusters have their own mode, and simulated standbys need slots."""
+_SHARE = 0.3  # the probability that a setting is present
 _TIMERS = {"ttl": 120, "loop_wait": 30, "retry_timeout": 30}
-"""The longest ones: a cluster has to recover within the time that a history gives it."""
-_LONGEST = 60  # seconds of other settings
+"""The maximum of each timer. A cluster must be able to recover within the time that a history allows."""
+_LONGEST = 60  # the maximum of other times, in seconds
 
 
 def drawn(seed: int) -> dict[str, Any]:
-    """As `/config` holds it."""
+    """Return the content of `/config` for a seed."""
     chance, data = random.Random(f"settings {seed}"), dict[str, Any]()
     for key in dynamic.KEYS:
         if key.old or key.path in _LEFT_OUT or chance.random() >= _SHARE:
@@ -30,12 +30,12 @@ def drawn(seed: int) -> dict[str, Any]:
             for part in above:
                 place = place.setdefault(part, {})
             place[name] = value
-    timing = adjusted(data)[0]  # only what fits together is used, and the simulation knows the cluster by its timers
+    timing = adjusted(data)[0]  # the checks need the timers that the members actually use
     return {**data, "ttl": timing.ttl, "loop_wait": timing.loop_wait, "retry_timeout": timing.retry_timeout}
 
 
 def _value(key: Key, chance: random.Random) -> Any:
-    """A valid value; None for a mapping or a list, whose content is drawn by itself."""
+    """Return a valid value. Return None for a mapping or a list, whose contents are drawn separately."""
     if key.choices:
         return chance.choice(key.choices)
     if key.kind == "boolean":

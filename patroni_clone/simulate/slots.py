@@ -1,5 +1,8 @@
-"""Physical replication slots of a simulated server. WAL is never removed here, so they retain none; invariants check
-that they would."""
+"""The physical replication slots of a simulated server.
+
+The simulation never removes WAL, so the slots have no effect. The invariants check that they would retain what is
+needed.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,12 @@ from .ports import Node
 
 
 def shown(data: Data, active: Container[str] = ()) -> dict[str, SlotInfo]:
-    """As pg_replication_slots shows them."""
+    """Return the slots as pg_replication_slots shows them."""
     return {name: SlotInfo(name, "physical", name in active, restart_lsn=at) for name, at in data.slots.items()}
 
 
 def apply(node: Node, plan: SlotPlan) -> None:
-    """Drop, create and advance them, as `postgresql.slots` does."""
+    """Drop, create and advance slots, as `postgresql.slots` does."""
     server = node.server
     if server.data is None:
         return

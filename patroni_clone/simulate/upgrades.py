@@ -1,4 +1,4 @@
-"""Another major version on a simulated server. Its data get another identifier, and their timelines begin at 1."""
+"""The major upgrade of a simulated server. Its data get a new system identifier, and start again on timeline 1."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from .ports import Node
 
 
 def converted(data: Data, identifier: str) -> Data:
-    """The same rows as a cluster of the new version."""
+    """Return the same rows as a data directory of the new version."""
     return replace(data.copy(), system_identifier=identifier, timeline=1, ended=[], standby=False, control="shut down")
 
 
 class SimUpgrader:
-    """`upgrade_port.Upgrader`. What it has made lies beside the data directory, also after the death of the daemon."""
+    """Implements `upgrade_port.Upgrader`. The converted data are kept next to the data directory and outlive the
+    daemon."""
 
     def __init__(self, node: Node, random_: random.Random) -> None:
         self._node, self._random = node, random_
@@ -29,7 +30,7 @@ class SimUpgrader:
         """A conversion has been prepared, and was neither completed nor undone."""
 
     def examine(self, to: int, bin_dir: str | None) -> Examination:
-        """The machines of some clusters have file systems that can clone, those of others have room for a copy."""
+        """Depending on the seed, the machines can clone files, have disk space for a copy, or have neither."""
         kind = self._node.world.seed % 3
         return Examination(clones=kind == 1, size=int(kind == 2))
 
@@ -37,7 +38,7 @@ class SimUpgrader:
         return Examination()
 
     def settle(self, upgrade: Upgrade | None) -> None:
-        """A new daemon ends or undoes what the last one has left."""
+        """Complete or undo the conversion that an earlier daemon has left."""
         made, self.made, self._fetched, self.begun = self.made, None, False, False
         if made is not None and upgrade is not None and upgrade.committed and upgrade.new == made.system_identifier:
             self._node.server.data = made

@@ -1,4 +1,4 @@
-"""The watchdog of a machine: a device, the guardian, or none. It ends a server whose daemon stops renewing the lock."""
+"""A machine's watchdog, which is a device, the guardian or absent. It stops a server whose lock is not renewed."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ MARGIN = 5  # seconds before ttl, at most a quarter of it
 
 
 class SimWatchdog:
-    """`domain.ports.Watchdog`. A device resets the machine. It is open for one daemon (`running`), and keeps counting
-    when that daemon is killed. The guardian outlives the daemon, and kills the server.
+    """Implements `domain.ports.Watchdog`. It is `armed` if it will act unless it is fed.
 
-    `armed`: it will act unless it is fed."""
+    A device resets the machine. It is opened by one daemon (`running`), and keeps counting if that daemon is killed.
+    The guardian outlives the daemon and kills the server.
+    """
 
     def __init__(self, node: Node, kind: Kind) -> None:
         self._node, self.kind = node, kind
@@ -41,7 +42,7 @@ class SimWatchdog:
         return self.armed and self.kind == "device"
 
     def prepare(self, wanted: bool) -> None:
-        """Takes no time here."""
+        """Do nothing, because a simulated watchdog needs no preparation."""
 
     def activate(self, since: float | None = None) -> bool:
         if self.kind != "none":
@@ -54,13 +55,14 @@ class SimWatchdog:
             self._feed(since)
 
     def reload(self) -> None:
-        """A lower ttl counts at once."""
+        """Apply a lower ttl at once."""
         ttl = self._node.config.timing.ttl
         if self.running and self._since is not None and self._since + ttl - min(MARGIN, ttl // 4) < self._deadline:
             self._feed(self._since)
 
     def _feed(self, since: float | None) -> None:
-        """Both count from the beginning of the renewal, by the machine's clock; the device in whole seconds."""
+        """Set the deadline on the machine's clock, counted from the start of the renewal. A device uses whole
+        seconds."""
         self.armed, self._since = True, since
         runtime, ttl = self._node.runtime, self._node.config.timing.ttl
         timeout = ttl - min(MARGIN, ttl // 4)
@@ -69,21 +71,21 @@ class SimWatchdog:
             self._deadline = deadline = now + seconds_to_give(timeout, timeout, since, now)
         else:
             self._deadline = deadline = (now if since is None else since) + timeout
-        self._node.host.kernel.at(runtime.at(deadline), lambda: self._due(deadline))
+        self._node.host.kernel.at(runtime.at(deadline), lambda: self._on_deadline(deadline))
 
-    def _due(self, deadline: float) -> None:
+    def _on_deadline(self, deadline: float) -> None:
         runtime = self._node.runtime
         if not self.armed or self._deadline != deadline:
             return
-        if not self._node.asleep and runtime.monotonic() < deadline - 1e-6:  # the clock stood still meanwhile
-            self._node.host.kernel.at(runtime.at(deadline), lambda: self._due(deadline))
+        if not self._node.asleep and runtime.monotonic() < deadline - 1e-6:  # the clock was stopped in the meantime
+            self._node.host.kernel.at(runtime.at(deadline), lambda: self._on_deadline(deadline))
             return
         if self.kind == "guardian" and self._node.asleep:
-            self._node.on_awake.append(lambda: self._due(deadline))
+            self._node.on_awake.append(lambda: self._on_deadline(deadline))
             return
         node = self._node
         if self.kind == "guardian" and not node.server.alive:
-            self.armed = False  # it watches a process, which has ended
+            self.armed = False  # the process that it watches has exited
             return
         node.world.watchdog_acts(node)
         if self.kind == "guardian":
@@ -100,6 +102,6 @@ class SimWatchdog:
             self._open = self.armed = False
 
     def reset(self, *, power: bool) -> None:
-        """The daemon ended. Without power the device is disarmed, and the guardian ended, too."""
+        """Handle the exit of the daemon. If `power` is lost as well, the device is disarmed and the guardian exits."""
         self._open = False
         self.armed = self.armed and power

@@ -1,10 +1,11 @@
-"""The simulated cluster: nodes with the real loop, clients that write, faults drawn from a seed, invariants."""
+"""The simulated cluster: members that run the real loop, clients that write, the network and the invariant checks."""
 
 from __future__ import annotations
 
 import math
 import random
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import Any, Literal
 
 from ..domain.cluster import CONFIG, LEADER, SYNC, RawKey, SyncState, parse_config, parse_sync
@@ -21,24 +22,25 @@ from .commits import Commits
 from .data import Data, Promise
 from .invariants import Violation
 from .kernel import Kernel
-from .machine import SimConfig as SimConfig  # this and the next are used by programs that import them here
+from .machine import SimConfig as SimConfig  # released programs import these three names from here
 from .machine import SimNode as SimNode
 from .machine import SimPeers as SimPeers
 from .ports import Node, Server
 from .store import Store
 from .watchdogs import Kind
 
-REMOTE = "remote_member:"  # the prefix of the names of outside servers
-_LATENCIES = (0.0, 0.0, 0.0, 0.0, 0.004)  # of the store; at 0 many events share one instant
+REMOTE = "remote_member:"  # the prefix of the names of remote servers
+_LATENCIES = (0.0, 0.0, 0.0, 0.0, 0.004)  # DCS latencies; with 0, many events happen at the same instant
 _REQUEST_SECONDS = 30.0  # a request waits for a call to the DCS, and that may be carried out late
-_IN_TIME = 0.7  # the share of commits that reach a standby at once, not a second later
-_TAGS: tuple[tuple[dict[str, Any], float], ...] = (  # and the share of worlds in which a member has them
+_IN_TIME = 0.7  # the share of commits that reach a standby at once instead of a second later
+_TAGS: tuple[tuple[dict[str, Any], float], ...] = (  # with the share of worlds in which one member has them
     ({"nofailover": True}, 0.25),
     ({"nosync": True}, 0.1),
     ({"failover_priority": 2}, 0.1),
     ({"replicatefrom": "n2"}, 0.1),
 )
 _WATCHDOGS: tuple[Kind, ...] = ("device", "device", "guardian", "guardian", "none")
+_parse_sync = lru_cache(maxsize=16)(parse_sync)  # the checks read `/sync` after every step
 
 
 class World:
@@ -47,7 +49,7 @@ class World:
     def __init__(
         self, seed: int, nodes: int = 3, *, dynamic: Mapping[str, Any] | None = None, drift: float = 0.001
     ) -> None:
-        """`drift`: the fraction by which the clock of a machine may run fast or slow."""
+        """`drift` is the fraction by which a machine's clock may run fast or slow."""
         self.random = random.Random(seed)
         self.seed = seed
         self.kernel = Kernel()
@@ -57,7 +59,7 @@ class World:
         self.timeline: list[str] = []
         self.cut_from_store: set[str] = set()
         self._cut: set[tuple[str, str]] = set()
-        self.loss = 0.0  # share of the questions between members that get no answer
+        self.loss = 0.0  # the share of requests between members that get no answer
         self._records = self._created = 0
         self.commits = Commits(self)
         self.ttl = float(adjusted(self.dynamic)[0].ttl)
@@ -69,33 +71,32 @@ class World:
             name = f"n{i + 1}"
             self.nodes[name] = SimNode(self, name, random.Random(seed * 100 + i), rate, watchdog)
         self.synchronous = False
-        """Whether the cluster is to keep all acknowledged commits."""
+        """Whether the cluster must keep all acknowledged commits."""
         self.strict_since = math.inf
-        self._sync_read: tuple[RawKey, SyncState] | None = None
-        self.outside = self._outside(seed) if self.dynamic.get("standby_cluster") else None
+        self.outside = self._create_remote_primary(seed) if self.dynamic.get("standby_cluster") else None
         self.when_acquired: Callable[[SimNode], None] | None = None
         self.when_decided: Callable[[Node, Observation, Decision], None] | None = None
         self.on_decided: Callable[[Node, Observation, Decision], None] = lambda node, obs, decision: None
         self.quiet_since = 0.0
         self.broken: Violation | None = None
-        tags = random.Random(f"tags {seed}")  # drawn apart, so that tags do not change the faults of a seed
+        tags = random.Random(f"tags {seed}")  # a separate generator, so that tags do not change a seed's faults
         for content, share in _TAGS:
             if tags.random() < share:
                 self.nodes[tags.choice(list(self.nodes))].config.tags = Tags(content)
         self.store.latency = random.Random(f"latency {seed}").choice(_LATENCIES)
-        self.store.on_configured = self._configured
-        self.store.on_acquired = self._acquired
-        self.store.on_releasing = self._releasing
+        self.store.on_configured = self._on_configured
+        self.store.on_acquired = self._on_acquired
+        self.store.on_releasing = self._on_releasing
         self._just_taken: str | None = None
         self.indistinguishable = 0
         self.numbered_twice: set[int] = set()
-        """Timelines whose number a person's promotion has used again."""
+        """The timeline numbers that a manual promotion has used a second time."""
         self.led_since = 0.0
         self._promotions: list[tuple[float, str]] = []
         self._lag = random.Random(f"lag {seed}")
 
-    def _outside(self, seed: int) -> SimNode:
-        """The primary of another cluster, which a standby cluster follows."""
+    def _create_remote_primary(self, seed: int) -> SimNode:
+        """Create the remote primary that a standby cluster follows."""
         node = SimNode(self, REMOTE, random.Random(f"outside {seed}"), 1.0, "none")
         server = node.server
         server.data, server.alive, server.accepting, server.recovering = (
@@ -109,11 +110,11 @@ class World:
     # ------------------------------------------------------------------------------ for the nodes
 
     def reached(self, one: str, other: str) -> SimNode | None:
-        """The machine that `one` follows or copies, if the network lets them talk."""
+        """Return the machine `other` if `one` can reach it, otherwise None."""
         node = self.outside if self.outside is not None and other.startswith(REMOTE) else self.nodes.get(other)
         return None if self._cut and node is not None and (one, node.name) in self._cut else node
 
-    def _configured(self, raw: RawKey) -> None:
+    def _on_configured(self, raw: RawKey) -> None:
         dynamic = Dynamic(parse_config(raw)[0].data)
         self.synchronous = dynamic.synchronous_mode != "off"
         strict = self.synchronous and dynamic.synchronous_mode_strict
@@ -121,15 +122,15 @@ class World:
         if not self.synchronous:
             self.commits.take_back()
 
-    def _acquired(self, name: str) -> None:
+    def _on_acquired(self, name: str) -> None:
         node, waiting = self.nodes[name], self.when_acquired
         view, data = node.loop.view if node.loop is not None else None, node.server.data
-        upgrade = getattr(view, "upgrade", None)  # a daemon of an earlier version knows none
+        upgrade = getattr(view, "upgrade", None)  # the views of earlier releases lack this field
         if upgrade and upgrade.phase == "back" and data and data.system_identifier == upgrade.old:
-            return  # only for a moment, to cancel the way back
+            return  # it holds the lock only for a moment, to cancel the rollback
         if upgrade and upgrade.phase == "back" and upgrade.leader == name and data and data.control != "in production":
             self.note(f"{name}: goes back to the version from before")
-            self.commits.take_back()  # an operator has given up what was written since
+            self.commits.take_back()  # the operator has given up the commits since the upgrade
             self.commits.left = None
         else:
             invariants.acquired(self, node)
@@ -139,8 +140,9 @@ class World:
             self.when_acquired = None
             waiting(node)
 
-    def _releasing(self, name: str) -> None:
-        """A primary that takes a free lock and cannot confirm that gives it back at once: all is as it was before."""
+    def _on_releasing(self, name: str) -> None:
+        """Check a release of the lock. A primary that has just taken a free lock and cannot confirm that may release it
+        at once, because that changes nothing."""
         if name != self._just_taken:
             invariants.releasing(self, self.nodes[name])
 
@@ -183,7 +185,7 @@ class World:
         self.timeline.append(f"{self.kernel.now:10.3f}  {text}")
 
     def fail(self, text: str) -> None:
-        """An invariant does not hold: the run ends, also where the code in between catches every exception."""
+        """Report a violated invariant. The run ends even if the calling code catches every exception."""
         self.broken = self.broken or Violation(text)
         self.kernel.stopped = True
         raise self.broken
@@ -192,7 +194,7 @@ class World:
         return not self._cut or (one, other) not in self._cut
 
     def system_identifier(self) -> str:
-        """Every database cluster has its own."""
+        """Return a new, unique system identifier."""
         self._created += 1
         return str(7 * 10**18 + self._created)
 
@@ -201,7 +203,7 @@ class World:
         return self._records
 
     def commit(self, node: Node) -> None:
-        """A client commits on this server, if it lets it."""
+        """Let a client commit on this server, if it accepts writes."""
         if node.server.writable and node.server.data is not None:
             self.commits.write(node, node.server.data)
 
@@ -239,12 +241,12 @@ class World:
         self.check()
 
     def changes_of_leader(self) -> int:
-        """How often another member was promoted within the last hour."""
+        """Return the number of leader changes within the last hour."""
         return sum(self.kernel.now - at < 3600 for at, _ in self._promotions)
 
     def timeline_begun(self, data: Data) -> None:
-        """No other member may have a timeline of this number that began at the same position: PostgreSQL could not tell
-        the two apart."""
+        """Check that no other member has a timeline with the same number and the same start, because PostgreSQL could
+        not distinguish the two."""
         machines = (*self.nodes.values(), *((self.outside,) if self.outside else ()))
         if not any(node.server.data is not None and data.is_mistaken_for(node.server.data) for node in machines):
             return
@@ -252,7 +254,7 @@ class World:
         by_hand = any(map(excuses.promoted_by_hand, promoted))
         if not excuses.numbered_elsewhere(self, *promoted):
             self.fail(f"timeline {data.timeline} exists twice")
-        # numbers given outside, or by `pg_ctl promote`, know nothing of ours: the old branch needs a reinit by hand
+        # A remote server and `pg_ctl promote` choose numbers without the DCS. The old branch then needs a reinit.
         self.note(f"timeline {data.timeline} exists twice")
         self.numbered_twice |= {data.timeline} if by_hand else set()
         self.indistinguishable += 1
@@ -260,19 +262,17 @@ class World:
     # ------------------------------------------------------------------------------ invariants
 
     def check(self) -> None:
-        """Invariants that must hold at every instant."""
+        """Check the invariants that must hold at every instant."""
         invariants.at_any_time(self)
         if self.commits.newest is not None:
             invariants.electable(self, self.commits.newest)
 
     def sync_state(self, raw: RawKey) -> SyncState:
-        """The content of `/sync`, read once for each value."""
-        if self._sync_read is None or self._sync_read[0] is not raw:
-            self._sync_read = raw, parse_sync(raw)[0]
-        return self._sync_read[1]
+        """Return the parsed content of `/sync`."""
+        return _parse_sync(raw)[0]
 
     def tick(self) -> None:
-        """Clients write, standbys stream."""
+        """Let clients write and standbys stream, then check the invariants."""
         standbys = []
         for node in self.nodes.values():
             server = node.server
@@ -300,7 +300,8 @@ class World:
             node.start_daemon()
 
     def end(self) -> None:
-        """End all greenlets. One that waits indefinitely would never be freed, nor anything it refers to."""
+        """Kill all greenlets. One that waits indefinitely would never be freed, nor would anything that it refers
+        to."""
         for node in self.nodes.values():
             node.loop = None
             node.host.kill()
@@ -312,7 +313,7 @@ class World:
             self.tick()
 
     def converged(self) -> str | None:
-        """What still differs from a healthy cluster; None if nothing does."""
+        """Return how the cluster still differs from a healthy one, or None if it is healthy."""
         held = self.store.keys.get(LEADER)
         if held is None:
             return "nobody leads"
@@ -334,7 +335,7 @@ class World:
                 server = node.server
                 data = server.data
                 if data is not None and data.timeline in self.numbered_twice and data.verdict == Rewind.FOREIGN.value:
-                    continue  # it says that it needs a reinit
+                    continue  # it reports that it needs a reinit
                 if not (server.alive and server.accepting and server.recovering):
                     return f"{node.name} is {server.state}"
                 if (
@@ -346,7 +347,7 @@ class World:
         return None
 
     def _streams(self, server: Server, leader: Server) -> bool:
-        """Whether it gets the leader's WAL, directly or from another standby."""
+        """Return True if the server receives the leader's WAL, directly or through other standbys."""
         source: Server | None = server
         for _ in self.nodes:
             source = source.source if source is not None else None
@@ -355,12 +356,12 @@ class World:
         return False
 
     def _follows_outside(self) -> bool:
-        """Whether this is a standby cluster at the moment; a request may have come in late."""
+        """Return True if this is currently a standby cluster. A late request may have changed that."""
         raw = self.store.keys.get(CONFIG)
         return raw is None or bool(parse_config(raw)[0].data.get("standby_cluster"))
 
     def settle(self, limit: float) -> None:
-        """The faults are over: the cluster must recover by itself."""
+        """Run until the cluster has recovered by itself. Raise Violation if that takes more than `limit` seconds."""
         end = self.kernel.now + limit
         problem = "not looked at"
         while self.kernel.now < end:
@@ -386,11 +387,11 @@ class World:
     # ------------------------------------------------------------------------------ faults
 
     def after(self, low: float, high: float, function: Callable[[], None]) -> None:
-        """Call it after that many seconds."""
+        """Call `function` after a random delay between `low` and `high` seconds."""
         self.kernel.after(self.random.uniform(low, high), function)
 
     def calm(self) -> bool:
-        """Whether no fault is in effect."""
+        """Return True if no fault is in effect."""
         return (
             self.store.available
             and not self._cut
@@ -400,7 +401,7 @@ class World:
         )
 
     def cut(self, names: set[str], *, store: bool) -> None:
-        """Separate `names` from the other nodes, and from the store if asked."""
+        """Cut `names` off from the other members and, with `store`, from the DCS."""
         for one in names:
             for other in self.nodes:
                 if other not in names:
@@ -412,11 +413,11 @@ class World:
                     dcs.cut()
 
     def cut_link(self, one: str, other: str, *, both_ways: bool) -> None:
-        """What `one` sends does not reach the `other`."""
+        """Drop the traffic from `one` to `other` and, with `both_ways`, in the opposite direction."""
         self._cut |= {(one, other), (other, one)} if both_ways else {(one, other)}
 
     def cut_outside(self, names: set[str]) -> None:
-        """Separate `names` from the server that this standby cluster follows."""
+        """Cut `names` off from the remote server that this standby cluster follows."""
         if self.outside is not None:
             for name in names:
                 self._cut |= {(name, self.outside.name), (self.outside.name, name)}

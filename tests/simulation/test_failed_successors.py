@@ -28,9 +28,9 @@ def first_promotion_fails(world: World, first: SimNode, why: str) -> list[str]:
                     return
             elif why != "full disk" and node.name in failed:
                 return
-            type(node.server)._out_of_recovery(node.server, generation)
+            type(node.server)._end_recovery(node.server, generation)
 
-        node.server._out_of_recovery = out_of_recovery  # type: ignore[method-assign]
+        node.server._end_recovery = out_of_recovery  # type: ignore[method-assign]
 
     for node in world.nodes.values():
         if node is not first:
@@ -184,8 +184,8 @@ def test_a_daemon_that_was_killed_during_a_promotion_leaves_no_second_primary(se
     first.power_off()
     for node in others:
         del node.server.stream
-        end = node.server._out_of_recovery
-        node.server._out_of_recovery = (  # type: ignore[method-assign]
+        end = node.server._end_recovery
+        node.server._end_recovery = (  # type: ignore[method-assign]
             lambda generation, end=end: world.kernel.after(15.0, lambda: end(generation))
         )
     world.kernel.after(30.0, first.power_on)

@@ -43,7 +43,9 @@ def test_a_leader_whose_cycles_fail_is_stopped_before_its_lock_can_be_taken(monk
     world.start()
     world.settle(120.0)
     leader = world.store.keys[LEADER].value
-    monkeypatch.setattr(world.nodes[leader].watchdog, "_due", lambda deadline: None)  # the fence alone is to do it
+    monkeypatch.setattr(
+        world.nodes[leader].watchdog, "_on_deadline", lambda deadline: None
+    )  # the fence alone is to do it
     decide = cycle.decide
 
     def broken(obs: Any) -> Any:
@@ -151,7 +153,7 @@ def test_a_stop_that_fails_is_tried_again_until_the_server_is_down(monkeypatch: 
     world.settle(120.0)
     leader = world.store.keys[LEADER].value
     server = world.nodes[leader].server
-    monkeypatch.setattr(world.nodes[leader].watchdog, "_due", lambda deadline: None)
+    monkeypatch.setattr(world.nodes[leader].watchdog, "_on_deadline", lambda deadline: None)
     decide, stop, refused = cycle.decide, server.stop, []
 
     def broken(obs: Any) -> Any:

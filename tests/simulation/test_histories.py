@@ -29,7 +29,7 @@ def test_no_combination_of_settings_leaves_a_cluster_without_a_leader() -> None:
 @pytest.mark.parametrize("mode", ["quorum", "standby"])
 def test_a_disturbed_bootstrap_comes_to_an_end(mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """An empty initialize key has everybody wait for its creator: killed, perhaps, or giving up without a store."""
-    monkeypatch.setattr("patroni_clone.simulate.history._BORN_IN_TROUBLE", 1.0)
+    monkeypatch.setattr("patroni_clone.simulate.history._EARLY_FAULT_SHARE", 1.0)
     broken = [r.problem for r in runs(Plan(mode=mode), (143, 149, 212, *range(400, 500)), 1) if r.problem]
     assert not broken
 

@@ -710,7 +710,7 @@ def test_who_finds_its_lock_gone_starts_as_a_standby_without_a_watchdog(world: W
     world.store.delete(LEADER)
     assert node.server.data is not None
     node.server.data.control = "shut down"  # by hand
-    node.server._gone()
+    node.server._exit()
     world.run(5.0)
     assert node.server.alive
     assert not node.server.accepting

@@ -331,8 +331,8 @@ def test_a_switchover_is_completed_though_the_leader_had_to_be_killed(mode: bool
     every commit, and to start the leader again would take a crash recovery."""
     world, first = settled(1, dynamic={"synchronous_mode": mode, "primary_stop_timeout": 5}, untagged=True)
     world.run(30.0)
-    stop = first.server._fast
-    first.server._fast = lambda on_shutdown, on_safe, _, timeout: stop(on_shutdown, on_safe, 60.0, timeout)
+    stop = first.server._stop_fast
+    first.server._stop_fast = lambda on_shutdown, on_safe, _, timeout: stop(on_shutdown, on_safe, 60.0, timeout)
     written = set(world.commits.acknowledged)
     candidate = min(world.sync_state(world.store.keys[SYNC]).voters)
     submit(first, WriteFailover(first.name, candidate if named else None))

@@ -239,10 +239,10 @@ def mix(patch: pytest.MonkeyPatch, tree: Path) -> None:
         lambda world, *more: None if any(n.released for n in world.nodes.values()) else original(world, *more),
     )
     # and it does not give way
-    all_well = sequences._all_well
+    all_well = sequences._healthy_leader
 
     def new_leader(world: World) -> Any:
         leader = all_well(world)
         return None if getattr(leader, "released", False) else leader
 
-    patch.setattr(sequences, "_all_well", new_leader)
+    patch.setattr(sequences, "_healthy_leader", new_leader)
