@@ -178,6 +178,7 @@ NAMES: dict[str, dict[str, str]] = {
     "rules.startup.bootstrap": {"awaited": "rules.startup.bootstrap:wait_for_creator"},
     "rules.startup.divergence": {"armed": "rules.startup.divergence:request_check"},
     # ------------------------------------------------------------------------------------ simulate
+    "simulate.world": {"SimConfig": "simulate.machine:SimConfig", "SimPeers": "simulate.machine:SimPeers"},
     # ------------------------------------------------------------------------------------ system and watchdog
     "system.log": {"FILE": "system.log_file:FILE"},
     "system.worker_pool": {"Lane": "system.worker_pool:WorkerPool"},

@@ -18,12 +18,7 @@ except ModuleNotFoundError as missing:
 from ..domain.timing import adjusted
 from ..system import console
 from ..system.arguments import Parser
-from .batch import MODES as MODES  # released programs import these names from here
-from .batch import TIMERS
-from .batch import Plan as Plan
-from .batch import Run as Run
-from .batch import run as run
-from .batch import runs as runs
+from .batch import MODES, TIMERS, Plan, Run, run, runs
 
 _SHOWN_LINES = 80  # the end of a failed history that is printed without --trace
 

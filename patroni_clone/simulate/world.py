@@ -22,9 +22,7 @@ from .commits import Commits
 from .data import Data, Promise
 from .invariants import Violation
 from .kernel import Kernel
-from .machine import SimConfig as SimConfig  # released programs import these three names from here
-from .machine import SimNode as SimNode
-from .machine import SimPeers as SimPeers
+from .machine import SimNode
 from .ports import Node, Server
 from .store import Store
 from .watchdogs import Kind
