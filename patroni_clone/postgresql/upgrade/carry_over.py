@@ -1,5 +1,8 @@
-"""What the new version gets from the old one besides the tables: files that initdb does not make, settings that are not
-in the daemon's configuration, and the libraries that must be loaded for pg_upgrade to restore the schema."""
+"""Carries over to the new version what the old one has besides its tables.
+
+These are the files that initdb does not create, the settings that are not in the daemon's configuration, and the
+libraries that must be loaded for pg_upgrade to restore the schema.
+"""
 
 from __future__ import annotations
 
@@ -32,10 +35,10 @@ _NOT_TAKEN = (
 """Prefixes of names that belong to the old server. Directories that the new initdb has made are skipped as well."""
 _LOGS = (".log", ".csv", ".gz")
 _LIBRARIES = ("shared_preload_libraries", "session_preload_libraries")
-_CONNECTIONS = 100  # the default of max_connections: so many times the locks of one transaction there are
+_CONNECTIONS = 100  # the default max_connections; the lock table has this many times max_locks_per_transaction
 _AUTO = "postgresql.auto.conf"
 _SMALL, _LARGE = 256 << 10, 16 << 20
-_SHOWN = 500  # letters: one error may be that of each file in a directory
+_SHOWN = 500  # characters; one error may list every file of a directory
 _SETTING = re.compile(r"\s*([\w.]+)(?:\s*=\s*|\s+)(?:'((?:[^'\\]|''|\\.)*)'|([^\s'#=]+))\s*(?:#.*\s*)?")
 _ESCAPE = re.compile(r"'(')|\\(.)")
 _IN_FILES = """
@@ -53,8 +56,12 @@ Query = Callable[[str], Sequence[tuple[Any, ...]]]
 
 
 def base_settings(query: Query, settings: PgSettings) -> dict[str, str]:
-    """What the running server has from its base configuration and the files that this includes, as on Debian or in a
-    cluster that was not created by the daemon. The user's `custom_conf` stays in use by itself. Raises QueryError."""
+    """Return the running server's settings from its base configuration and the files that it includes. Raises
+    QueryError.
+
+    They matter on Debian, and in a cluster that the daemon did not create. A `custom_conf` stays in use, so nothing is
+    returned for it.
+    """
     if settings.custom_conf:
         return {}
     ours = {settings.postgresql_conf, os.path.join(settings.data_dir, _AUTO)}
@@ -92,41 +99,46 @@ def effective(settings: PgSettings, target: Target, base: Mapping[str, str], rol
 
 
 def parameters(settings: PgSettings, target: Target, relations: int, base: Mapping[str, str]) -> dict[str, str]:
-    """What pg_upgrade needs of the new server. Some extensions can only be created while their library is loaded, and
-    pg_dump locks all tables of a database at the same time. `base`: see `base_settings`."""
+    """Return the new server's parameters during pg_upgrade. For `base`, see `base_settings`.
+
+    Some extensions can be created only while their library is loaded, and pg_dump locks all tables of a database at
+    once.
+    """
     wanted = effective(settings, target, base)
     found = {name: wanted[name] for name in _LIBRARIES if wanted.get(name)}
     locks = max(64, parse_int(wanted.get("max_locks_per_transaction", "64")) or 0)
-    # a standby must have at least the value that pg_upgrade leaves in pg_control, so more only if it is needed
+    # Standbys need at least the value that pg_upgrade leaves in pg_control, so raise it only if necessary.
     return {**found, "max_locks_per_transaction": str(max(locks, relations * 5 // 4 // _CONNECTIONS))}
 
 
 def slots(major: int, to: int) -> dict[str, str]:
-    """What the new server needs for the logical slots and subscriptions of the old one, which pg_upgrade takes along
-    since 17."""
+    """Return the parameters needed for logical slots and subscriptions, which pg_upgrade migrates from version 17
+    on."""
     if major < 170000:
         return {}
-    origins = {"max_active_replication_origins": "1000"} if to >= 180000 else {}  # before, slots and origins were one
+    # Before 18, one parameter limits both.
+    origins = {"max_active_replication_origins": "1000"} if to >= 180000 else {}
     return {"wal_level": "logical", "max_replication_slots": "1000", **origins}
 
 
 def plugins(settings: PgSettings, target: Target, base: Mapping[str, str]) -> dict[str, str]:
-    """The plugins of logical decoding that the new server is configured to permit. pg_upgrade refuses slots with
-    others.
-    Minor releases from before August 2026 do not know the parameter."""
+    """Return the new server's `output_plugin_libraries`, because pg_upgrade refuses slots with other plugins.
+
+    Minor releases from before August 2026 do not know the parameter.
+    """
     wanted = effective(settings, target, base)
     found = {name: value for name, value in wanted.items() if name == "output_plugin_libraries"}
     return GucCheck(target.program("postgres")).accepted(found) if found else {}
 
 
 class Places(Struct, frozen=True):
-    """Where a server of this member has its files."""
+    """The directories in which a server of this member has its files."""
 
     data_dir: str
     config_dir: str = ""
-    """'': the data directory."""
+    """The configuration directory, or '' if it is the data directory."""
     base_name: str = "postgresql"
-    """Of its configuration file."""
+    """The base name of the configuration file."""
 
     @classmethod
     def of(cls, settings: PgSettings) -> Places:
@@ -138,19 +150,19 @@ class Places(Struct, frozen=True):
         return self.config_dir or self.data_dir
 
     def moved(self, text: str, new: Places) -> str:
-        """A value with the new directories in place of the old ones, which are going to be removed."""
+        """Return `text` with the new directories in place of the old ones, which will be removed."""
         places = {self.data_dir: new.data_dir, self.configuration: new.configuration}
         either = "|".join(re.escape(place) for place in sorted(places, key=len, reverse=True))
         return re.sub(rf"(?<![\w.-])(?:{either})(?![\w.-])", lambda found: places[found[0]], text)
 
 
 def tls_files(query: Query) -> list[str]:
-    """Files without which the running server would not start again. Raises QueryError."""
+    """Return the TLS files without which the running server would not start again. Raises QueryError."""
     return [str(row[0]) for row in query(_TLS_FILES)]
 
 
 def expect(files: Sequence[str], old: Places, made: Places) -> None:
-    """Raises FileNotFoundError if the new data lack one."""
+    """Raise FileNotFoundError if the new data lack one of these files."""
     for name in files:
         path = os.path.join(made.data_dir, old.moved(name, made))
         if not os.path.exists(path):
@@ -158,7 +170,7 @@ def expect(files: Sequence[str], old: Places, made: Places) -> None:
 
 
 def of_others(config_dir: str) -> bool:
-    """Whether a separate directory for the new configuration has files that are not from a daemon's server."""
+    """Return True if a separate configuration directory has files, and the daemon has not put them there."""
     names = os.listdir(config_dir) if os.path.isdir(config_dir) else []
     return bool(names) and not any(name.endswith(".base.conf") for name in names)
 
@@ -166,9 +178,11 @@ def of_others(config_dir: str) -> bool:
 def carry_over(
     old: Places, made: Places, postgres: str, base: Mapping[str, str], data_dir: str = "", *, scratch: bool = False
 ) -> None:
-    """Take along access rules, certificates, the daemon's notes, and settings that this program accepts. `made`: where
-    the new data are now; `data_dir`: the name that they get. `scratch`: they are a disposable copy, which gets no hard
-    links. Raises OSError."""
+    """Carry over access rules, certificates, the daemon's own files, and the settings that `postgres` accepts.
+
+    `made` is where the new data are now, and `data_dir` their final path. `scratch` marks a disposable copy, which gets
+    no hard links. Raises OSError.
+    """
     new = Places(data_dir or made.data_dir, made.config_dir, old.base_name)
     copy = _copy_for_trial if scratch else partial(_link_or_copy, old.data_dir)
     _carry_files(old, old.data_dir, made.data_dir, new, copy)
@@ -177,7 +191,7 @@ def carry_over(
     os.unlink(os.path.join(made.data_dir, "postgresql.conf"))
     if made.config_dir:
         for name in _REPLACING:
-            os.unlink(os.path.join(made.data_dir, name))  # initdb's, which trusts everybody
+            os.unlink(os.path.join(made.data_dir, name))  # initdb's file trusts every client
         configure(old, new, postgres, base, text)
     else:
         _write_base(old, made.data_dir, new, postgres, base, text)
@@ -185,8 +199,7 @@ def carry_over(
 
 
 def configure(old: Places, new: Places, postgres: str, base: Mapping[str, str], text: str = "") -> None:
-    """Fill a separate directory for the configuration, if this account may write there. `text`: what the new version's
-    initdb has written. Raises OSError."""
+    """Fill a separate configuration directory. `text` is the file that the new initdb has written. Raises OSError."""
     os.makedirs(new.config_dir, exist_ok=True)
     _carry_files(old, old.configuration, new.config_dir, new, shutil.copy2)  # the old configuration stays
     _write_base(old, new.config_dir, new, postgres, base, text)
@@ -199,7 +212,7 @@ def _carry_files(old: Places, source: str, place: str, new: Places, copy: Callab
     for entry in list(os.scandir(source)):
         goal = os.path.join(place, entry.name)
         if entry.name in _REPLACING:
-            shutil.copy2(entry.path, goal)  # also what a link leads to: initdb's trusts everybody
+            shutil.copy2(entry.path, goal)  # this follows a link, and replaces initdb's trusting file
         elif not (entry.name in own or entry.name.startswith((*_NOT_TAKEN, *backups)) or os.path.lexists(goal)):
             _carry(entry, goal, lambda path: old.moved(path, new), copy)
 
@@ -209,7 +222,7 @@ def _carry(entry: os.DirEntry[str], goal: str, moved: Callable[[str], str], copy
     try:
         if entry.is_symlink():
             target = os.path.join(os.path.dirname(entry.path), os.readlink(entry.path))
-            os.symlink(moved(os.path.normpath(target)), goal)  # a relative link could lead elsewhere from there
+            os.symlink(moved(os.path.normpath(target)), goal)  # a relative link could resolve differently there
         elif entry.is_dir():
             entries = list(os.scandir(entry.path))
             os.mkdir(goal, 0o700)
@@ -247,7 +260,7 @@ def _copy_for_trial(source: str, goal: str) -> None:
 
 
 def _write_base(old: Places, place: str, new: Places, postgres: str, base: Mapping[str, str], text: str) -> None:
-    """The new version's own configuration becomes the base, with the settings of the former one."""
+    """Write the base file: the new version's default configuration, followed by the old version's settings."""
     accepted = GucCheck(postgres).accepted(base) if base else {}
     if refused := sorted(base.keys() - accepted.keys()):
         logger.warning("The new version does not take these settings of the old one: %s", ", ".join(refused))
@@ -264,7 +277,7 @@ def _write_base(old: Places, place: str, new: Places, postgres: str, base: Mappi
 
 
 def _carry_settings(old: Places, made: str, new: Places, postgres: str) -> None:
-    """What ALTER SYSTEM has set."""
+    """Carry over the settings of ALTER SYSTEM that the new version accepts."""
     lines, given = _altered_lines(old.data_dir), altered_settings(old.data_dir)
     accepted = GucCheck(postgres).accepted(given) if given else {}
     if refused := sorted(given.keys() - accepted.keys()):

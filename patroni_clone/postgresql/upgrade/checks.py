@@ -1,6 +1,6 @@
-"""Whether this member is ready for another major version. Nothing of it changes; the checks take some seconds.
+"""Checks that this member is ready for another major version. The checks change nothing, and take a few seconds.
 
-Replicas are checked, too: they need the same programs, libraries and space, and pg_upgrade never looks at them.
+Standbys are checked, too. They need the same programs, libraries and disk space, and pg_upgrade never examines them.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ QUERY_SECONDS = 60.0
 PG_UPGRADE_SECONDS = 1800.0
 _GIGABYTE = 1 << 30
 _SOCKET_LINE = 4
-"""Of postmaster.pid, counted from 0."""
+"""The line of postmaster.pid with the socket directory, counted from 0."""
 _MAY_READ = """
 SELECT pg_catalog.has_function_privilege(oid, 'pg_catalog.pg_stat_file(text, boolean)', 'EXECUTE')
        AND pg_catalog.has_function_privilege(
@@ -65,7 +65,7 @@ class Checker:
         commands: Commands,
         own_slot: Callable[[str], bool],
     ) -> None:
-        """`section`: the configuration `postgresql` with the new version in it. `own_slot`: see `Upgrader`."""
+        """`section` is the `postgresql` section with the new version in it. For `own_slot`, see `Upgrader`."""
         self._section, self._own_slot = section, own_slot
         self._runtime, self._settings, self._target = runtime, runtime.settings, target
         self._commands = commands
@@ -77,12 +77,22 @@ class Checker:
         self._layout: Mapping[str, str] = {}
 
     def examine(self) -> Examination:
-        """Run them all; each that fails by itself is a finding, too."""
-        checks: tuple[Callable[[], Iterator[Finding]], ...] = (self._binaries, self._place, self._server)
+        """Run all checks. A check that cannot be completed also yields a finding."""
+        checks: tuple[Callable[[], Iterator[Finding]], ...] = (
+            self._check_binaries,
+            self._check_paths,
+            self._check_server,
+        )
         for check in checks:
             self._found += check()
         if not any(f.check in ("binaries", "server") for f in self._found):
-            for check in (self._space, self._leader, self._archive, self._old_paths, self._empty_server):
+            for check in (
+                self._check_space,
+                self._check_primary,
+                self._check_archive,
+                self._check_old_paths,
+                self._check_empty_server,
+            ):
                 self._found += check()
         databases = self._facts.databases
         return Examination(
@@ -91,16 +101,20 @@ class Checker:
             sum(d.relations for d in databases),
             len(databases),
             self._collation,
-            *self._room_to_keep(),
+            *self._space_to_keep(),
             member=self._settings.name,
             layout=self._layout,
             collations=self._collations,
             subscriptions=tuple(str(row[0]) for row in self._facts.rows.get("subscriptions", ())),
         )
 
-    def _room_to_keep(self) -> tuple[bool, int]:
-        """Whether the old data can stay as clones; and their size if there is room to copy them, else 0. They cannot
-        stay in a tablespace: pg_rewind takes all there for its own, whatever version it is of."""
+    def _space_to_keep(self) -> tuple[bool, int]:
+        """Return whether the old data can be kept with reflinks, and their size if there is space for a copy, or else
+        0.
+
+        They cannot be kept if there are tablespaces, because pg_rewind treats everything in one as its own, whatever
+        the version.
+        """
         try:
             sizes = {str(place): int(size) for place, size in self._query(_SPACES)}
             if len(sizes) > 1:
@@ -112,8 +126,8 @@ class Checker:
         return can_clone([place]), size if room else 0
 
     def examine_again(self) -> Examination:
-        """Only what changes by itself: space, prepared transactions, slots."""
-        for check in (self._server, self._space, self._leader):
+        """Repeat only the checks whose result can change by itself: disk space, prepared transactions and slots."""
+        for check in (self._check_server, self._check_space, self._check_primary):
             self._found += check()
         return Examination(tuple(self._found))
 
@@ -122,7 +136,7 @@ class Checker:
 
     # -- files
 
-    def _binaries(self) -> Iterator[Finding]:
+    def _check_binaries(self) -> Iterator[Finding]:
         target, wanted = self._target, format_major(self._target.major)
         if target.major <= self._major:
             down = "" if target.major == self._major else f". They cannot be taken back to {wanted}"
@@ -142,7 +156,7 @@ class Checker:
             text = f"{old} is gone, and pg_upgrade needs the programs of both versions"
             yield self._finding("binaries", "error", text, f"Install PostgreSQL {format_major(self._major)} again")
 
-    def _place(self) -> Iterator[Finding]:
+    def _check_paths(self) -> Iterator[Finding]:
         data_dir, new = self._settings.data_dir, self._target.data_dir
         programs = os.path.expanduser(str(self._section.get("bin_dir") or ""))
         if os.path.realpath(programs) != os.path.realpath(self._target.bin_dir):
@@ -150,8 +164,8 @@ class Checker:
         if not self._target.renamed and (self._has_version(data_dir) or not _can_be_renamed(data_dir)):
             yield self._no_version("data_dir", data_dir)
             return
-        yield from self._configuration()
-        yield from self._wal_place()
+        yield from self._check_configuration()
+        yield from self._check_wal_directory()
         if self._target.renamed and os.path.isdir(new) and os.listdir(new):
             text = f"{new} is not empty. Packages of some distributions create a cluster there"
             yield self._finding("place", "error", text, "Remove it if it is not needed")
@@ -181,8 +195,9 @@ class Checker:
     def _has_version(self, path: str) -> bool:
         return re.search(rf"(?<!\d){re.escape(format_major(self._major))}(?!\d)", path) is not None
 
-    def _configuration(self) -> Iterator[Finding]:
-        """A separate directory for it, and parameters that name files in what is going to be removed."""
+    def _check_configuration(self) -> Iterator[Finding]:
+        """Check a separate configuration directory, and parameters that name files in directories that will be
+        removed."""
         old, new = Places.of(self._settings), self._target.config_dir
         if new and os.path.realpath(new) == os.path.realpath(old.config_dir):
             text = f"postgresql.config_dir is {new} for both versions, and each needs its own configuration"
@@ -202,7 +217,7 @@ class Checker:
             fix = "Write these paths relative to the data directory, or move the files to a place of their own"
             yield self._finding("place", "error", text, fix)
 
-    def _old_paths(self) -> Iterator[Finding]:
+    def _check_old_paths(self) -> Iterator[Finding]:
         """Find absolute paths into the old data directory. They pass every trial, and break when it is removed."""
         old, new = Places(self._settings.data_dir), Places(self._target.data_dir)
         fix = "Use paths relative to the data directory, or move the files out of it"
@@ -215,8 +230,8 @@ class Checker:
                 text = f"postgresql.{key} refers to {old.data_dir}, which will be removed"
                 yield self._finding("place", level, text, fix)
 
-    def _wal_place(self) -> Iterator[Finding]:
-        """The WAL of the new version gets a directory beside the present one, if that is a separate one."""
+    def _check_wal_directory(self) -> Iterator[Finding]:
+        """Check that, if the WAL has a separate directory, the new version can get one beside it."""
         wal = os.path.join(self._settings.data_dir, "pg_wal")
         place = os.path.realpath(wal)
         if os.path.islink(wal) and (os.path.ismount(place) or not os.access(os.path.dirname(place), os.W_OK)):
@@ -225,7 +240,7 @@ class Checker:
             yield self._finding("place", "error", text, fix)
 
     def _not_linkable(self, parent: str) -> str:
-        """Why no hard link can be made from the data directory to where the new one is going to be."""
+        """Return why no hard link can be made from the data directory into `parent`, or ''."""
         source = os.path.join(self._settings.data_dir, "PG_VERSION")
         probe = ""
         try:
@@ -239,7 +254,7 @@ class Checker:
                 os.unlink(probe)
         return ""
 
-    def _space(self) -> Iterator[Finding]:
+    def _check_space(self) -> Iterator[Finding]:
         needed = 3 * sum(d.catalog_bytes for d in self._facts.databases) + _GIGABYTE  # new data, seed, and trial
         parent = os.path.dirname(self._target.data_dir)
         free = shutil.disk_usage(parent).free
@@ -255,13 +270,13 @@ class Checker:
         login = self._runtime.long_conn_kwargs()
         return run_once({**login, "dbname": database} if database else login, sql, timeout=QUERY_SECONDS)
 
-    def _server(self) -> Iterator[Finding]:
+    def _check_server(self) -> Iterator[Finding]:
         try:
             self._facts = gather(self._query, self._settings, self._major, self._target.major)
         except QueryError as error:
             yield self._finding("server", "error", f"the running server gives no answer: {error}", "See its log")
 
-    def _leader(self) -> Iterator[Finding]:
+    def _check_primary(self) -> Iterator[Finding]:
         if not self._facts.primary:
             return
         rows = self._facts.rows
@@ -283,14 +298,14 @@ class Checker:
         if unread and self._major >= 170000:
             text = f"nobody reads the logical slots {listed(unread)}, and pg_upgrade fails if they miss a change"
             yield self._finding("slots", "accept", text, "Start their subscribers, or drop the slots")
-        yield from self._rights()
+        yield from self._check_privileges()
         names = [str(row[0]) for row in rows["subscriptions"]]
         if names and self._major < 170000:
             text = f"the subscriptions {listed(names)} forget how far they are"
             yield self._finding("subscriptions", "accept", text, "Disable them, and create them again afterwards")
 
-    def _rights(self) -> Iterator[Finding]:
-        """Replicas ask the upgraded leader as the role of pg_rewind."""
+    def _check_privileges(self) -> Iterator[Finding]:
+        """Check the privileges of the rewind role, with which standbys fetch files from the upgraded primary."""
         role = self._settings.rewind.username or ""
         found = self._query(_MAY_READ.format(role=role.replace("'", "''"))) if role else [(True,)]
         if not found:
@@ -304,13 +319,14 @@ class Checker:
             )
             yield self._finding("rights", "accept", text, fix)
 
-    def _archive(self) -> Iterator[Finding]:
+    def _check_archive(self) -> Iterator[Finding]:
         given, running = versions.wal_commands(self._settings.raw), self._facts.commands
         old, new = {**running, **given}, {**running, **versions.wal_commands(self._section)}
         shared = [name for name, text in old.items() if text == new.get(name)]
         foreign = [name for name in shared if running.get(name, old[name]) != given.get(name)]
         prepared = versions.archive_hook(self._section)
-        if shared and not prepared and all("pgbackrest" in old[name] for name in shared):  # it keeps clusters apart
+        # pgBackRest keeps clusters apart.
+        if shared and not prepared and all("pgbackrest" in old[name] for name in shared):
             text = "pgBackRest takes no WAL of the new cluster, which waits, until its stanza is upgraded"
             fix = "Afterwards, or by postgresql.upgrade.archive: set pg1-path, and run pgbackrest stanza-upgrade"
             yield self._finding("archive", "warning", text, fix)
@@ -330,27 +346,28 @@ class Checker:
 
     # -- an empty server of the new version
 
-    def _empty_server(self) -> Iterator[Finding]:
+    def _check_empty_server(self) -> Iterator[Finding]:
         place = f"{self._target.data_dir}.upgrade-check"
         try:
             with EmptyServer(self._target, place, self._commands.run) as server:
                 server.initialize(self._facts.initdb)
                 if self._facts.primary:
-                    yield from self._pg_upgrade(server)
-                yield from self._file_format(server)
+                    yield from self._run_pg_upgrade_check(server)
+                yield from self._check_file_format(server)
                 compatibility = Compatibility(self._runtime, self._section, self._facts, server)
                 yield from compatibility.check(self._query)
                 self._collation = collation_versions(server.query, self._target.major)[1]
                 self._collations = compatibility.collations
-                if not any(f.level == "error" and f.check == "trial" for f in self._found):  # it would repeat that
-                    yield from self._real_configuration(server)
+                # This would repeat that error.
+                if not any(f.level == "error" and f.check == "trial" for f in self._found):
+                    yield from self._check_real_configuration(server)
         except (EmptyServerError, OSError) as error:
             fix = "Install the libraries that this member's configuration and ALTER SYSTEM name, or remove them there"
             yield self._finding("trial", "error", f"an empty server of the new version does not start: {error}", fix)
         except QueryError as error:
             yield self._finding("trial", "error", f"a query of the check has failed: {error}")
 
-    def _file_format(self, server: EmptyServer) -> Iterator[Finding]:
+    def _check_file_format(self, server: EmptyServer) -> Iterator[Finding]:
         """pg_upgrade compares the format of both versions, but only on the primary."""
         old = layout.read(self._settings.program("pg_controldata"), self._settings.data_dir)
         new = layout.read(self._target.program("pg_controldata"), server.data_dir)
@@ -359,7 +376,7 @@ class Checker:
             text = f"the new programs cannot read this member's table files: {difference}"
             yield self._finding("binaries", "error", text, "Install a build with the options of the old one")
 
-    def _real_configuration(self, server: EmptyServer) -> Iterator[Finding]:
+    def _check_real_configuration(self, server: EmptyServer) -> Iterator[Finding]:
         server.shut_down()
         try:
             with Trial(self._runtime, self._target, self._section) as trial:
@@ -368,8 +385,8 @@ class Checker:
             text = f"the new version does not start with this member's configuration files: {error}"
             yield self._finding("trial", "error", text, "Correct the configuration, and repeat the command")
 
-    def _pg_upgrade(self, server: EmptyServer) -> Iterator[Finding]:
-        """`pg_upgrade --check` against the running server, which it reaches by a unix socket only."""
+    def _run_pg_upgrade_check(self, server: EmptyServer) -> Iterator[Finding]:
+        """Run `pg_upgrade --check` against the running server, which it can reach only through a Unix socket."""
         settings = self._settings
         address = postmaster.read_pid_file(settings.data_dir)
         port = address.port if address and address.port else settings.port
@@ -398,16 +415,19 @@ class Checker:
                     "pg_upgrade", "error", explain(done, cwd=where), "Repair that, and run the command again"
                 )
 
-    def _socket_place(self) -> str:
-        """The first directory with a socket, as configured; '' if there is none."""
+    def _socket_directory(self) -> str:
+        """Return the first configured socket directory, or '' if there is none."""
         directories = str(self._query("SELECT pg_catalog.current_setting('unix_socket_directories')")[0][0])
         return directories.split(",")[0].strip().strip('"')
 
     def _with_absolute_socket(self, place: str) -> str:
-        """The data directory for `pg_upgrade --check`, which asks the running server, and finds its socket by the file
-        `postmaster.pid`. libpq takes a relative path for the name of a host. So `place` gets that file with the full
-        path, and copies of what else is read. No server can start there: it has no configuration, and no data."""
-        data_dir, sockets = self._settings.data_dir, self._socket_place()
+        """Return the data directory to pass to `pg_upgrade --check`, which finds the server's socket in
+        `postmaster.pid`.
+
+        libpq mistakes a relative path for a host name. In that case `place` gets a pid file with the absolute path, and
+        copies of the other files that are read. No server can start there, because it has no configuration and no data.
+        """
+        data_dir, sockets = self._settings.data_dir, self._socket_directory()
         if os.path.isabs(sockets):
             return data_dir
         for entry in os.scandir(data_dir):
@@ -423,8 +443,8 @@ class Checker:
         return place
 
     def _no_socket(self, port: int, user: str) -> str:
-        """Why the running server cannot be reached by its socket; '' if it can."""
-        place = self._socket_place()
+        """Return why the running server cannot be reached through its socket, or ''."""
+        place = self._socket_directory()
         if not place:
             return "unix_socket_directories is empty"
         login = {
@@ -445,7 +465,7 @@ def _can_be_renamed(path: str) -> bool:
 
 
 def _existing(path: str) -> str:
-    """The path, or the nearest directory above it that exists."""
+    """Return the path itself or its nearest ancestor that exists."""
     while not os.path.isdir(path):
         path = os.path.dirname(path)
     return path

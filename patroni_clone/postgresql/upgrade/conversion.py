@@ -1,8 +1,9 @@
-"""pg_upgrade on the leader's stopped server, with hard links; and its undoing.
+"""Runs pg_upgrade with hard links on the stopped primary, and undoes it.
 
-Until the new server has started, the old data are whole: `undo` brings them back. A killed pg_upgrade leaves servers
-running, also on the old data, where they take writes. So all that it starts carries a badge that names its working
-directory, and so does a note beside the data: the next daemon ends them before it looks at any server.
+Until the new server has started, the old data are intact, and `undo` restores them. A killed pg_upgrade leaves servers
+running, even on the old data, where they accept writes. Every process that it starts therefore carries a marker with
+its working directory, which a note beside the data also names. The next daemon stops those processes before it examines
+any server.
 """
 
 from __future__ import annotations
@@ -43,44 +44,44 @@ logger = logging.getLogger(__name__)
 
 END_SECONDS = 20.0
 REPLACED = ".replaced"
-"""Ending of the old data's name, if the path of the data directory has no version."""
+"""The suffix for the old data directory if its path contains no version."""
 KEPT = "before"
-"""The note beside the new data that names the old ones, if these stay; see `kept`."""
+"""The note beside the new data that names the old data directory if it is kept; see `kept`."""
 FORMER = "former"
-"""The note that names them if they are to be removed."""
-_ALL = 2**31 - 1  # the largest number of a parameter
+"""The note that names the old data directory if it is to be removed."""
+_ALL = 2**31 - 1  # the largest value of an integer parameter
 _POLL_SECONDS = 0.02
 _SERVER = "postgres"  # pg_upgrade does not support another name
 _TRUST = "local all all trust\n"
 
 
 class ConversionError(Exception):
-    """The new version's data could not be made. The old data are whole, or `undo` makes them so."""
+    """The new version's data could not be created. The old data are intact, or `undo` makes them so."""
 
 
 class Conversion(Struct, frozen=True):
-    """What the note says: enough to undo it after the death of the daemon."""
+    """One conversion, as its note records it. That is enough to undo it after the daemon has been killed."""
 
     data_dir: str
-    """The old data."""
+    """The old data directory."""
     new_dir: str
-    """Where the new data are made, `.new` at its end."""
+    """The directory in which the new data are created. Its name ends in `.new`."""
     work_dir: str
-    """Of pg_upgrade: its sockets and messages."""
+    """The working directory of pg_upgrade, for its temporary files and logs."""
     wal_dir: str = ""
-    """A separate WAL directory of the new data; '': `pg_wal` in them."""
+    """A separate WAL directory for the new data, or '' for `pg_wal` inside them."""
     config_dir: str = ""
-    """A separate directory for the configuration of the new data; '': it is in them."""
+    """A separate directory for the new configuration, or '' if it is in the data directory."""
     version: str = ""
     """The new major version."""
     whole: bool = False
-    """The new data are complete and on disk."""
+    """True if the new data are complete and on disk."""
     keep: bool = False
-    """The old data stay beside the new ones, which share no file with them."""
+    """True if the old data stay beside the new ones, which then share no file with them."""
     aside: bool = False
-    """The old data are moved aside afterwards, for people. They are not to be removed."""
+    """True if the old data are afterwards moved aside for the operator, and not removed."""
     back: bool = False
-    """`new_dir` holds the data from before an upgrade, and no others like them may exist."""
+    """True for a rollback: `new_dir` holds the data from before an upgrade, which may be the only copy."""
 
     @classmethod
     def planned(cls, data_dir: str, target: Target) -> Conversion:
@@ -92,7 +93,7 @@ class Conversion(Struct, frozen=True):
 
     @classmethod
     def noted(cls, data_dir: str) -> Conversion | None:
-        """One that an earlier daemon has begun and not ended."""
+        """Return the conversion that an earlier daemon has begun and not finished, or None."""
         text = Note(data_dir, "upgrade").read()
         try:
             return cls(**json.loads(text)) if text else None
@@ -101,7 +102,7 @@ class Conversion(Struct, frozen=True):
 
     @staticmethod
     def name_taken(data_dir: str, target_dir: str) -> str:
-        """Why the notes cannot be written; '' if they can."""
+        """Return an error message if an unrelated file has the name of one of the notes, or else ''."""
         notes = [Note(data_dir, "upgrade")] if Conversion.noted(data_dir) is None else []
         notes += [Note(target_dir, what) for what in (KEPT, FORMER) if not noted_place(target_dir, what)]
         taken = next((note for note in notes if note.read() is not None), None)
@@ -110,7 +111,8 @@ class Conversion(Struct, frozen=True):
     # -- beginning
 
     def initialize(self, target: Target, options: Sequence[str], commands: Commands) -> None:
-        """An empty cluster of the new version. The old server may run. Raises ConversionError, OSError."""
+        """Create an empty cluster of the new version. The old server may be running. Raises ConversionError,
+        OSError."""
         self.begin()
         wal = [f"--waldir={self.wal_dir}"] if self.wal_dir else []
         argv = [target.program("initdb"), *options, *wal, "--auth=trust", "--no-sync", self.new_dir]
@@ -119,7 +121,7 @@ class Conversion(Struct, frozen=True):
             raise ConversionError(f"initdb: {done.tail()}")
 
     def begin(self) -> None:
-        """Write the note, and make room. Raises ConversionError, OSError."""
+        """Write the note, and clear the directories that the conversion uses. Raises ConversionError, OSError."""
         if taken := self.name_taken(self.data_dir, self.target_dir):
             raise ConversionError(f"{taken}. Rename it")
         found = [place for place in self._places() if os.path.lexists(place) and not _is_empty(place)]
@@ -144,7 +146,8 @@ class Conversion(Struct, frozen=True):
         Note(self.data_dir, "upgrade").write(text)
 
     def completed(self) -> None:
-        """The new data have all their files: from now on the next daemon may use them. Raises OSError."""
+        """Flush the new data and record that they are complete, so that the next daemon may use them. Raises
+        OSError."""
         make_durable(self.new_dir)
         if self.config_dir:
             make_durable(self.config_dir)
@@ -153,8 +156,11 @@ class Conversion(Struct, frozen=True):
     def run(
         self, old: Mapping[str, str], target: Target, user: str, settings: Mapping[str, str], commands: Commands
     ) -> None:
-        """pg_upgrade; no server runs. `old`: {"bin_dir", "config_file", "locks"}, the last one is its
-        max_locks_per_transaction; `settings`: parameters of the new server. Raises ConversionError, OSError."""
+        """Run pg_upgrade while no server is running. Raises ConversionError, OSError.
+
+        `old` has the old server's `bin_dir`, `config_file` and `locks` (its max_locks_per_transaction). `settings` has
+        parameters for the new server.
+        """
         hba, conf = os.path.join(self.work_dir, "pg_hba.conf"), os.path.join(self.work_dir, "postgresql.conf")
         rules = shlex.quote(f"hba_file={hba}")
         with open(hba, "w", encoding="utf-8") as file:
@@ -172,7 +178,7 @@ class Conversion(Struct, frozen=True):
                 *("--old-datadir", self.data_dir, "--new-datadir", self.new_dir),
                 *("--old-options", " ".join(f"-c {option}" for option in (config_file, rules, *others))),
                 *("--new-options", f"-c {shlex.quote(f'config_file={conf}')} -c {rules}"),
-                *(["--no-sync"] if target.major >= 150000 else []),  # `completed` does that, in less time
+                *(["--no-sync"] if target.major >= 150000 else []),  # `completed` syncs faster
             ]
             done = self._supervise(argv, commands)
         if commands.cancelled:
@@ -205,7 +211,7 @@ class Conversion(Struct, frozen=True):
     # -- undoing
 
     def undo(self) -> None:
-        """Give up: only the old data are left, and can be started. Raises OSError."""
+        """Abandon the conversion, so that only the old data remain and can be started. Raises OSError."""
         self.end_processes()
         if not os.path.lexists(self.data_dir) and os.path.isdir(self.replaced_dir):
             os.rename(self.replaced_dir, self.data_dir)
@@ -244,7 +250,8 @@ class Conversion(Struct, frozen=True):
             time.sleep(_POLL_SECONDS)
 
     def _places(self) -> Iterator[str]:
-        """What exists only during a conversion: the new data, with their part of the tablespaces."""
+        """Yield the directories that exist only during a conversion, including the new data's part of the
+        tablespaces."""
         for place in glob.glob(os.path.join(glob.escape(self.data_dir), "pg_tblspc", "*")):
             yield from glob.glob(os.path.join(glob.escape(os.path.realpath(place)), f"PG_{self.version}_*"))
         yield from filter(None, ("" if self.back else self.new_dir, self.work_dir, self.wal_dir))
@@ -254,28 +261,28 @@ class Conversion(Struct, frozen=True):
             if os.path.isdir(place):
                 shutil.rmtree(place)
         if self.config_dir:
-            empty_directory(self.config_dir)  # it may have been made by root, for this account
+            empty_directory(self.config_dir)  # only emptied, because root may have created it for this OS user
 
-    # -- the end
+    # -- completing
 
     @property
     def target_dir(self) -> str:
-        """The name that the new data get."""
+        """The final path of the new data."""
         return self.new_dir.removesuffix(".new")
 
     @property
     def replaced_dir(self) -> str:
-        """The name that the old data get: another one if the new data have theirs."""
+        """The final path of the old data, which changes only if the new data take their path."""
         return f"{self.data_dir}{REPLACED}" if self.target_dir == self.data_dir else self.data_dir
 
     def free_name(self) -> None:
-        """Remove the empty directory that has the name of the new data, while the upgrade can still be undone. Raises
+        """Remove an empty directory at the new data's final path, while the upgrade can still be undone. Raises
         OSError."""
         if self.replaced_dir == self.data_dir and os.path.lexists(self.target_dir):
             os.rmdir(self.target_dir)
 
     def complete(self) -> None:
-        """Give the new data their name. The old ones cannot be started any more. May be repeated. Raises OSError."""
+        """Move the new data to their final path, and disable the old data. This may be repeated. Raises OSError."""
         moves = self.replaced_dir != self.data_dir
         if not moves or os.path.isdir(self.new_dir):
             _disable(self.data_dir)
@@ -284,7 +291,7 @@ class Conversion(Struct, frozen=True):
                 os.rename(self.data_dir, self.replaced_dir)
             elif os.path.isdir(self.target_dir):
                 os.rmdir(self.target_dir)  # the check has found it empty
-            for note in ("unfinished", "rewinding"):  # of earlier data in this place: these are complete
+            for note in ("unfinished", "rewinding"):  # these notes would refer to earlier data at this path
                 Note(self.target_dir, note).remove()
             if not self.aside:
                 Note(self.target_dir, KEPT if self.keep else FORMER).write(self.replaced_dir)
@@ -311,23 +318,29 @@ def _kill_unless_server(pid: int) -> psutil.Process | None:
 
 
 def _quiet(major: int) -> dict[str, str]:
-    """Parameters with which a server of pg_upgrade writes nothing by itself. Schedulers and other workers of extensions
-    would, and triggers on login: into files that pg_upgrade has read already, and that no replica gets."""
+    """Return the parameters that keep pg_upgrade's servers from writing anything on their own.
+
+    Schedulers, other background workers and login triggers would write to files that pg_upgrade has already read, and
+    no standby would receive those changes.
+    """
     return {"max_worker_processes": "0", **({"event_triggers": "off"} if major >= 170000 else {})}
 
 
 def _for_old_server(major: int, connections: int) -> list[str]:
-    """Parameters of the old server while pg_upgrade reads its catalogs. If the upgrade is cancelled, replicas replay
-    what it writes, and stop at a higher value of a parameter that they must have, too. So the table of locks, which
-    pg_dump needs for all tables at once, gets its room by slots for autovacuum. None of these `connections` is used."""
+    """Return the old server's parameters while pg_upgrade reads its catalogs.
+
+    pg_dump locks all tables at once, so the lock table must be large. It is enlarged through unused autovacuum slots
+    (`connections`), not through a parameter that standbys must match. If the upgrade is cancelled, standbys replay what
+    this server wrote, and would stop at a higher value of such a parameter.
+    """
     slots = "autovacuum_worker_slots" if major >= 180000 else "autovacuum_max_workers"
     found = {
         **_quiet(major),
         slots: str(min(connections + 10, 200_000)),
-        "shared_buffers": "128MB",  # else that table may not fit into the huge pages of the machine
+        "shared_buffers": "128MB",  # otherwise the lock table may not fit into the machine's huge pages
         "huge_pages": "try",
         "archive_mode": "off",  # what pg_upgrade writes into the old data belongs to no cluster
-        # without the archiver it would remove what still waits for that
+        # Without the archiver, the server would remove WAL that has not been archived yet.
         "wal_keep_size" if major >= 130000 else "wal_keep_segments": str(_ALL),
         **({"wal_recycle": "off"} if major >= 120000 else {}),  # it would write into segments that are kept
     }
@@ -335,13 +348,15 @@ def _for_old_server(major: int, connections: int) -> list[str]:
 
 
 def _is_empty(place: str) -> bool:
-    """As a separate WAL directory is after the removal of its data."""
+    """Return True for an empty directory, such as a separate WAL directory after its data were removed."""
     return os.path.isdir(place) and not os.listdir(place)
 
 
 def forget_former(data_dir: str) -> None:
-    """Remove the data that an upgrade has replaced with these, whose server runs now. They are links to the same files,
-    and would hold the space of each table that is dropped."""
+    """Remove the data that an upgrade has replaced, once the new server is running.
+
+    They are hard links to the same files, and would keep a dropped table's disk space in use.
+    """
     former = noted_place(data_dir, FORMER)
     if not former:
         return
@@ -352,13 +367,13 @@ def forget_former(data_dir: str) -> None:
 
 
 def replaced(data_dir: str) -> bool:
-    """Whether these are data that an upgrade has replaced. Newer ones have the same files."""
+    """Return True if an upgrade has replaced these data. The new data share their files."""
     control = os.path.join(data_dir, "global", "pg_control")
     return os.path.exists(f"{control}.old") and not os.path.exists(control)
 
 
 def _disable(data_dir: str) -> None:
-    """Nothing may start the old data beside the new ones: their files are the same."""
+    """Rename pg_control, so that the old data cannot be started while the new data share their files."""
     control = os.path.join(data_dir, "global", "pg_control")
     if os.path.exists(control):
         os.rename(control, f"{control}.old")

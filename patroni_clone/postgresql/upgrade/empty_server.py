@@ -1,4 +1,4 @@
-"""An empty server of the new version, made like the present one, in a directory of its own, for a few seconds."""
+"""A temporary, empty server of the new version, initialized like the current one."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _OWN_FILES = ("config_file", "log_directory", "ssl_cert_file")
 
 
 def initdb_options(query: Query, major: int, to: int) -> list[str]:
-    """Options for a new cluster like the running one: pg_upgrade demands some to be equal. Raises QueryError."""
+    """Return the initdb options for a cluster like the running one, as pg_upgrade requires. Raises QueryError."""
     [(user, segment, mode, checksums)] = query(
         "SELECT (SELECT rolname FROM pg_catalog.pg_roles WHERE oid = 10), "
         "(SELECT setting::bigint * CASE unit WHEN '8kB' THEN 8192 ELSE 1 END FROM pg_catalog.pg_settings"
@@ -54,15 +54,15 @@ def initdb_options(query: Query, major: int, to: int) -> list[str]:
 
 
 class EmptyServer(ScratchServer):
-    """Use as a context manager: the directory and the server are gone afterwards."""
+    """A context manager that stops the server and removes its directory on exit."""
 
     def __init__(self, target: Target, place: str, run: Callable[..., Completed]) -> None:
-        """`place`: a directory that is made for it. `run`: see `Commands.run`."""
+        """`place` is the directory to create for it. For `run`, see `Commands.run`."""
         super().__init__(place, os.path.join(place, "data"))
         self.target, self._run, self._user = target, run, ""
 
     def initialize(self, options: Sequence[str]) -> None:
-        """Raises EmptyServerError. `options`: see `initdb_options`."""
+        """Run initdb with the result of `initdb_options`. Raises EmptyServerError."""
         self._user = options[0].partition("=")[2]
         argv = [self.target.program("initdb"), *options, "--auth=trust", "--no-sync", self.data_dir]
         done = self._run(argv, env=marker_environment(self._place), c_locale=True)
@@ -70,8 +70,10 @@ class EmptyServer(ScratchServer):
             raise EmptyServerError(f"initdb: {done.tail()}")
 
     def start(self, parameters: Mapping[str, str], include: str = "") -> None:
-        """Start with these parameters, except those that reach out of its directory or would hinder the checks.
-        `include`: a file that is read before them. Raises EmptyServerError."""
+        """Start with these parameters, except those that reach outside its directory or would hinder the checks.
+
+        `include` names a file that is read before them. Raises EmptyServerError.
+        """
         fixed = {
             "data_directory": self.data_dir,
             "hba_file": os.path.join(self.data_dir, "pg_hba.conf"),
@@ -109,6 +111,6 @@ class EmptyServer(ScratchServer):
             raise EmptyServerError(f"it refuses connections: {error}") from None
 
     def query(self, sql: str, parameters: Sequence[Any] | None = None) -> Sequence[tuple[Any, ...]]:
-        """Raises QueryError."""
+        """Run a statement on this server. Raises QueryError."""
         login = {"host": self._sockets, "port": "5432", "dbname": "template1", "user": self._user}
         return run_once(login, sql, parameters, timeout=START_SECONDS)

@@ -60,11 +60,11 @@ class Query(Protocol):
 
 
 class Database(Struct, frozen=True):
-    """What the checks need of a database."""
+    """The facts about one database that the checks need."""
 
     name: str
     catalog_bytes: int = 0
-    """Without large objects, whose files are linked."""
+    """The size of the catalogs, without large objects, whose files are linked."""
     relations: int = 0
     libraries: Sequence[str] = ()
     extensions: Sequence[tuple[str, str]] = ()
@@ -81,7 +81,7 @@ class Facts(Struct, frozen=True):
     base: Mapping[str, str] = field(default_factory=dict)
     """See `base_settings`."""
     commands: Mapping[str, str] = field(default_factory=dict)
-    """archive_command and restore_command in force."""
+    """The archive_command and restore_command in effect."""
     rows: Mapping[str, Sequence[tuple[Any, ...]]] = field(default_factory=dict)
     """The results of `_ON_LEADER`."""
     stored_settings: Mapping[str, Sequence[str]] = field(default_factory=dict)

@@ -1,7 +1,7 @@
-"""The data from before an upgrade, whole beside the new ones, and the way back to them.
+"""Keeps the data from before an upgrade intact beside the new data, and rolls back to them.
 
-With hard links the first start of the new server spoils the old data. So members that keep them get files of their own
-for the new version: clones, which share their blocks where the file system can do that (xfs, btrfs), else copies.
+With hard links, the first start of the new server makes the old data unusable. A member that keeps them therefore gets
+separate files for the new version: reflinks where the file system supports them (XFS, Btrfs), and otherwise copies.
 """
 
 from __future__ import annotations
@@ -25,26 +25,26 @@ from .conversion import FORMER, KEPT, REPLACED, Conversion, ConversionError, rep
 logger = logging.getLogger(__name__)
 
 _FICLONE = 0x40049409
-"""See ioctl_ficlone(2). fcntl has no name for it."""
+"""See ioctl_ficlone(2). The fcntl module has no constant for it."""
 _LEAST_FREE = 0.1
-"""Of a disk."""
-_CANNOT = (errno.EOPNOTSUPP, errno.ENOTTY, errno.EXDEV, errno.EINVAL, errno.ENOSYS)
+"""A fraction of the disk's size."""
+_UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTTY, errno.EXDEV, errno.EINVAL, errno.ENOSYS)
 
 
 def separate(source: str, goal: str, *, only_clone: bool = False) -> None:
-    """Give a file a second one with the same content: a clone, or a copy where there are none. Raises OSError."""
+    """Create a reflink of a file or, if that is unsupported and not `only_clone`, a copy. Raises OSError."""
     with open(source, "rb") as old, open(goal, "xb") as new:
         os.fchmod(new.fileno(), os.fstat(old.fileno()).st_mode & 0o777)
         try:
             fcntl.ioctl(new.fileno(), _FICLONE, old.fileno())
         except OSError as error:
-            if only_clone or error.errno not in _CANNOT:
+            if only_clone or error.errno not in _UNSUPPORTED:
                 raise
             shutil.copyfileobj(old, new, 1 << 20)
 
 
 def can_clone(directories: Iterable[str]) -> bool:
-    """Whether their file systems let files share blocks, and have room for what changes. Tries it in each."""
+    """Return True if a reflink works in each of these directories, and their disks have space for later changes."""
     try:
         for directory in directories:
             disk = shutil.disk_usage(directory)
@@ -63,15 +63,17 @@ def can_clone(directories: Iterable[str]) -> bool:
 
 
 def can_copy(directory: str, size: int) -> bool:
-    """Whether the disk has room for so many bytes more, and is not nearly full with them: `expire` would remove the old
-    data at once. Raises OSError."""
+    """Return True if `size` more bytes would not leave the disk so full that `expire` removes the old data. Raises
+    OSError."""
     disk = shutil.disk_usage(directory)
     return disk.free - size > _LEAST_FREE * disk.total
 
 
 def detach(directory: str, links: Sequence[str]) -> None:
-    """Replace these links in the new data by clones. Nobody can write meanwhile, so there is no time for copies. Raises
-    OSError."""
+    """Replace these hard links in the new data by reflinks. Raises OSError.
+
+    Copies would take too long, because the cluster accepts no writes meanwhile.
+    """
     for name in links:
         path = os.path.join(directory, name)
         with suppress(FileNotFoundError):
@@ -85,13 +87,13 @@ def detach(directory: str, links: Sequence[str]) -> None:
 
 
 def identifier(data_dir: str) -> str:
-    """Of the cluster whose data are kept beside these; '': none are."""
+    """Return the system identifier of the data that are kept beside these, or '' if there are none."""
     place = location(data_dir)
     return read_head(place, "pg_control.old" if replaced(place) else "pg_control").system_identifier if place else ""
 
 
 def forget(data_dir: str) -> None:
-    """They are not needed any more: they are removed as soon as the server runs. Raises OSError."""
+    """Release the kept data, which are removed once the server is running. Raises OSError."""
     place = noted_place(data_dir, KEPT)
     if place:
         Note(data_dir, FORMER).write(place)
@@ -99,7 +101,8 @@ def forget(data_dir: str) -> None:
 
 
 def expire(data_dir: str) -> None:
-    """Give them up when a disk is nearly full. They need more and more room, and the server needs it for its WAL."""
+    """Release the kept data if a disk is nearly full. Their share grows over time, and the server needs the space for
+    WAL."""
     place = location(data_dir)
     if not place:
         return
@@ -117,23 +120,25 @@ def location(data_dir: str) -> str:
     place = noted_place(data_dir, KEPT)
     if not place:
         return ""
-    renamed = f"{_name(data_dir, place)}.new"
+    renamed = f"{_original_path(data_dir, place)}.new"
     return place if os.path.isdir(place) or not os.path.isdir(renamed) else renamed
 
 
-def _name(data_dir: str, place: str) -> str:
-    """What the old data were called before they were replaced."""
+def _original_path(data_dir: str, place: str) -> str:
+    """Return the path that the old data had before they were replaced."""
     return data_dir if place == f"{data_dir}{REPLACED}" else place
 
 
 def bring_back(data_dir: str, version: str, *, keep: bool) -> None:
-    """Replace these data, whose server is stopped, by the ones from before, of this version. It is a conversion whose
-    result is there already, so that the next daemon completes it. `keep`: the replaced data are moved aside, not
-    removed. Raises ConversionError, OSError."""
+    """Replace the stopped server's data by the kept data of `version`. Raises ConversionError, OSError.
+
+    This is recorded as a conversion whose result already exists, so that the next daemon can complete it. With `keep`,
+    the replaced data are moved aside instead of being removed.
+    """
     place = location(data_dir)
     if not place or not os.path.isdir(place):
         raise ConversionError(f"{place or 'the directory'} with the data of PostgreSQL {version} is gone")
-    new_dir = f"{_name(data_dir, noted_place(data_dir, KEPT))}.new"
+    new_dir = f"{_original_path(data_dir, noted_place(data_dir, KEPT))}.new"
     if place != new_dir:
         os.rename(place, new_dir)
         fsync_directory(os.path.dirname(new_dir))
@@ -154,12 +159,12 @@ def bring_back(data_dir: str, version: str, *, keep: bool) -> None:
 
 
 def _move_aside(data_dir: str, former: str) -> None:
-    """What was written since the upgrade stays, as `postgresql.keep_data_directories` says."""
+    """Keep the data that were written since the upgrade, as `postgresql.keep_data_directories` specifies."""
     ending = f".kept-{stamp()}"
     if problem := rename_aside(former, ending):
         raise OSError(problem)
     place = f"{former}{ending}"
-    if former != data_dir:  # the name that such copies have
+    if former != data_dir:  # use the normal name of a kept directory
         os.rename(place, f"{data_dir}{ending}")
         place = f"{data_dir}{ending}"
     control = os.path.join(place, "global", "pg_control")

@@ -1,10 +1,11 @@
-"""The seed: what pg_upgrade has made anew. All other files of the new data are links to old ones, which every replica
-has, too, once it has replayed the old leader's shutdown checkpoint.
+"""The seed: the files that pg_upgrade has newly created, from which a standby upgrades itself.
 
-So a replica links its own files, takes the seed from the new leader, and streams from there. Nothing is copied twice.
+All other files of the new data are hard links to old files. Every standby has those once it has replayed the old
+primary's shutdown checkpoint. A standby therefore links its own files, fetches the seed from the upgraded primary, and
+streams from there. No table is copied.
 
-A replica that was down, or far behind, first replays the WAL that it has missed. The old leader's WAL is kept for that
-before pg_upgrade runs, which moves its end.
+A standby that was down or far behind first replays the WAL that it has missed. That WAL is saved before pg_upgrade
+runs, because pg_upgrade appends to it.
 """
 
 from __future__ import annotations
@@ -28,38 +29,41 @@ from ..server.durable import flush_disks
 from ..server.permissions import directory_mode
 
 PLACE = "pgsql_tmp.upgrade"
-"""In the new data directory: base backups leave this name out, and restarts keep it."""
+"""The seed's directory inside the new data directory. Base backups skip this name, and restarts keep it."""
 WAL_PLACE = f"pg_wal/{PLACE}"
-"""The old leader's last WAL. There it is on the same file system, and pg_rewind leaves it out."""
+"""The old primary's last WAL. Here it is on the WAL's file system, and pg_rewind skips it."""
 _CHUNK = 8 << 20
 _DAY = 86400
 _TIMELINES = 50
-"""They begin again at 1 with the new version, and the seed is kept for a day."""
+"""The number of timelines to search. They restart at 1 with the new version, and the seed is kept for only a day."""
 _LEAST_FREE = 0.1
-"""Of the disk with the WAL. Below that, room for new WAL counts more than the members that are away."""
+"""A fraction of the WAL disk's size. Below it, space for new WAL matters more than members that are down."""
 _SEGMENT = re.compile(r"[0-9A-F]{24}")
 _HISTORY = re.compile(r"[0-9A-F]{8}\.history")
-_OWN = ("postmaster.pid", "postmaster.opts", "pg_upgrade_output.d", "pg_replslot/", PLACE, WAL_PLACE)
-"""What only the leader has. A standby would keep WAL for its slots."""
+_PRIMARY_ONLY = ("postmaster.pid", "postmaster.opts", "pg_upgrade_output.d", "pg_replslot/", PLACE, WAL_PLACE)
+"""Files that belong to the primary alone. A standby would retain WAL for the primary's slots."""
 _DISPENSABLE = ("_fsm", "_vm")
-"""Endings of files that a standby may not have. VACUUM makes a visibility map without any bit, as in a table in which
-an open transaction holds it up, and writes no WAL for that. A server without the file takes no page for visible."""
+"""Suffixes of files that a standby may lack.
+
+VACUUM creates a visibility map with no bit set without writing WAL, for example if an open transaction holds it back. A
+server without the file treats no page as all-visible.
+"""
 Query = Callable[[str], Sequence[tuple[Any, ...]]]
 
 
 class SeedError(Exception):
-    """This member cannot come along by links: it needs a new copy."""
+    """This member cannot be upgraded with hard links, and must be cloned again."""
 
 
 class Link(Struct, frozen=True):
-    """A file of the new data that is one of the old data, by names relative to the data directories."""
+    """A file that the new data share with the old data. The names are relative to the data directories."""
 
     new: str
     old: str
 
 
-def _tops(data_dir: str, version: str) -> Iterator[str]:
-    """A data directory, and its part of each tablespace."""
+def _roots(data_dir: str, version: str) -> Iterator[str]:
+    """Yield a data directory and its part of each tablespace."""
     yield data_dir
     spaces = os.path.join(data_dir, "pg_tblspc")
     for name in os.listdir(spaces):
@@ -68,8 +72,8 @@ def _tops(data_dir: str, version: str) -> Iterator[str]:
 
 
 def _files(data_dir: str, version: str) -> Iterator[tuple[str, os.stat_result]]:
-    """All files by names relative to the data directory."""
-    for top in _tops(data_dir, version):
+    """Yield all files, with names relative to the data directory."""
+    for top in _roots(data_dir, version):
         for directory, _, names in os.walk(top):
             for name in names:
                 path = os.path.join(directory, name)
@@ -78,15 +82,17 @@ def _files(data_dir: str, version: str) -> Iterator[tuple[str, os.stat_result]]:
 
 
 def _directories(data_dir: str, version: str) -> Iterator[str]:
-    """Directories by relative names, parents first."""
-    for top in _tops(data_dir, version):
+    """Yield all directories, parents first, with names relative to the data directory."""
+    for top in _roots(data_dir, version):
         for directory, _, _ in os.walk(top):
             yield os.path.relpath(directory, data_dir)
 
 
 def keep_wal(old_dir: str, new_dir: str, last: str) -> None:
-    """Keep the WAL of the old leader, which has just stopped, up to the segment `last`. pg_upgrade starts its server
-    again: that writes into the last segment, so this one is copied; the others are links. Raises OSError."""
+    """Save the WAL of the old primary, which has just stopped, up to the segment `last`. Raises OSError.
+
+    That segment is copied, because pg_upgrade starts the server again, which writes to it. The others are linked.
+    """
     source, place = os.path.join(old_dir, "pg_wal"), os.path.join(new_dir, WAL_PLACE)
     os.mkdir(place, 0o700)
     for name in os.listdir(source):
@@ -98,21 +104,21 @@ def keep_wal(old_dir: str, new_dir: str, last: str) -> None:
 
 
 def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[int, int]:
-    """Write the seed into the new data, before their first start. Gives its size in bytes and the number of links.
-    Raises OSError."""
+    """Write the seed into the new data before their first start. Return its size and the number of links. Raises
+    OSError."""
     place = os.path.join(new_dir, PLACE)
     os.mkdir(place, 0o700)
     known = {(found.st_dev, found.st_ino): name for name, found in _files(old_dir, format_major(old_major))}
     found_links: list[Link] = []
     with tarfile.open(os.path.join(place, "seed"), "w") as archive:
         for name in _directories(new_dir, format_major(new_major)):
-            if not name.startswith(_OWN) and name != ".":
+            if not name.startswith(_PRIMARY_ONLY) and name != ".":
                 info = tarfile.TarInfo(name)
                 info.type, info.mode = tarfile.DIRTYPE, 0o700
                 archive.addfile(info)
         wal = os.path.join(new_dir, "pg_wal")
         for name, found in [*_files(new_dir, format_major(new_major)), *_wal_behind_a_link(wal)]:
-            if name.startswith(_OWN):
+            if name.startswith(_PRIMARY_ONLY):
                 continue
             old = known.get((found.st_dev, found.st_ino))
             if old is not None:
@@ -148,19 +154,19 @@ def copy_catalogs(data_dir: str, goal: str, version: str, linked: Collection[str
 
 
 def describe(new_dir: str, upgrade: Upgrade) -> None:
-    """Tell standby clusters, which do not see the key `/upgrade`, what they need to know of it. Raises OSError."""
+    """Store the upgrade's description for standby clusters, which cannot see the `/upgrade` key. Raises OSError."""
     with open(os.path.join(new_dir, PLACE, "about"), "w", encoding="utf-8", opener=_private) as file:
         file.write(json.dumps(to_builtins(upgrade)))
 
 
 def described(query: Query) -> Upgrade:
-    """What `describe` has written on that server. Raises SeedError, QueryError."""
+    """Read what `describe` has written on another server. Raises SeedError, QueryError."""
     _expect(query, f"{PLACE}/about")
     return convert(json.loads(b"".join(_read(query, f"{PLACE}/about"))), Upgrade)
 
 
 def hand_on(fetched: str, new_dir: str, upgrade: Upgrade) -> None:
-    """Keep a fetched seed for the replicas of a standby cluster. Raises OSError."""
+    """Keep a fetched seed for the other members of a standby cluster. Raises OSError."""
     place = os.path.join(new_dir, PLACE)
     os.mkdir(place, 0o700)
     for name in ("seed", "links"):
@@ -179,14 +185,16 @@ def _wal_behind_a_link(wal: str) -> Iterator[tuple[str, os.stat_result]]:
 
 
 def links(place: str) -> list[tuple[str, str]]:
-    """The list of a seed: new name and old name of each file that both versions have. Raises OSError."""
+    """Return the new and the old name of each file that both versions share, according to a seed. Raises OSError."""
     with open(os.path.join(place, "links"), encoding="utf-8") as listed:
         return [(new, old) for new, old in json.load(listed)["links"]]
 
 
 def expire(data_dir: str) -> None:
-    """Remove an old seed. It has the hashes of passwords, and members that come later need a new copy anyway. The WAL
-    goes before that if its disk is nearly full."""
+    """Remove an expired seed, because it contains password hashes, and later members must be cloned anyway.
+
+    The saved WAL is removed earlier if its disk is nearly full.
+    """
     place, wal = os.path.join(data_dir, PLACE), os.path.join(data_dir, WAL_PLACE)
     with suppress(OSError):
         old = time.time() - os.stat(place).st_mtime > _DAY
@@ -198,8 +206,10 @@ def expire(data_dir: str) -> None:
 
 
 def fetch(query: Query, place: str) -> None:
-    """Get the seed from the new leader by SQL, into this directory. Raises SeedError if it is not there any more, or
-    the WAL since then; QueryError, OSError."""
+    """Fetch the seed from the upgraded primary into `place`, using SQL. Raises QueryError, OSError.
+
+    Raises SeedError if the primary no longer has the seed or the WAL since the upgrade.
+    """
     _expect(query, f"{PLACE}/seed")
     for name in ("links", "seed"):
         _fetch_file(query, f"{PLACE}/{name}", os.path.join(place, name))
@@ -208,9 +218,10 @@ def fetch(query: Query, place: str) -> None:
 
 
 def fetch_wal(query: Query, wal_dir: str, first: str) -> None:
-    """Get the WAL that the new leader has kept of the old cluster, from the segment `first` on, for an old server that
-    is down. What is there of these segments may be incomplete, and is replaced. Raises SeedError, QueryError,
-    OSError."""
+    """Fetch the old cluster's saved WAL, from the segment `first` on, for an old server that is stopped.
+
+    Local segments with these names may be incomplete, and are replaced. Raises SeedError, QueryError, OSError.
+    """
     _expect(query, f"{PLACE}/wal")
     for name in json.loads(b"".join(_read(query, f"{PLACE}/wal"))):
         if _HISTORY.fullmatch(name) or (_SEGMENT.fullmatch(name) and name[8:] >= first[8:]):
@@ -234,7 +245,7 @@ def _fetch_file(query: Query, name: str, path: str) -> None:
 
 
 def _read(query: Query, name: str) -> Iterator[bytes]:
-    """A file of the leader's data directory, piece by piece."""
+    """Yield a file of the source's data directory in chunks."""
     done, part = 0, b""
     while not done or len(part) == _CHUNK:
         part = bytes(query(f"SELECT pg_catalog.pg_read_binary_file('{name}', {done}, {_CHUNK}, false)")[0][0])
@@ -250,7 +261,7 @@ def _expect(query: Query, name: str) -> None:
 
 
 def _expect_wal(query: Query, first: str) -> None:
-    """The first segment of the new cluster must be there. After a promotion it belongs to the next timeline."""
+    """Raise SeedError unless the new cluster's first segment exists. After a promotion it has a later timeline."""
     name = f"'pg_wal/' || pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(t)), 8, '0') || '{first[8:]}'"
     found = f"pg_catalog.generate_series(1, {_TIMELINES}) AS t, pg_catalog.pg_stat_file({name}, true) AS f"
     if not query(f"SELECT 1 FROM {found} WHERE f.size IS NOT NULL"):
@@ -262,8 +273,10 @@ def _private(path: str, flags: int) -> int:
 
 
 def plant(old_dir: str, new_dir: str, wal_dir: str, fetched: str, give: Callable[[str, str], None] = os.link) -> None:
-    """Make the new data of a replica, whose old server is stopped exactly at the mark. `fetched`: where its seed is;
-    `give`: makes a new file out of an old one. Raises SeedError, OSError."""
+    """Create the new data of a standby whose old server has stopped exactly at the primary's shutdown checkpoint.
+
+    `fetched` is the directory of the seed, and `give` creates a new file from an old one. Raises SeedError, OSError.
+    """
     mode = directory_mode(old_dir)
     os.makedirs(new_dir, mode)
     os.mkdir(os.path.join(new_dir, "pg_tblspc"), mode)
@@ -293,8 +306,8 @@ def plant(old_dir: str, new_dir: str, wal_dir: str, fetched: str, give: Callable
 
 
 def _unlogged(path: str) -> bool:
-    """Whether the file belongs to an unlogged table. A standby has nothing of it but the `_init` fork, which pg_upgrade
-    makes anew."""
+    """Return True if the file belongs to an unlogged table. A standby has only its `_init` fork, which pg_upgrade
+    recreates."""
     relation = re.match(r".*/\d+", path)
     return relation is not None and os.path.exists(f"{relation[0]}_init")
 

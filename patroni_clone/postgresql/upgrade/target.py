@@ -1,4 +1,4 @@
-"""Where the new version is: its programs, and the data directory that it is going to have."""
+"""The location of the new version's programs, and of the data directory that it will use."""
 
 from __future__ import annotations
 
@@ -17,25 +17,29 @@ PROGRAMS = (
     *("initdb", "pg_basebackup", "pg_controldata", "pg_ctl", "pg_dump", "pg_dumpall", "pg_isready", "pg_resetwal"),
     *("pg_restore", "pg_rewind", "pg_upgrade", "pg_waldump", "postgres", "psql", "vacuumdb"),
 )
-"""What pg_upgrade and the daemon run."""
+"""The programs that pg_upgrade and the daemon run."""
 TO_SERVE = ("postgres", "initdb", "pg_controldata", "pg_ctl", "pg_basebackup")
-"""What the daemon alone cannot do without."""
+"""The programs that the daemon needs in order to run a server."""
 
 
 class Target(Struct, frozen=True):
-    """The new version on this member. `renamed`: its data directory has another name, as `{version}` is in it."""
+    """The new version on this member. `renamed` is True if the data directory's path contains `{version}` and so
+    changes."""
 
     major: int
     bin_dir: str
     data_dir: str
     renamed: bool
     config_dir: str = ""
-    """Where its configuration is, if not in the data directory."""
+    """The configuration directory, if it is not the data directory."""
 
     @classmethod
     def of(cls, settings: PgSettings, major: int, section: Mapping[str, Any], bin_dir: str | None) -> Target:
-        """`section`: the configuration `postgresql` with the new version in its paths. `bin_dir`: as the operator says;
-        else as configured, else where the present one is, with the other number."""
+        """Locate the new version. `section` is the `postgresql` section with the new version in its paths.
+
+        `bin_dir` is the operator's choice. Without it, the configured directory is used, or else the current one with
+        its version number replaced.
+        """
         data_dir = os.path.abspath(os.path.expanduser(str(section.get("data_dir") or settings.data_dir)))
         configured = os.path.expanduser(str(section.get("bin_dir") or ""))
         present = settings.bin_dir
@@ -50,23 +54,23 @@ class Target(Struct, frozen=True):
 
     @property
     def missing(self) -> list[str]:
-        """Programs that are not there."""
+        """The required programs that do not exist."""
         return [name for name in PROGRAMS if not os.access(self.program(name), os.X_OK)]
 
     @property
     def version(self) -> int:
-        """Like `server_version_num`; 0: `postgres` cannot be asked."""
+        """The version in the format of `server_version_num`, or 0 if `postgres` cannot be run."""
         return version_in(self.bin_dir)
 
 
 def version_in(bin_dir: str) -> int:
-    """Of the programs there; 0: `postgres` cannot be asked."""
+    """Return the version of the programs in a directory, or 0 if `postgres` cannot be run."""
     done = run_tool([os.path.join(bin_dir, "postgres"), "--version"])
     return parse_version(done.stdout) if done.ok else 0
 
 
 def sibling(bin_dir: str, version: str) -> str:
-    """`/usr/lib/postgresql/15/bin` for 18: the last number in the path is replaced."""
+    """Replace the last number in a path such as `/usr/lib/postgresql/15/bin` by `version`."""
     parts = re.split(r"(\d+(?:\.\d+)?)", bin_dir)
     if len(parts) < 3:
         return bin_dir
