@@ -1,4 +1,4 @@
-"""The daemon: builds the parts from the configuration, hands signals to the loop, starts and stops in order."""
+"""The daemon. It builds the parts from the configuration, passes signals to the loop, and starts and stops them."""
 
 from __future__ import annotations
 
@@ -54,13 +54,13 @@ logger = logging.getLogger(__name__)
 
 RETRY_SECONDS = 5.0
 EXTENSION_SECONDS = 60.0
-"""For so long systemd is asked to be patient at a time."""
+"""The time by which each notification extends systemd's timeout."""
 SCRIPT_SECONDS = 10.0
-"""What the callback of the last stop gets to release a virtual address. The lock has been released before."""
+"""The time that the last stop callback gets to remove a virtual IP address. The lock is already released."""
 EXIT_FAILURE, EXIT_LOG_LOST = 1, 5
 STACK_BYTES, STACK_STEP = 524288, 65536
 PROGRAMS = ("postgres", "initdb", "pg_controldata", "pg_ctl", "pg_basebackup")
-"""Without these a member cannot do its work; others are looked for when they are needed."""
+"""The programs that every member needs. The others are looked up on first use."""
 DIVERGED = "This member has diverged from the cluster and cannot be rewound. Run patronictl reinit"
 ROOT_REFUSED = (
     "PostgreSQL refuses to run as root. Start the daemon as the account that owns the data directory, mostly postgres: "
@@ -69,11 +69,11 @@ ROOT_REFUSED = (
 
 
 class Fatal(Exception):
-    """The daemon cannot start; the text is for the operator."""
+    """The daemon cannot start. The message is meant for the operator."""
 
 
 def run(path: str | None) -> int:
-    """Run the daemon until it is told to stop; gives the exit code."""
+    """Run the daemon until it is told to stop, and return the exit code."""
     logs = Logs()
     scripts = for_scripts(os.environ)
     try:
@@ -81,7 +81,7 @@ def run(path: str | None) -> int:
     except ConfigError as error:
         print(error, file=sys.stderr)
         return EXIT_FAILURE
-    if os.geteuid() == 0:  # before anything is written: files of root would stop the right account later
+    if os.geteuid() == 0:  # check this first, because files owned by root would later block the right OS user
         print(ROOT_REFUSED, file=sys.stderr)
         return EXIT_FAILURE
     notifier = Notifier(os.environ)
@@ -104,12 +104,12 @@ def run(path: str | None) -> int:
         logger.exception("Unexpected exception at start or shutdown, please report it as a BUG")
         code = EXIT_FAILURE
     if not logs.close():
-        os._exit(code or EXIT_LOG_LOST)  # the writer is stuck, and the interpreter's own end would wait for it
+        os._exit(code or EXIT_LOG_LOST)  # the writer is stuck, and a normal exit would wait for it
     return code
 
 
 class _Daemon:
-    """The parts, in the order in which they are made: store, configuration, server, loop, REST API."""
+    """Owns the parts, which it creates in this order: DCS, configuration, server, loop, REST API."""
 
     _dcs: Dcs
     _loop: HaLoop
@@ -121,7 +121,7 @@ class _Daemon:
     _guard: Guard
 
     def __init__(self, config: Config, logs: Logs, notifier: Notifier, scripts: Mapping[str, str]) -> None:
-        """`scripts`: variables for users' scripts alone."""
+        """`scripts` holds the environment variables that only the user's scripts get."""
         self._config, self._logs, self._notifier, self._scripts = config, logs, notifier, scripts
         self._stopping = False
         self._serving = False
@@ -148,12 +148,12 @@ class _Daemon:
             logger.warning(text, self._claim.holder or "unknown")
         self._choose_store()
         try:
-            from .startup_guard import Unattended  # not before the driver has been looked for
+            from .startup_guard import Unattended  # only after `check_driver`
 
             unattended = Unattended(self._config) if self._claim.holder is None else None
             with self._being_patient():
                 with unattended or nullcontext():
-                    # the loop begins when the REST API listens: until then a primary would have no supervisor
+                    # The loop begins only when the REST API listens, and until then a primary needs supervision.
                     wait_for_name_server(read_settings(effective["restapi"]))
                     self._reach_store()
                     view = self._first_view()
@@ -169,13 +169,14 @@ class _Daemon:
     # ---------------------------------------------------------------- making the parts
 
     def _choose_store(self) -> None:
-        """Raises DcsConfigError."""
+        """Create the DCS client. Raises DcsConfigError."""
         self._store = section_of(self._config.effective)
         self._dcs = create_dcs(self._config.effective, self._config.timing)
 
     def _reach_store(self) -> None:
-        """A store that does not let this member in is asked again, as it may be after a power cut with a token that has
-        run out meanwhile: who renews that does not start daemons. Raises DcsConfigError."""
+        """Connect to the DCS, and retry if it denies access. Raises DcsConfigError.
+
+        A token may have expired during a power cut, and the process that renews it does not restart daemons."""
         while True:
             try:
                 return self._dcs.start(self._store_changed)
@@ -187,7 +188,7 @@ class _Daemon:
             self._choose_store()
 
     def _first_view(self) -> Cluster:
-        """The first answer of the store, which is waited for as long as it takes."""
+        """Wait for the DCS's first response, however long it takes, and return it."""
         while True:
             try:
                 view = self._dcs.get_cluster()
@@ -199,8 +200,10 @@ class _Daemon:
             time.sleep(RETRY_SECONDS)
 
     def _refuse_citus(self) -> None:
-        """Patroni keeps each group of a Citus cluster below the cluster's name. We read the name itself, where nobody
-        leads: this member would become a second primary. Raises DcsError."""
+        """Refuse to join a Citus cluster. Raises DcsError.
+
+        Patroni stores each Citus group below the cluster's name. This daemon reads the name itself, where there is no
+        leader, so it would become a second primary."""
         group = parse_int((self._config.effective.get("citus") or {}).get("group"))
         if group in self._dcs.citus_groups():
             raise Fatal(
@@ -210,7 +213,7 @@ class _Daemon:
 
     @contextmanager
     def _being_patient(self) -> Iterator[None]:
-        """While the store or other members are waited for, or an upgrade is undone, systemd must not give up."""
+        """Extend systemd's start timeout while waiting for the DCS or other members, or while undoing an upgrade."""
         over = threading.Event()
 
         def watch() -> None:
@@ -227,7 +230,7 @@ class _Daemon:
             thread.join()
 
     def _choose_configuration(self, view: Cluster) -> None:
-        """Refuse to be the second of that name or data directory; find the dynamic configuration to begin with."""
+        """Refuse to start if the name or the data directory is in use, and choose the first dynamic configuration."""
         name = self._config.effective["name"]
         namesake = view.member(name)
         if namesake is not None and name_taken(namesake, self._config.effective):
@@ -237,7 +240,7 @@ class _Daemon:
                 f"Can't start; another daemon (pid {self._claim.holder or 'unknown'}) uses the same "
                 "postgresql.data_dir. Give each member a data directory of its own, or end the other daemon first"
             )
-        from .postgresql.directory.unfinished import half_a_bootstrap  # not before the driver has been looked for
+        from .postgresql.directory.unfinished import half_a_bootstrap  # only after `check_driver`
 
         stored = view.config.data if view.config is not None and view.config.valid else None
         ours = not half_a_bootstrap(str(self._config.effective["postgresql"]["data_dir"]))
@@ -246,7 +249,7 @@ class _Daemon:
         self._dcs.set_timing(self._config.timing)
 
     def _choose_version(self, view: Cluster) -> None:
-        """Without data, `{version}` stands for that of the cluster, which only a member with a server can tell."""
+        """Without data, resolve `{version}` to the cluster's version, which only a member with a server reports."""
         config = self._config
         while config.version and not config.version_proved and view.initialize is not None:
             if late := config.late_version():
@@ -269,7 +272,7 @@ class _Daemon:
                 view = self._first_view()
 
     def _make_parts(self, view: Cluster) -> None:
-        from .postgresql import PgSettings, Postgresql  # not before the driver has been looked for
+        from .postgresql import PgSettings, Postgresql  # only after `check_driver`
         from .postgresql.directory.kept_verdict import NotedVerdict
         from .postgresql.directory.sidecar_notes import Note
         from .postgresql.fitness import Fitness
@@ -353,8 +356,9 @@ class _Daemon:
         )
 
     def _settled_upgrade(self) -> Upgrade | None:
-        """An earlier daemon was killed while it upgraded. Its data may be undone only when the store will not commit
-        them any more."""
+        """Return the final state of an upgrade during which the previous daemon was killed.
+
+        Its data may be undone only when the DCS can no longer commit the upgrade."""
         while True:
             try:
                 return settled(self._dcs, self._config.effective["name"])
@@ -372,7 +376,7 @@ class _Daemon:
             self._reload(local=False)
 
     def _switch_version(self, version: str, wal_waits: bool) -> None:
-        """The member has another major version now; its server is down."""
+        """Switch this member to another major version. Its server is down."""
         from .postgresql.directory.sidecar_notes import Note
 
         self._config.use_version(version, wal_waits=wal_waits)
@@ -411,7 +415,7 @@ class _Daemon:
             self._loop.request_reload()
         self._notifier.ready()
         try:
-            if self._stopping:  # the end of the process is under way already
+            if self._stopping:  # the process is already exiting
                 return 0
             return self._run_loop()
         finally:
@@ -422,7 +426,7 @@ class _Daemon:
             self._recorder.close()
 
     def _run_loop(self) -> int:
-        """Run the loop to its regular end: a defect of ours must not leave a server without its supervisor."""
+        """Run the loop to its regular end, because a bug must not leave the server without supervision."""
         while True:
             try:
                 return self._loop.run()
@@ -435,15 +439,16 @@ class _Daemon:
             time.sleep(1)
 
     def _stop_in_order(self) -> None:
-        """Wait for the signal to stop; then the loop stops with the server. The REST API answers until that is down, so
-        that clients are sent here for as long as they are served."""
+        """Wait for the stop signal, and then make the loop stop the server and exit.
+
+        The REST API answers until the server is down, so that clients are sent here for as long as they are served."""
         while not self._stop_alarm.wait(3600):
             pass
         if not self._serving:  # nothing runs yet that would have to be stopped
             os._exit(0 if self._logs.close() else EXIT_LOG_LOST)
         self._loop.stop()
         self._notifier.stopping()
-        while True:  # until the process ends: the last checkpoint takes as long as it takes
+        while True:  # until the process exits, because the shutdown checkpoint has no time limit
             self._notifier.extend(EXTENSION_SECONDS)
             time.sleep(EXTENSION_SECONDS / 3)
 
@@ -476,8 +481,9 @@ class _Daemon:
 
     @staticmethod
     def _exempt_from_collection() -> None:
-        """Let the garbage collector look no more at what lives as long as the daemon: modules, functions, the parts. To
-        go through all of them takes 20 ms each time, in which no thread does anything else."""
+        """Exempt long-lived objects, such as modules and the parts, from garbage collection.
+
+        Each scan of them would block all threads for 20 ms."""
         gc.collect()
         gc.freeze()
 
@@ -514,7 +520,7 @@ class _Daemon:
     # ---------------------------------------------------------------- reload
 
     def _reload(self, local: bool) -> None:
-        """Hand the configuration to all parts; one that fails does not keep the others from theirs."""
+        """Pass the configuration to all parts. A failure in one part does not affect the others."""
         config, effective = self._config, self._config.effective
 
         def store() -> None:
@@ -552,8 +558,9 @@ class _Daemon:
 
 
 def recording_place(effective: Mapping[str, Any]) -> tuple[str, str]:
-    """Directory and first part of the names of what is recorded: `journal_dir`, else `log.dir`, else beside (never
-    in) the data directory."""
+    """Return the directory and the file name prefix for the decision log and the flight recording.
+
+    The directory is `journal_dir`, otherwise `log.dir`, otherwise beside the data directory, but never inside it."""
     data_dir = os.path.abspath(effective["postgresql"]["data_dir"])
     directory = effective.get("journal_dir") or effective["log"].get("dir") or os.path.dirname(data_dir)
     return str(directory), re.sub(r"[^\w.-]", "_", str(effective["name"]))
@@ -572,7 +579,7 @@ def check_driver() -> None:
 
 
 def set_stack_size(value: object) -> None:
-    """Stack of the threads to come, in bytes; a size that cannot be set gives way to the default."""
+    """Set the stack size of future threads, in bytes. If that size cannot be set, the default applies."""
     size = STACK_BYTES if value is None else parse_int(value, "B")
     try:
         if size is None or size < STACK_STEP or size % STACK_STEP:

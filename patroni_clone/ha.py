@@ -1,8 +1,7 @@
-"""The loop: wait for a reason to wake, observe, decide, act, publish.
+"""The HA loop: wait for a reason to wake up, observe, decide, act, publish.
 
-`HaLoop.run` is the daemon's main thread and the only place that decides or writes cluster state. The
-rules are in `rules.cycle`, steps in `loop.executor`, long actions in `loop.procedures`, and REST requests in
-`loop.requests`.
+`HaLoop.run` is the daemon's main thread and the only place that decides or writes cluster state. The rules are in
+`rules.cycle`, the steps in `loop.steps`, the long actions in `loop.procedures`, and REST requests in `loop.requests`.
 """
 
 from __future__ import annotations
@@ -43,12 +42,12 @@ from .rules.reporting.member_key import record
 from .rules.steps import Decision, Demote, Reason, done
 from .rules.upgrade import stored
 
-_MORE_THAN_LAST = 1.2  # a cycle may take this much longer until the lock is renewed than the last one
+_CYCLE_MARGIN = 1.2  # the next cycle may need this much longer than the last one to renew the lock
 _VOTE_RETRY_SECONDS = 1.0  # a repeated request for a vote wakes the loop at most this often
 
 
-def _as_of(snapshot: ServerSnapshot, state: PgState, role: Role) -> ServerSnapshot:
-    """The snapshot with the newest state and role. What a primary has answered does not hold for a standby."""
+def _with_current_state(snapshot: ServerSnapshot, state: PgState, role: Role) -> ServerSnapshot:
+    """Return the snapshot with the current state and role. A demoted server no longer counts as a primary."""
     if snapshot.state is state and snapshot.role is role:
         return snapshot
     former = snapshot.in_recovery is False and role in (Role.DEMOTED, Role.REPLICA, Role.STANDBY_LEADER)
@@ -56,8 +55,9 @@ def _as_of(snapshot: ServerSnapshot, state: PgState, role: Role) -> ServerSnapsh
 
 
 class HaLoop:
-    """This node. Implements `node.Node` for the REST API; every public method may be called from any thread, except
-    `run` and `run_cycle`."""
+    """This member's loop. It implements `node.Node` for the REST API.
+
+    Any thread may call the public methods, except `run` and `run_cycle`."""
 
     def __init__(
         self,
@@ -69,9 +69,10 @@ class HaLoop:
         on_event: Callable[[Decision], None] = lambda decision: None,
         on_silence: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_reload(local)` hands a changed configuration to the other parts (`local`: the files were read again);
-        `on_cycle` is called after each cycle. `on_decision` and `on_event` record decisions: of the cycles, and apart
-        from them, from any thread. `on_silence` is called when this daemon leaves: nobody is to hear from it then."""
+        """`on_reload(local)` passes a changed configuration to the other parts; `local` is True if the files were read
+        again. `on_cycle` is called after each cycle. `on_decision` records the decisions of cycles, and `on_event`,
+        from any thread, those made outside them. `on_silence` is called during the shutdown, when the daemon must stop
+        answering other members."""
         self._parts = parts
         self._on_reload, self._on_cycle = on_reload, on_cycle
         self.on_decision, self.on_event, self.on_silence = on_decision, on_event, on_silence
@@ -90,7 +91,7 @@ class HaLoop:
         self._scheduler = Scheduler(self._state, self._action, self._alarm)
         self._executor = Executor(self._state, self._action)
         self._failed_cycles = FailedCycles(self._state, self._action, self._executor.carry_out)
-        self._blind = False  # the server could not be looked at in this cycle
+        self._observe_failed = False  # the server could not be observed in this cycle
         self._requests = RequestQueue(self._state, self._action, self.wake)
         known = parts.verdict.read() if parts.verdict is not None else ""
         found = Rewind(known) if known else Rewind.INITIAL
@@ -112,7 +113,7 @@ class HaLoop:
         self._alarm.set()
 
     def stop(self) -> None:
-        """End the loop; from a signal handler."""
+        """End the loop. A signal handler may call this."""
         self._stop = True
         self._alarm.set()
 
@@ -121,7 +122,7 @@ class HaLoop:
         return self._stop
 
     def request_reload(self) -> None:
-        """Read the local configuration again; from a signal handler."""
+        """Make the loop read the local configuration again. A signal handler may call this."""
         self._requests.reload_requested = True
         self._alarm.set()
 
@@ -132,7 +133,7 @@ class HaLoop:
 
     @property
     def last(self) -> Observation | None:
-        """What the last cycle saw and was answered; for those who watch the loop."""
+        """The observation of the last cycle with its answers."""
         return self._state.last
 
     def status(self) -> NodeStatus:
@@ -157,8 +158,9 @@ class HaLoop:
         return self._parts.peers.ask(members, enough=(lambda _: False) if quiet else None)
 
     def accept_failsafe(self, ping: FailsafePing) -> Consent:
-        """A primary without a store asks to be let lead; answered without the loop, which may be waiting for the
-        store just then."""
+        """Answer a primary that has lost the DCS and asks for consent to continue.
+
+        This does not involve the loop, which may be waiting for the DCS at that moment."""
         state = self._state
         first = state.failsafe.leader() is None
         stop = state.view.status.clean_stop
@@ -187,7 +189,7 @@ class HaLoop:
         return None
 
     def _leads(self) -> bool:
-        """Whether this node is a primary, is becoming one, or holds a lease, as far as is known without asking."""
+        """Return True if this member is known to be a primary, to be becoming one, or to hold a lease."""
         state, (pg_state, role) = self._state, self._parts.server.current()
         action, obs = self._action.current, state.last
         alive = pg_state not in (PgState.STOPPED, PgState.CRASHED)
@@ -210,20 +212,22 @@ class HaLoop:
             return self._published
 
     def store_changed(self, key: str, kind: ChangeKind) -> None:
-        """A key was changed by somebody else; called from the back end's thread."""
+        """Wake the loop if a key that another client has changed needs it. The DCS client's thread calls this."""
         if self._state.lease.handed_over and self._action.current is not None:
             return  # the end of the action wakes the loop, and before it there is nothing to decide
         if key.startswith(MEMBERS):
             if not self._wants_member(key[len(MEMBERS) :], kind):
                 return
         elif key in (STATUS, HISTORY):
-            return  # the one moves with the WAL, and members would wake each other without end; the other can wait
+            return  # /history can wait; /status moves with the WAL, so members would wake each other forever
         self.wake()
 
     def _wants_member(self, name: str, kind: ChangeKind) -> bool:
-        """The leader makes a slot for a new member at once, and looks what a synchronous standby has to say; whoever is
-        about to rewind waits for the leader's checkpoint, which its member key tells; all others get ready when the
-        leader is about to stop. How far a member is can wait for the next cycle."""
+        """Return True if a change of this member key needs a cycle now. A new WAL position alone does not.
+
+        The leader creates a slot for a new member at once, and reads the keys of synchronous standbys. A member that is
+        about to rewind waits for the checkpoint that the leader's key reports. All others prepare when the leader is
+        about to stop."""
         if kind == "moved":
             return False
         if kind == "created" or self._state.view.sync.lists(name):
@@ -233,7 +237,7 @@ class HaLoop:
         return name == leader and (waiting or kind == "leaving" or self._published.server.data_dir is DataDir.EMPTY)
 
     def server_changed(self) -> None:
-        """State or role of the server changed: publish it at once. Any thread may call this."""
+        """Publish a new state or role of the server at once. Any thread may call this."""
         if self._parts.server.current()[0] is not PgState.STOPPING:
             self._state.drained = False
         self._enforcer.look_again()
@@ -241,7 +245,7 @@ class HaLoop:
 
     def _lease_changed(self) -> None:
         lease = self._state.lease
-        if lease.prolonged:  # the rest can wait for the end of the cycle; the fence looks too early, and sleeps again
+        if lease.prolonged:  # the rest can wait for the end of the cycle; the enforcer merely wakes too early
             with self._changed:
                 now = self._parts.runtime.monotonic()
                 self._published = replace(self._published, published_at=now, lease_until=lease.until)
@@ -250,14 +254,14 @@ class HaLoop:
         self.publish()
 
     def server_exited(self) -> None:
-        """The postmaster has ended; called by its watcher. An action that stops it wakes the loop itself."""
+        """Wake the loop because the postmaster has exited. A long action that stops the server does that itself."""
         if self._action.current is None or self._parts.server.current()[0] is not PgState.STOPPING:
             self.wake()
 
     # ------------------------------------------------------------------------------------ the loop
 
     def run(self) -> int:
-        """Until `stop` or a fatal decision. Gives the daemon's exit code."""
+        """Run cycles until `stop` is called or a decision is fatal, then shut down. Return the daemon's exit code."""
         while not self._stop and self._state.fatal is None:
             self._enforcer.start()
             self.run_cycle()
@@ -272,21 +276,21 @@ class HaLoop:
         return 0 if self._state.fatal is None else 1
 
     def run_cycle(self) -> str:
-        """One cycle; its message. Never raises: the next cycle must always be runnable."""
+        """Run one cycle and return its message. This never raises, so that the next cycle can always run."""
         with self._mutex:
-            self._enforce_lease()  # after a sleep longer than the lease somebody else may lead: first stop, then ask
+            self._enforce_lease()  # if the sleep has outlasted the lease, stop the primary before asking the DCS
             self._parts.dcs.answer_by = self._answer_by()
             began, message = self._parts.runtime.monotonic(), DEFECT
             with logged:
                 message = self._cycle()
             with logged:
-                self._count(message is not DEFECT and not self._blind, began)
+                self._record_outcome(message is not DEFECT and not self._observe_failed, began)
             self._enforce_lease()
         self._message = message
         logger.info("%s%s", "PAUSE: " if self._dynamic.pause else "", message)
-        # what others ask for must leave the next cycle its time, in which a read comes before the renewal
+        # REST requests must leave the next cycle enough time for a read and a renewal.
         needed = max(self._parts.dcs.renewed_at - began, self._parts.dcs.renewal_seconds)
-        self._parts.dcs.answer_by = self._answer_by() - _MORE_THAN_LAST * needed
+        self._parts.dcs.answer_by = self._answer_by() - _CYCLE_MARGIN * needed
         with logged:
             self._requests.work()
         with logged:
@@ -296,24 +300,25 @@ class HaLoop:
         self.publish()
         return message
 
-    def _count(self, succeeded: bool, began: float) -> None:
+    def _record_outcome(self, succeeded: bool, began: float) -> None:
         if succeeded:
             self._failed_cycles.record_success()
         else:
             self._failed_cycles.record_failure(began)
 
     def _answer_by(self) -> float:
-        """When the loop of a primary must have the answer of the store: later it has to demote."""
+        """Return the time by which a primary needs the DCS's response, because it must be demoted afterwards."""
         lease, last = self._state.lease, self._state.last
         leads = self._parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED) and lease.left > 0
         if not leads or last is None or self._enforcer.exempt():
             return float("inf")
-        asking = 2 * failsafe.try_seconds(last) if self._dynamic.failsafe_mode else 0.0  # the members, after the store
+        asking = 2 * failsafe.try_seconds(last) if self._dynamic.failsafe_mode else 0.0  # the time to ask the members
         return lease.stop_at - asking
 
     def _enforce_lease(self) -> None:
-        """Whatever a cycle did or failed to do, no server stays writable without a confirmed lock. While a cycle lasts
-        `LeaseEnforcer` sees to that, and leaves the rest of the demotion to the loop."""
+        """Demote a server that may accept writes without a lease, whatever the cycle did or failed to do.
+
+        During a cycle, `LeaseEnforcer` stops such a server, and this method then completes the demotion."""
         state = self._state
         pg_state, role = self._parts.server.current()
         if self._enforcer.acted:
@@ -358,7 +363,7 @@ class HaLoop:
         raise RuntimeError(f"the rules do not come to an end: {decision}")
 
     def _watch_slots(self, obs: Observation) -> None:
-        """Remember whose slots are wanted, and which are idle; the leader tells which ones it gives up."""
+        """Remember which members' slots are wanted and which are idle. The leader logs those that expire."""
         seen = status.slots_seen(obs)
         for name in status.expired(obs, seen) if obs.owner else ():
             ttl = obs.dynamic.member_slots_ttl
@@ -384,11 +389,11 @@ class HaLoop:
         wall = parts.runtime.wall()
         if error is None:
             state.dcs_last_seen = int(wall.timestamp())
-        kept = state.failsafe.by_consent and state.view.unlocked  # nobody may have taken it meanwhile
+        kept = state.failsafe.by_consent and state.view.unlocked  # no other member can have acquired it
         kept = kept or (self._dynamic.pause and state.view.unlocked and state.lease.left <= 0)  # about to be renewed
         if error is None and state.view.leader_name != parts.name and state.lease.until and not kept:
             state.lease.drop()
-        snapshot = self._look_at_server()
+        snapshot = self._observe_server()
         state.failsafe.seen(state.view.status)
         cluster = failsafe.led_by(state.view, state.failsafe.leader())
         former = state.memory.former if cluster.unlocked else cluster
@@ -423,25 +428,29 @@ class HaLoop:
             state.last = replace(state.last, vitals=parts.fitness.look(assessment.watch(state.last)))
         return state.last
 
-    def _recall(self) -> None:
-        """What an earlier daemon has found out about these data."""
+    def _load_verdict(self) -> None:
+        """Load the divergence verdict that an earlier daemon has saved for this data directory."""
         if known := self._parts.verdict.read() if self._parts.verdict is not None else "":
             self._state.remember(rewind=Rewind(known), rewind_again=True)
 
-    def _look_at_server(self) -> ServerSnapshot:
-        """If that fails, the server is one that does not answer."""
-        last, self._blind = self._state.last, False
+    def _observe_server(self) -> ServerSnapshot:
+        """Observe the server. After an exception, report it as a server that does not respond."""
+        last, self._observe_failed = self._state.last, False
         try:
             found = self._parts.server.observe()
             if last is not None and last.server.data_dir is DataDir.EMPTY and found.data_dir is DataDir.PRESENT:
-                self._recall()  # its volume was mounted late, and what is known of the data lies there, too
+                self._load_verdict()  # the volume was mounted late, and the verdict is stored on it
             return found
         except Exception as error:
             logger.exception("The local server could not be observed")
-            self._blind = True
-            unknown = ServerSnapshot(data_dir=DataDir.PRESENT, postmaster_alive=True)  # not one without data
+            self._observe_failed = True
+            unknown = ServerSnapshot(
+                data_dir=DataDir.PRESENT, postmaster_alive=True
+            )  # never assume that it has no data
             before = last.server if last is not None else unknown
-            return replace(_as_of(before, *self._parts.server.current()), in_recovery=None, error=str(error))
+            return replace(
+                _with_current_state(before, *self._parts.server.current()), in_recovery=None, error=str(error)
+            )
 
     @property
     def _dynamic(self) -> Dynamic:
@@ -453,7 +462,7 @@ class HaLoop:
             (logger.warning if reason.warning else logger.info)("%s", reason.text)
 
     def _finish(self, obs: Observation, message: str) -> str:
-        """What every cycle ends with: slots, the member key, the figures that the next cycle compares with."""
+        """End the cycle: keep its observation for the next one, and update the slots and the member key."""
         self._state.last = obs
         action = self._action.current
         if obs.dcs_error is not None:
@@ -463,7 +472,7 @@ class HaLoop:
                     self._parts.server.apply_slots(slots.plan(seen))
             return message
         if obs.server.unfinished is Unfinished.KEY and obs.cluster.initialize == obs.server.system_identifier != "":
-            with logged:  # a note that outlived its reason would let this member lead when the store has lost its keys
+            with logged:  # a stale note would let this member become the leader after the DCS has lost its keys
                 self._parts.server.initialize_key_settled()
         if (action is None or action.is_promote) and obs.server.running and obs.server.in_recovery is not None:
             with logged:
@@ -486,14 +495,14 @@ class HaLoop:
         return decision.message
 
     def _touch(self, obs: Observation | None = None) -> bool:
-        """Publish the member key as things stand now, with the view of `obs` (default: the last observation)."""
+        """Write the member key with the current state and the view of `obs`, by default the last observation."""
         obs = obs or self._state.last
         if obs is None:
             return False
         pg_state, role = self._parts.server.current()
         obs = replace(
             obs,
-            server=_as_of(obs.server, pg_state, role),
+            server=_with_current_state(obs.server, pg_state, role),
             memory=self._state.memory,
             action=self._action.current,
             scheduled_restart=self._state.scheduled_restart,
@@ -510,7 +519,7 @@ class HaLoop:
                 self._published,
                 serial=self._published.serial + 1,
                 published_at=self._parts.runtime.monotonic(),
-                server=_as_of(snapshot, pg_state, role),
+                server=_with_current_state(snapshot, pg_state, role),
                 cluster=state.view if state.view_at else None,
                 cluster_at=state.view_at,
                 dcs_last_seen=state.dcs_last_seen,
@@ -536,7 +545,7 @@ class HaLoop:
     # ------------------------------------------------------------------------------------ configuration
 
     def _apply_configuration(self) -> None:
-        """Put a changed `/config` and re-read local files to use."""
+        """Apply a changed `/config`, and the local files if a reload was requested."""
         config = self._state.view.config
         changed = False
         if config is not None and config.valid and config.data and config.revision != self._config_revision:

@@ -1,10 +1,10 @@
-"""The daemon starts, and the store does not answer.
+"""Supervises the server while a starting daemon cannot reach the DCS.
 
-An earlier daemon may have left a running primary, perhaps long ago, and another member may lead by now. If the store
-does not answer within retry_timeout, the server is restarted as a standby without an upstream: clients can read, not
-write. The loop takes over when the store answers.
+A previous daemon may have left a primary running, perhaps long ago, and another member may be the leader by now. If the
+DCS does not respond within `retry_timeout`, the server is restarted as a standby without an upstream, so clients can
+read but not write. The loop takes over when the DCS responds.
 
-Meanwhile this member consents to a leader in failsafe mode.
+Meanwhile this member gives its consent to a leader in failsafe mode.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from .watchdog.guardian_client import Guard
 
 logger = logging.getLogger(__name__)
 
-_CONSENT_SECONDS = 1.0  # an answer of the store mostly takes less, and the REST API needs the address then
+_CONSENT_SECONDS = 1.0  # the DCS usually responds sooner, and the real REST API then needs the address
 
 
 class Unattended:
-    """A context manager around the wait for the first answer of the store. Its end waits for a demotion in progress."""
+    """A context manager around the wait for the DCS's first response. Leaving it waits for a running demotion."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -51,16 +51,16 @@ class Unattended:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self._answered.set()
         if kind is None:
-            self._thread.join()  # from here on another thread commands the server
+            self._thread.join()  # from now on the loop controls the server
 
     @property
     def promised(self) -> FailsafePing | None:
-        """The leader that this member has consented to, if that still counts. The loop has to know it."""
+        """The leader to which this member has given a consent that is still valid. The loop must honour it."""
         return self._promises.leader()
 
     def _work(self) -> None:
         try:
-            self._config.start_dynamic(None)  # the last one known
+            self._config.start_dynamic(None)  # use the local copy
             if self._answered.wait(_CONSENT_SECONDS):
                 return
             settings = PgSettings.read(self._config.effective, self._config.dynamic, self._config.timing)
@@ -100,9 +100,9 @@ class Unattended:
         try:
             if self._answered.wait(timing.retry_timeout - _CONSENT_SECONDS):
                 return
-            if self._another_daemon():
+            if self._another_daemon_runs():
                 return
-            unsettled(settings.data_dir)  # a server of pg_upgrade would be taken for this member's
+            unsettled(settings.data_dir)  # otherwise pg_upgrade's server would be mistaken for this member's
             if Dynamic(self._config.dynamic).pause:
                 logger.info("The store has not answered yet. The cluster was paused, so PostgreSQL is left as it is")
                 return
@@ -110,23 +110,23 @@ class Unattended:
         except (ConfigError, ValueError, OSError) as problem:
             logger.error("PostgreSQL is not supervised until the store answers: %s", problem)
             return
-        with closing(server):  # two supervisors of one standby would end each other's connections
+        with closing(server):  # two supervisors of one standby would terminate each other's connections
             while not self._answered.is_set():
                 try:
-                    self._look(server)
+                    self._demote_if_primary(server)
                 except Exception:
                     logger.exception("Unexpected exception raised, please report it as a BUG")
                 self._answered.wait(timing.loop_wait)
 
-    def _another_daemon(self) -> bool:
-        """Whether a daemon already is in charge of this node."""
+    def _another_daemon_runs(self) -> bool:
+        """Return True if another daemon already manages this server."""
         url = advertised_url(self._config.effective["restapi"])
         if not daemon_answers(url, self._config.effective):
             return False
         logger.error("Another daemon answers at %s: PostgreSQL is left to it", url)
         return True
 
-    def _look(self, server: Postgresql) -> None:
+    def _demote_if_primary(self, server: Postgresql) -> None:
         if not server.observe().primary or self._answered.is_set():
             return
         logger.warning("It is unknown who leads, and PostgreSQL runs as a primary: demoting it until the store answers")
@@ -138,7 +138,7 @@ class Unattended:
 
 
 def _disarm(server: Postgresql) -> None:
-    """The guardian of the earlier daemon would kill the standby, too."""
+    """Disarm the previous daemon's guardian so that it does not kill the standby."""
     settings = server.settings
     guard = Guard(settings.data_dir, os.path.basename(settings.program("postgres")))
     if guard.adopt():

@@ -1,20 +1,20 @@
-"""The fence: no PostgreSQL of this member takes writes after the lease has ended, whatever the loop is doing.
+"""The thread that stops a primary before its lease ends, whatever the loop is doing.
 
-The loop renews the lock, and demotes a primary whose lock it cannot renew. But each call to the store takes its time,
-and calls add up: a cycle may come round after the lease, when another member already leads. So a thread of its own
-watches the end of the lease. It shares no mutex with the loop, asks no store, and reads only values that are replaced
-as a whole. `Lease` says when it acts:
+The loop renews the lock, and demotes a primary whose lock it cannot renew. But calls to the DCS take time and add up,
+so a cycle may end after the lease, when another member is already the primary. This thread therefore watches the lease
+by itself. It shares no mutex with the loop, never calls the DCS, and reads only values that are replaced as a whole.
+`Lease` provides the deadlines:
 
-    renewal sent          stop_at       force_at               lease ends
-    |------- the loop asks the store ------|-- clients leave --|-- processes are killed --|
+    renewal sent                        stop_at            force_at                 lease ends
+    |------- the loop retries the DCS -----|-- clients leave --|-- processes are killed --|
 
-* Until `stop_at` the loop goes on asking the store: nobody else can lead yet. Then it demotes the primary.
-* If the loop has not begun that half a second later, the fence stops the server (fast shutdown).
-* At `force_at` a server that still has clients is stopped immediately, whoever began its stop, and killed soon after.
-  A server without clients may finish its shutdown checkpoint: nobody can write any more.
+* Until `stop_at` the loop keeps retrying, because no other member can be the leader yet. Then it demotes the primary.
+* If the loop has not begun to do so half a second later, this thread stops the server with a fast shutdown.
+* At `force_at`, a server that still has clients is stopped immediately, whichever thread began its stop, and is killed
+  soon after. A server without clients may finish its shutdown checkpoint, because no more writes are possible.
 
-The fence only stops the server. When the loop comes round it does the rest of a demotion (`acted`). A daemon that
-stands still as a whole cannot fence itself: that is what the watchdog is for.
+The thread only stops the server, and the loop completes the demotion later (`acted`). If the whole daemon is frozen,
+this thread is too. The watchdog and the guardian cover that case.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from .log import logger
 from .state import LoopState
 
 MAY_WRITE = (PgState.RUNNING, PgState.STARTING, PgState.RESTARTING, PgState.STOP_FAILED)
-_LOOP_SECONDS = 0.5  # the loop demotes better than the fence: it also starts the server again, as a standby
-_KILL_SECONDS = 1.0  # an immediate shutdown takes milliseconds; it is late already
+_LOOP_SECONDS = 0.5  # the loop goes first, because it also starts the server again as a standby
+_KILL_SECONDS = 1.0  # an immediate shutdown takes milliseconds, and the deadline has already passed
 _AGAIN_SECONDS = 0.5
-_IDLE_SECONDS = 60.0  # changes of lease and server wake the fence; this is for what nobody has thought of
+_IDLE_SECONDS = 60.0  # a safety net; every change of the lease or the server wakes the thread
 
 
 class LeaseEnforcer:
-    """`start` in each cycle; `look_again` whenever the lease or the server has changed."""
+    """The loop calls `start` in every cycle, and `look_again` whenever the lease or the server has changed."""
 
     def __init__(self, state: LoopState) -> None:
         self._state, self._parts = state, state.parts
@@ -41,31 +41,33 @@ class LeaseEnforcer:
         self._running = False
         self._exempt_until = 0.0
         self.acted = False
-        """The fence has stopped the server, and the loop has not yet completed the demotion."""
+        """True if this thread has stopped the server and the loop has not yet completed the demotion."""
 
     def start(self) -> None:
         if not self._running:
             self._running = True
             try:
                 self._parts.runtime.spawn("fence", self._run)
-            except RuntimeError as error:  # no thread to be had; the next cycle tries again
+            except RuntimeError as error:  # no thread is available; the next cycle tries again
                 logger.error("Nothing watches over the lease beside the loop yet: %s", error)
                 self._running = False
 
     def end(self) -> None:
-        """The daemon ends: it has stopped the server, or leaves it running on purpose."""
+        """End the thread. The daemon has stopped the server, or leaves it running on purpose."""
         self._running = False
         self._alarm.set()
 
     def look_again(self) -> None:
-        """From any thread; never waits."""
+        """Make the thread compute its deadline again. Any thread may call this, and it never blocks."""
         self._alarm.set()
 
     def exempt(self) -> bool:
-        """Whether this member may have a primary without a lease: in pause, and while it creates the cluster. Not a new
-        leader before the store knows of its promotion: till then others complete a switchover, also in pause. In
-        synchronous mode `/sync` keeps them from it. If the last leader was lost, nobody else takes over in pause, and
-        nobody would start this server again."""
+        """Return True if this member may run a primary without a lease, which is while paused or bootstrapping.
+
+        A new leader is not exempt until the DCS shows its promotion, because until then other members would complete a
+        switchover, even while paused. That does not apply in synchronous mode, where `/sync` prevents it. Nor does it
+        apply if the last leader has failed, because while paused no other member would take over, and nothing would
+        start this server again."""
         state = self._state
         if state.last is None or state.memory.bootstrapping:
             return True
@@ -79,14 +81,14 @@ class LeaseEnforcer:
     def _run(self) -> None:
         while self._running:
             try:
-                seconds = self._look()
+                seconds = self._check()
             except Exception:
                 logger.exception("Unexpected exception raised, please report it as a BUG")
                 seconds = _AGAIN_SECONDS
             self._alarm.wait(seconds)
 
-    def _look(self) -> float:
-        """Stop the server if it is time; seconds until the next look."""
+    def _check(self) -> float:
+        """Stop the server if that is due, and return the seconds until the next check."""
         lease, (pg_state, role) = self._state.lease, self._parts.server.current()
         stopping = pg_state is PgState.STOPPING
         if role not in (Role.PRIMARY, Role.PROMOTED) or not (stopping or pg_state in MAY_WRITE):
@@ -95,7 +97,7 @@ class LeaseEnforcer:
             return _IDLE_SECONDS
         now, timing = self._parts.runtime.monotonic(), self._parts.config.timing
         if self.exempt():
-            # at the end of a pause the lease may have ended long ago, and the loop is about to renew the lock
+            # When a pause ends, the lease may have ended long ago, and the loop needs time to renew the lock.
             self._exempt_until = now + timing.loop_wait + timing.retry_timeout
             return float(timing.loop_wait)
         due = lease.force_at if stopping else lease.stop_at + _LOOP_SECONDS

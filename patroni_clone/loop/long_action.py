@@ -16,14 +16,14 @@ _BESIDE_SECONDS = 0.1
 
 
 class LongAction:
-    """The slot for long work: one action at a time. An action neither begins nor ends in the middle of a cycle."""
+    """Runs one long action at a time. An action neither begins nor ends in the middle of a cycle."""
 
     def __init__(self, parts: Parts, cycle_mutex: Any, wake: Callable[[], None]) -> None:
         self._parts, self._mutex, self.wake = parts, cycle_mutex, wake
         self.current: RunningAction | None = None
         self.task = CriticalTask()
         self.beside = False
-        """Other work is done while the action, or the end of the daemon, waits for a server that does not end."""
+        """True while other work runs because the action, or the shutdown, waits for a server that does not stop."""
 
     def begin(
         self,
@@ -34,8 +34,10 @@ class LongAction:
         allowed: Callable[[], bool] = lambda: True,
         procedure: Procedure | None = None,
     ) -> bool:
-        """Run `work` on its own thread; false if another action is in progress. `work` tells whether the loop is to
-        look at the result at once; `allowed` is asked right before its critical step. Rules see the `procedure`."""
+        """Run `work` on a thread of its own. Return False if another action is running or no thread is available.
+
+        `work` returns True if the loop should run a cycle at once. `allowed` is checked directly before the
+        irreversible step. The rules see `procedure`."""
         if self.current is not None:
             logger.warning("Failed to run %s, %s is already in progress", name, self.current.name)
             return False
@@ -43,37 +45,37 @@ class LongAction:
         self.current = RunningAction(name, self._parts.runtime.monotonic(), procedure)
 
         def run() -> None:
-            look = True
+            run_cycle_now = True
             try:
-                look = work(task)
+                run_cycle_now = work(task)
             except Exception:
                 logger.exception("Unexpected exception in %s, please report it as a BUG", name)
-                # the next cycle may begin the same again: without a pause that would not end
+                # The next cycle may begin the same action again, which would be a busy loop without this pause.
                 self._parts.runtime.sleep(_PAUSE_SECONDS)
-            while not self._vacated():
+            while not self._try_to_vacate():
                 self._parts.runtime.sleep(_BESIDE_SECONDS)
             if ended is not None:
                 ended()
-            if look:
+            if run_cycle_now:
                 self.wake()
 
         try:
             self._parts.server.begin_action()
             self._parts.runtime.spawn(name, run)
-        except Exception as error:  # mostly no thread is available; a later cycle tries again
+        except Exception as error:  # usually no thread is available; a later cycle tries again
             logger.error("%s could not be started: %s", name, error)
             self.current = None
             return False
         return True
 
-    def _vacated(self) -> bool:
+    def _try_to_vacate(self) -> bool:
         with self._mutex:
             if not self.beside:
                 self.current = None
             return self.current is None
 
     def begin_beside(self, name: str, work: Callable[[], object]) -> None:
-        """Run `work` beside the action, whose slot is free again after both."""
+        """Run `work` in parallel with the current action. The slot becomes free when both have ended."""
         if self.beside:
             return
 
@@ -86,18 +88,19 @@ class LongAction:
         self.beside = True
         try:
             self._parts.runtime.spawn(name, run)
-        except Exception as error:  # mostly no thread is available; a later cycle tries again
+        except Exception as error:  # usually no thread is available; a later cycle tries again
             logger.error("%s could not be started: %s", name, error)
             self.beside = False
 
     def outrun(self) -> None:
-        """The server that the action waits for is about to be killed: what should follow its end is left out."""
+        """Make the action skip its remaining work, because the server that it waits for is about to be killed."""
         self.task.outrun = True
         self.cancel()
 
     def cancel(self) -> bool:
-        """Prevent the critical step and end the child commands, without waiting for them. False if the step has been
-        done already."""
+        """Prevent the irreversible step and stop the child processes, without waiting for them.
+
+        Return False if the step has already been taken."""
         cancelled, action = self.task.cancel(), self.current
 
         def end_commands() -> None:

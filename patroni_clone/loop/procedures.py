@@ -1,13 +1,13 @@
-"""Long actions: bootstrap, clone, start, restart, promotion, rewind, switchover. Each runs on a thread beside the loop.
+"""The long actions, such as bootstrap, clone, start, restart, promotion and rewind. Each runs on a thread of its own.
 
-Meanwhile the loop goes on with its cycles: it renews the lock and can cancel the action. So an action
+Meanwhile the loop continues its cycles, renews the lock and can cancel the action. Therefore an action:
 
-* decides nothing that depends on the lock by itself. Before a step that cannot be undone the server asks the
-  `CriticalTask`, which refuses when the loop has cancelled the action or the lease is no longer fresh;
-* writes results to the memory (`state.remember`), where the rules find them in the next cycle;
-* returns whether the loop is to run that cycle at once.
+* makes no decision of its own that depends on the lock. Before an irreversible step, the server checks the
+  `CriticalTask`, which refuses if the loop has cancelled the action or the lease is no longer fresh;
+* writes its results to the memory (`state.remember`), where the rules find them in the next cycle;
+* returns True if the loop should run that cycle at once.
 
-Only a demotion touches the lock: it releases it between the stop of the server and its start as a standby.
+Only a demotion touches the lock. It releases the lock between the stop of the server and its start as a standby.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ from .upgrade import come_along, go_back, upgrade
 
 
 def run(procedure: Procedure, state: LoopState, task: CriticalTask) -> bool:
-    """Carry out a procedure. Returns whether the loop is to run a cycle at once."""
+    """Carry out a procedure, and return True if the loop should run a cycle at once."""
     return _PROCEDURES[type(procedure)](procedure, state, task)
 
 
@@ -74,7 +74,7 @@ def _after_bootstrap(_: AfterBootstrap, state: LoopState, task: CriticalTask) ->
 
 
 def _bootstrap_standby_leader(procedure: BootstrapStandbyLeader, state: LoopState, task: CriticalTask) -> bool:
-    """The loop takes the lock as soon as the copied server runs, and does not wait for the end of its recovery."""
+    """Clone the remote server and follow it. The loop acquires the lock as soon as the server runs."""
     created = _fill_data_directory(state, procedure.source, "from the remote member", creating=True)
     if created:
         state.parts.server.follow(procedure.source, Role.STANDBY_LEADER, task=task)
@@ -106,7 +106,7 @@ def _fill_data_directory(
     state: LoopState, source: Upstream | None, label: str, *, creating: bool = False, basebackup_only: bool = False
 ) -> bool:
     if not creating:
-        state.parts.server.initialize_key_settled()  # the cluster exists: the key is not ours to remove
+        state.parts.server.initialize_key_settled()  # the cluster exists, so this member must not remove the key
     if state.parts.server.clone(source, creating=creating, basebackup_only=basebackup_only):
         logger.info("bootstrapped %s", label)
         return True
@@ -115,9 +115,11 @@ def _fill_data_directory(
 
 
 def make_room(state: LoopState, leader: Upstream, before: ServerSnapshot | None, *, reusable: bool = True) -> bool:
-    """Make room for a new copy; the server is stopped. The old data directory is removed if the leader has all its WAL,
-    else moved aside. `before`: the server before its stop. False: the old data directory stays, the log says why.
-    `reusable`: the configured replica methods make the copy, and one with `keep_data` may use the old files."""
+    """Empty the data directory of a stopped server for a clone. Return False, and log why, if it stays as it is.
+
+    The old directory is deleted if the leader has all its WAL, and otherwise renamed. `before` is the server before its
+    stop. `reusable` means that the configured replica methods make the clone, and that one with `keep_data` may use the
+    old files."""
     server = state.parts.server
     facts = DivergenceFacts(server.local_position(), server.remote_position(leader))
     standby_cluster = state.dynamic(state.view).standby_cluster is not None
@@ -126,8 +128,9 @@ def make_room(state: LoopState, leader: Upstream, before: ServerSnapshot | None,
 
 
 def _clear(state: LoopState, why: str, source: Upstream, *, reusable: bool = True) -> bool:
-    """Empty the data directory, and publish that at once: a small copy is complete before the next cycle, and the
-    leader must not count on it as on the data before."""
+    """Empty the data directory, and publish that at once.
+
+    A small clone finishes before the next cycle, and the leader must not count on it as it did on the former data."""
     cleared = state.parts.server.clear_data_directory(why, source=source, reusable=reusable)
     state.touch()
     return cleared
@@ -160,12 +163,12 @@ def restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> S
     """Restart in the same role, within the request's limit or primary_start_timeout."""
     leave_sync(state, task)
     try:
-        return _restarted(procedure, state, task)
+        return _restart_server(procedure, state, task)
     finally:
         state.remember(leaving_sync=False)
 
 
-def _restarted(procedure: RestartServer, state: LoopState, task: CriticalTask) -> StartResult:
+def _restart_server(procedure: RestartServer, state: LoopState, task: CriticalTask) -> StartResult:
     obs = state.last
     limit = procedure.timeout
     if limit is None and obs is not None and obs.server.primary:
@@ -184,7 +187,7 @@ def _copy_slots(procedure: CopySlots, state: LoopState, task: CriticalTask) -> b
     try:
         state.remember(recovering=True)
         copied = state.parts.server.copy_slots(procedure.source, procedure.wanted, task=task)
-        if task.cancelled:  # before the restart: the race for the lock waits for this member
+        if task.cancelled:  # cancelled before the restart; the election is waiting for this member
             state.remember(recovering=False)
         return copied or task.cancelled
     finally:
@@ -213,8 +216,8 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
         return False
     result = parts.server.rewind(source)
     if result is RewindResult.OK:
-        # the cluster may have been promoted or demoted meanwhile: another server is to be followed then, which may have
-        # a timeline of the same number
+        # If the cluster was promoted or demoted meanwhile, this member must follow another server, which may have
+        # a timeline with the same number.
         settled = source.remote == (state.dynamic(state.view).standby_cluster is not None)
         state.remember(rewind=Rewind.SUCCESS if settled else Rewind.CHECK, failed_starts=0)
         return True

@@ -1,4 +1,4 @@
-"""Answers the requests of the REST API that change this member or the cluster. Runs on the loop, between two cycles."""
+"""Handles the REST requests that change this member or the cluster. It runs on the loop's thread, between cycles."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ from .long_action import LongAction
 from .state import LoopState
 from .upgrade import begin_rollback
 
-_ROUND_SECONDS = 1.0  # the lock must be renewed: further requests wait for the next cycle
-_QUICK = 1 / 3  # of retry_timeout: what a write without a retry has
+_ROUND_SECONDS = 1.0  # further requests wait for the next cycle, because the lock must be renewed
+_QUICK = 1 / 3  # the share of retry_timeout that a write without retries gets
 _PAUSED = "the cluster is paused, and nobody would lead: patronictl resume first"
 _RESTARTED = {
     StartResult.UP: (200, "restarted successfully"),
@@ -54,14 +54,14 @@ class _Pending:
 
 
 class RequestQueue:
-    """The queue of requests. Every request is answered, also when the daemon ends."""
+    """The queue of requests. Every request gets a response, even when the daemon shuts down."""
 
     def __init__(self, state: LoopState, action: LongAction, wake: Callable[[], None]) -> None:
         self._state, self._parts, self._action, self._wake = state, state.parts, action, wake
         self._queue: queue.SimpleQueue[_Pending] = queue.SimpleQueue()
         self._reinit: _Pending | None = None
-        self._reinit_until = 0.0  # its client has been told by then that there is no answer
-        self._restarts: list[_Pending] = []  # asked for while the server was being started anyway
+        self._reinit_until = 0.0  # by then its client has received a timeout
+        self._restarts: list[_Pending] = []  # requested while the server was starting anyway
         self.reload_requested = False
         self._handlers: dict[type[Request], Callable[[_Pending], None]] = {
             node.Reload: self._reload,
@@ -79,7 +79,7 @@ class RequestQueue:
         }
 
     def submit(self, request: Request) -> Future[Answer]:
-        """From any thread."""
+        """Queue a request and wake the loop. Any thread may call this."""
         pending = _Pending(request, Future())
         self._queue.put(pending)
         self._wake()
@@ -96,7 +96,7 @@ class RequestQueue:
             pending, self._reinit = self._reinit, None
             if self._parts.runtime.monotonic() >= self._reinit_until:
                 pending.answer(503, "what was running has not ended in time")
-            elif not self._handled(pending):
+            elif not self._handle(pending):
                 until = 0.0
         while True:
             if self._parts.runtime.monotonic() >= until:
@@ -106,12 +106,12 @@ class RequestQueue:
             except queue.Empty:
                 return None
             if not pending.future.set_running_or_notify_cancel():
-                continue  # the client has got an answer already: the request timed out
-            if not self._handled(pending):
+                continue  # the request has timed out, and the client has been told
+            if not self._handle(pending):
                 until = 0.0
 
-    def _handled(self, pending: _Pending) -> bool:
-        """Answer a request. False if the store does not answer: the next requests would wait for it, too."""
+    def _handle(self, pending: _Pending) -> bool:
+        """Handle a request. Return False if the DCS is unreachable, because the next requests would wait for it too."""
         try:
             self._handlers[type(pending.request)](pending)
         except TooLarge as error:
@@ -125,7 +125,7 @@ class RequestQueue:
         return True
 
     def close(self) -> None:
-        """Refuse the waiting requests: the loop has ended."""
+        """Refuse the waiting requests, because the loop has ended."""
         while self._restarts:
             self._restarts.pop().answer(503, "the daemon is shutting down")
         while True:
@@ -144,8 +144,8 @@ class RequestQueue:
         current = self._action.current
         return f"{current.name} already in progress" if current else None
 
-    def _way_back(self) -> str:
-        """Why this member stays as it is after an upgrade to another major version; empty if it need not."""
+    def _kept_for_rollback(self) -> str:
+        """Return why this member must stay unchanged for the rollback of an upgrade, or an empty string."""
         key = self._state.view.upgrade
         if key is None or key.kept_by != self._parts.name:
             return ""
@@ -157,7 +157,7 @@ class RequestQueue:
     def _restart(self, pending: _Pending) -> None:
         request = pending.request
         assert isinstance(request, node.Restart)
-        if kept := self._way_back():
+        if kept := self._kept_for_rollback():
             return pending.answer(503, kept)
         busy = self._busy()
         if self._action.current and isinstance(self._action.current.procedure, StartStandby):
@@ -251,7 +251,7 @@ class RequestQueue:
             return pending.answer(503, "Cluster has no leader, can not reinitialize")
         if cluster.leader_name == self._parts.name and outside is None:
             return pending.answer(503, "I am the leader, can not reinitialize")
-        if kept := self._way_back():
+        if kept := self._kept_for_rollback():
             return pending.answer(503, kept)
         busy = self._busy()
         if busy and request.force and self._reinit is None:
@@ -267,7 +267,7 @@ class RequestQueue:
             if outside is not None:
                 return self._clone_from_remote(outside, request.from_leader, task)
             assert leader is not None
-            return self._clone_anew(leader, request.from_leader, task)
+            return self._clone_from_member(leader, request.from_leader, task)
 
         if self._action.begin("reinitialize", work):
             return pending.answer(200, "reinitialize started")
@@ -291,27 +291,27 @@ class RequestQueue:
         if source.conn_kwargs and seen.running and not seen.receiving and server.remote_position(source) is None:
             logger.error("reinitialize: the remote server does not answer, so the data directory was not changed")
             return True
-        return self._cloned_anew(source, source, basebackup_only, task)
+        return self._replace_data(source, source, basebackup_only, task)
 
     def _as_source(self, member: Member) -> Upstream:
         last = self._state.last
         return remote.clone_source(last, upstream_of(member)) if last else upstream_of(member)
 
-    def _clone_anew(self, leader: Member, from_leader: bool, task: CriticalTask) -> bool:
+    def _clone_from_member(self, leader: Member, from_leader: bool, task: CriticalTask) -> bool:
         following.leave_sync(self._state, task)
         try:
             if self._parts.peers.ask([leader])[leader.name].error:
-                # the store names a dead leader until its lock expires, and this member may have to take over
+                # The DCS shows a dead leader until its lock expires, and this member may have to take over.
                 logger.error("reinitialize: the leader %s gives no answer, nothing was removed", leader.name)
                 return True
             obs = self._state.latest_observation()
             sources = clone_sources(obs) if obs and not from_leader else []
             source = self._as_source(sources[0] if sources else leader)
-            return self._cloned_anew(source, self._as_source(leader), from_leader, task)
+            return self._replace_data(source, self._as_source(leader), from_leader, task)
         finally:
             self._state.remember(leaving_sync=False)
 
-    def _cloned_anew(self, source: Upstream, leader: Upstream, from_leader: bool, task: CriticalTask) -> bool:
+    def _replace_data(self, source: Upstream, leader: Upstream, from_leader: bool, task: CriticalTask) -> bool:
         server, state = self._parts.server, self._state
         before = state.last.server if state.last else None
         if not server.stop(StopMode.IMMEDIATE, timeout=self._parts.config.timing.retry_timeout):
@@ -342,7 +342,7 @@ class RequestQueue:
         if request.patch:
             base, in_use = current, self._state.dynamic(cluster)
             if not current and cluster.unlocked and in_use.pause:
-                base = in_use.data  # a leader would write it again, but there is none before the end of the pause
+                base = in_use.data  # a leader would write it again, but none is elected while paused
             if base is None:
                 return pending.answer(503, "the config key is missing or invalid")
             new, revision = patched(base, request.content), config.revision if config is not None else None
@@ -353,15 +353,15 @@ class RequestQueue:
         new = new or dict(NOTHING_SET)
         if current is not None and same_values(current, new):
             return pending.answer(200, dict(current) if request.patch else new)
-        if self._written(new, revision):
+        if self._write_config(new, revision):
             if "standby_cluster" in request.content:
                 self._state.remember(planned_demotion=request.planned)
             self._wake()
             return pending.answer(200, new)
         return pending.answer(409 if request.patch else 502, "the configuration was changed by somebody else")
 
-    def _written(self, config: dict[str, Any], revision: int | None) -> bool:
-        """Whether the store has this dynamic configuration now. Raises DcsError."""
+    def _write_config(self, config: dict[str, Any], revision: int | None) -> bool:
+        """Write the dynamic configuration, and return True if the DCS has it now. Raises DcsError."""
         try:
             return self._parts.dcs.set_config_value(config, revision)
         except DcsError:
@@ -378,7 +378,7 @@ class RequestQueue:
             logger.warning("The store answers too slowly for a switchover: no member could take over soon")
             return pending.answer(503, "failed to write failover key into DCS")
         wanted = request.leader, request.candidate, request.scheduled_at
-        for _ in range(2):  # the first write is not tried if another one has just had no answer
+        for _ in range(2):  # the first attempt is skipped if another write has just timed out
             written = self._parts.dcs.manual_failover(*wanted)
             found = None if written else self._parts.dcs.get_cluster().failover  # only the answer may have been lost
             if written or (found and (found.leader, found.candidate, found.scheduled_at) == wanted):
@@ -422,27 +422,28 @@ class RequestQueue:
         if action is None or action.kind not in (UpgradeServer, FollowUpgrade):
             cluster = self._parts.dcs.get_cluster()
             if cluster.upgrade is not None and cluster.upgrade.phase == "back":
-                return self._cancel_way_back(pending, cluster, cluster.upgrade)
+                return self._cancel_rollback(pending, cluster, cluster.upgrade)
             return pending.answer(404, "this member is not upgrading")
         if self._action.cancel():
             return pending.answer(202, "the upgrade is cancelled: the old server goes on")
         return pending.answer(409, "the cluster has the new version already")
 
-    def _cancel_way_back(self, pending: _Pending, cluster: Cluster, back: Upgrade) -> None:
-        """The member with the old data is lost before it leads: the cluster keeps the new version. Only the holder of
-        the lock decides that, so that the lost one cannot begin to lead at the same time."""
+    def _cancel_rollback(self, pending: _Pending, cluster: Cluster, back: Upgrade) -> None:
+        """Cancel a rollback whose first primary has failed, so that the cluster keeps the new version.
+
+        This is done while holding the lock, so that the failed member cannot become the leader at the same time."""
         if cluster.leader_name is not None or back.opened:
             return pending.answer(409, f"the cluster has PostgreSQL {back.to_version} already")
         first = cluster.member(back.leader)
         if self._busy() or (first is not None and first.upgrade == IN_PROGRESS):
-            # it replaces data of the version that is to stay, and may be the one that has most of them
+            # That member is replacing its data of the version that is to stay, and may have had the most WAL.
             text = f"{back.leader} is about to lead with PostgreSQL {back.to_version}"
             return pending.answer(409, f"{text}. Afterwards the cluster can be upgraded again")
         if self._state.dynamic(cluster).pause:
             return pending.answer(412, _PAUSED)
         if self._parts.server.control_data().system_identifier != back.old:
             return pending.answer(412, f"this member does not have the data of PostgreSQL {back.from_version}")
-        if further := self._further(cluster, back):
+        if further := self._member_ahead(cluster, back):
             return pending.answer(412, f"{further} has received more WAL than this member, and has to be asked")
         again = replace(
             reverse(back),
@@ -470,8 +471,10 @@ class RequestQueue:
             text += f". What {back.leader} may have written with PostgreSQL {back.to_version} before is not part of it"
         return pending.answer(202, text)
 
-    def _further(self, cluster: Cluster, back: Upgrade) -> str:
-        """Another member with more of the data that are to stay: should the lock not be released, this one leads."""
+    def _member_ahead(self, cluster: Cluster, back: Upgrade) -> str:
+        """Return a member that has more WAL of the version that is to stay, or an empty string.
+
+        That member must handle the request, because this one becomes the leader if it fails to release the lock."""
         others = [m for m in cluster.members if m.name != self._parts.name and not m.tags.nofailover]
         answers = self._parts.peers.ask(others).values()
         known = [a for a in answers if not a.error and a.system_identifier == back.old]
@@ -488,25 +491,25 @@ class RequestQueue:
             return pending.answer(409, text)
         if self._state.dynamic(cluster).pause:
             return pending.answer(412, _PAUSED)
-        back = before  # the member that was asked first may be lost
+        back = before  # the member that was asked first may have failed
         if before.phase != "back":
             now = round(self._parts.runtime.wall().timestamp(), 1)
             led = tuple(dict.fromkeys(filter(None, (before.leader, *cluster.leaders, cluster.leader_name))))
             back = replace(reverse(before), phase="back", reserve="", led=led, stopped=now, opened=0.0, why="requested")
-        if refusal := self._cannot_lead_back(cluster, before, back):
+        if refusal := self._rollback_refusal(cluster, before, back):
             return pending.answer(*refusal)
         if self._parts.dcs.write_upgrade(begin_rollback(self._state, back)) is None:
             return pending.answer(409, "/upgrade was changed by somebody else")
         self._wake()
         return pending.answer(202, f"the cluster goes back to PostgreSQL {back.to_version}")
 
-    def _cannot_lead_back(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> tuple[int, str] | None:
-        """Why this member cannot be the first one that leads with the data from before the upgrade."""
+    def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> tuple[int, str] | None:
+        """Return the HTTP status and the reason why this member cannot be the first primary of a rollback, or None."""
         server, upgrader, name = self._parts.server, self._parts.upgrader, self._parts.name
         beside = name in before.holders and upgrader.keeps(back.new)
         if not beside and server.control_data().system_identifier != back.new:
             return 404, "this member does not have the data from before the upgrade any more"
-        if not beside and before.reserve != name:  # whole, too, as long as it has not got the new version
+        if not beside and before.reserve != name:  # its old data are intact until it gets the new version
             if cluster.leader_name is not None:
                 text = f"{cluster.leader_name} leads, and this member was not chosen to keep the data from before"
                 return 412, text

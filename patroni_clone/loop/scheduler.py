@@ -1,4 +1,4 @@
-"""When the next cycle runs: after `loop_wait`, or sooner if the lease, the server or a schedule asks for it."""
+"""Decides when the next cycle runs: after `loop_wait`, or sooner if the lease, the server or a schedule needs it."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from .log import logged, logger
 from .long_action import LongAction
 from .state import LoopState
 
-_HURRY_SECONDS = 0.2  # until the next cycle, when the lock has to be renewed, or a promotion waits for others
-_ASK_AGAIN_SECONDS = 1.0  # a leader whose store does not answer; most calls have waited for long already
-_ANSWER_SECONDS = 3.0  # what a renewal may take at least before the primary has to stop
-_BREATH_SECONDS = 0.01  # between cycles without a pause: a long action needs the mutex to end
+_HURRY_SECONDS = 0.2  # between cycles while the lock must be renewed or a promotion waits for other members
+_ASK_AGAIN_SECONDS = 1.0  # between cycles of a leader that cannot reach the DCS
+_ANSWER_SECONDS = 3.0  # the least time that a renewal gets before the primary must stop
+_SHORTEST_SECONDS = 0.01  # the shortest sleep, because a long action needs the loop's mutex in order to end
 _UNASKED = Answers()
-_DOUBT_SECONDS = 5.0  # between two looks at a server that may be unable to serve
-_IMPATIENT_SECONDS = 1.0  # first pause before a divergence check that could not be decided is repeated
+_HEALTH_SECONDS = 5.0  # between checks of a server that may be unhealthy
+_RECHECK_SECONDS = 1.0  # the first delay before an inconclusive divergence check is repeated
 
 
 class Scheduler:
-    """How long the loop sleeps. The alarm ends the sleep at once."""
+    """Puts the loop to sleep between cycles. The alarm ends the sleep at once."""
 
     def __init__(self, state: LoopState, action: LongAction, alarm: Alarm) -> None:
         self._state, self._parts, self._action, self._alarm = state, state.parts, action, alarm
         self.next_run = self._parts.runtime.monotonic()
-        """When the next cycle is due at the latest."""
-        self._impatience = _IMPATIENT_SECONDS
+        """The latest time for the next cycle."""
+        self._recheck_delay = _RECHECK_SECONDS
 
     def schedule(self) -> None:
-        """When the next cycle is due at the latest."""
+        """Set `next_run` after a cycle."""
         now = self._parts.runtime.monotonic()
         timing = self._parts.config.timing
         self.next_run += timing.loop_wait
@@ -47,7 +47,7 @@ class Scheduler:
         lease, last = self._state.lease, self._state.last
         if lease.left <= 0 or self._state.dynamic(self._state.view).pause:
             return
-        # a store may end the lease long before ttl is over: then loop_wait would be too long
+        # A DCS may end the lease long before ttl is over, and loop_wait would then be too long.
         renew_at = lease.stop_at - min(_ANSWER_SECONDS, timing.retry_timeout)
         self.next_run = min(self.next_run, max(renew_at, now + _HURRY_SECONDS))
         if lease.left < 2 * timing.retry_timeout:
@@ -58,15 +58,16 @@ class Scheduler:
     def sleep(self) -> None:
         now = self._parts.runtime.monotonic()
         if now >= self.next_run:
-            self._parts.runtime.sleep(_BREATH_SECONDS)
+            self._parts.runtime.sleep(_SHORTEST_SECONDS)
             return
         woken = self._nap(min(self.next_run - now, self._until_next_event()))
         now = self._parts.runtime.monotonic()
         self.next_run = now if woken else min(self.next_run, now)
 
     def _nap(self, seconds: float) -> bool:
-        """Sleep; true if there is a reason to run a cycle now. The leader looks at its synchronous standbys meanwhile:
-        one that is gone holds up every commit."""
+        """Sleep, and return True if there is a reason to run a cycle now.
+
+        Meanwhile the primary checks its synchronous standbys, because one that is down blocks every commit."""
         until = self._parts.runtime.monotonic() + seconds
         waiting = True
         while self._state.last is not None and sync.watched(self._state.last):
@@ -78,7 +79,7 @@ class Scheduler:
                 return True
             found: tuple[bool, bool] | None = None
             with logged:
-                found = self._look_at_standbys()
+                found = self._check_standbys()
             if found is None:
                 break
             act, waiting = found
@@ -86,8 +87,8 @@ class Scheduler:
                 return True
         return self._alarm.wait(max(0.0, until - self._parts.runtime.monotonic()))
 
-    def _look_at_standbys(self) -> tuple[bool, bool]:
-        """Whether there is something to do for synchronous replication, and whether something is being waited for."""
+    def _check_standbys(self) -> tuple[bool, bool]:
+        """Return whether synchronous replication needs a change, and whether it is waiting for something."""
         state, parts = self._state, self._parts
         assert state.last is not None
         snapshot = parts.server.observe()
@@ -101,7 +102,7 @@ class Scheduler:
         return plan.step is not None, plan.waiting
 
     def _until_next_event(self) -> float:
-        """Seconds to something that must not wait for the next tick."""
+        """Return the seconds until the next event that cannot wait for the regular cycle."""
         times = [float(self._parts.config.timing.loop_wait)]
         obs = self._state.last
         if obs is not None:
@@ -110,16 +111,16 @@ class Scheduler:
                 times.append(scheduled)
             checking = self._state.memory.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name
             if checking and not obs.owner and self._action.current is None:
-                times.append(self._impatience)
-                self._impatience = min(self._impatience * 2, float(self._parts.config.timing.loop_wait))
+                times.append(self._recheck_delay)
+                self._recheck_delay = min(self._recheck_delay * 2, float(self._parts.config.timing.loop_wait))
             else:
-                self._impatience = _IMPATIENT_SECONDS
+                self._recheck_delay = _RECHECK_SECONDS
             postponed = self._state.memory.postponed_since
             if (obs.server.starting or postponed is not None) and self._action.current is None:
                 short = postponed is not None and obs.now < postponed + quorum_barrier.PATIENCE_SECONDS
-                times.append(_HURRY_SECONDS if short else _IMPATIENT_SECONDS)
+                times.append(_HURRY_SECONDS if short else _RECHECK_SECONDS)
             if obs.server.state is PgState.START_FAILED and self._state.memory.recovering:
-                times.append(_IMPATIENT_SECONDS)
+                times.append(_RECHECK_SECONDS)
             if obs.server.state is PgState.START_FAILED:
                 retry_at = recovery.retry_at(replace(obs, memory=self._state.memory))
                 left = (retry_at or 0.0) - self._parts.runtime.monotonic()
@@ -127,11 +128,11 @@ class Scheduler:
             health = self._state.memory.health
             if health.ability is not Ability.ABLE:
                 left = (health.unable_at or 0.0) - self._parts.runtime.monotonic()
-                times.append(min(_DOUBT_SECONDS, left) if left > 0 else _DOUBT_SECONDS)
+                times.append(min(_HEALTH_SECONDS, left) if left > 0 else _HEALTH_SECONDS)
             if obs.cluster.unlocked:
                 backoff, waiting = cycle.backoff_left(obs) or 0.0, precedence.patience(obs)
                 if waiting > 0 >= backoff and not obs.pause:
-                    times.append(_IMPATIENT_SECONDS)  # no key changes when a standby gets the WAL that it lacks
+                    times.append(_RECHECK_SECONDS)  # no key changes when a standby gets the WAL that it lacks
                 races = (backoff, waiting, clean_stop.seconds_left(obs))
-                times += [max(race_in, _BREATH_SECONDS) for race_in in races if race_in > 0]
+                times += [max(race_in, _SHORTEST_SECONDS) for race_in in races if race_in > 0]
         return min(times)

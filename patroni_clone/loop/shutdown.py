@@ -1,4 +1,4 @@
-"""The end of the daemon: stop PostgreSQL, hand over the lock, clean up what would block the other members."""
+"""The shutdown of the daemon: stop PostgreSQL, hand over the lock, and remove what would block the other members."""
 
 from __future__ import annotations
 
@@ -22,16 +22,18 @@ from .long_action import LongAction
 from .state import LoopState
 from .stepping_down import fence_beside
 
-_ACTION_END_SECONDS = 15.0  # a cancelled long action has ended its child commands by then
-_LOOK_SECONDS = 0.5  # between two looks whether the lock has to be renewed
-_ASK_SECONDS = 5.0  # between two questions who could take over from a server that hangs
-_REPEAT_SECONDS = 1.0  # between two tries to release the lock
-_KILL_SECONDS = 5.0  # an immediate shutdown mostly takes milliseconds
+_ACTION_END_SECONDS = 15.0  # a cancelled long action has stopped its child processes by then
+_CHECK_SECONDS = 0.5  # between checks whether the lock must be renewed
+_ASK_SECONDS = 5.0  # between polls for a member that could replace a hung server
+_REPEAT_SECONDS = 1.0  # between attempts to release the lock
+_KILL_SECONDS = 5.0  # an immediate shutdown usually takes milliseconds
 
 
 class Shutdown:
-    """Runs on the loop's thread after the last cycle. It renews the lock until the server is down, but for no longer
-    than `ttl` after the shutdown checkpoint. If the lock is lost earlier, it stops the server immediately."""
+    """Runs on the loop's thread after the last cycle.
+
+    It renews the lock until the server is down, but for no longer than `ttl` after the shutdown checkpoint. If the lock
+    is lost earlier, it stops the server immediately."""
 
     def __init__(
         self, state: LoopState, action: LongAction, touch: Callable[[], object], silence: Callable[[], None]
@@ -41,13 +43,13 @@ class Shutdown:
         self._hand_over = HandOver(state, SHUTDOWN)
         self._end: Status | None = None
         self._reasons: tuple[Reason, ...] = ()
-        self._killed = False  # the server, as its disk hangs
+        self._killed = False  # the server was killed because its disk hangs
         self._asked_at = float("-inf")
-        self._unconfirmed: tuple[ShutdownLsns, float] | None = None  # a shutdown checkpoint and the limit of the wait
-        self._alone_complete = False  # no other member has all WAL, and no `/sync` says who may lead
+        self._unconfirmed: tuple[ShutdownLsns, float] | None = None  # the shutdown checkpoint and the deadline
+        self._only_copy_of_wal = False  # no other member has all WAL, and no `/sync` says who may lead
 
     def leave(self, *, pause: bool) -> None:
-        """Stop in order. In pause, and if the last decision said so, the server keeps running."""
+        """Stop the server cleanly. It keeps running if the cluster is paused or the last decision said so."""
         parts, state = self._parts, self._state
         if pause or state.leave_server:
             if pause:
@@ -58,10 +60,10 @@ class Shutdown:
         self._end_action()
         lease = state.lease
         led = bool(lease.until)
-        if not led:  # a leader has no other leader to ask
+        if not led:  # only a standby can ask the leader
             leave_sync(state)
         self._stop_server()
-        parts.dcs.answer_by = float("inf")  # nobody can write any more: the release may take its time
+        parts.dcs.answer_by = float("inf")  # no more writes are possible, so the release needs no deadline
         state.remember(leaving=False)
         if parts.server.observe().postmaster_alive or state.undead:
             logger.error("PostgreSQL shutdown failed, leader key not removed. Leaving watchdog running.")
@@ -70,12 +72,12 @@ class Shutdown:
             if state.memory.bootstrapping:
                 self._undo_bootstrap()
             if lease.until or (lease.handed_over and not lease.released):
-                self._silence()  # others would wait for a member that has more WAL, and it will not lead
+                self._silence()  # otherwise the others would defer to this member, which has more WAL
                 with logged:
-                    self._give_back()
+                    self._restore_sync_key()
                 lease.release(self._end, role=None)
-                while self._alone_complete and lease.unreleased:
-                    # the lock expires anyway, but without the end of the WAL a member that lacks some could lead then
+                while self._only_copy_of_wal and lease.unreleased:
+                    # The lock would expire anyway, but then a standby that lacks WAL could be promoted.
                     parts.runtime.sleep(_REPEAT_SECONDS)
                     lease.release_again()
         if led:
@@ -84,8 +86,9 @@ class Shutdown:
             state.note(done(message, ReleaseLock(), reasons=self._reasons))
         self._touch()
 
-    def _give_back(self) -> None:
-        """A server that was not promoted yet has acknowledged nothing: who could lead before may lead again."""
+    def _restore_sync_key(self) -> None:
+        """Restore `/sync` if this server was never promoted. It has acknowledged nothing, so the former candidates may
+        be promoted again."""
         obs = self._state.latest_observation()
         if obs is None:
             return
@@ -102,18 +105,19 @@ class Shutdown:
 
     @property
     def _busy(self) -> bool:
-        """A long action that waits for what is left of a killed server ends when the disk answers."""
+        """True while a long action must be waited for. One that waits for a killed server ends only when the disk
+        responds, so it does not count."""
         return self._action.beside or (self._action.current is not None and not self._action.task.outrun)
 
     def _undo_bootstrap(self) -> None:
-        """Other members would wait for the end of this bootstrap."""
+        """Remove the traces of an unfinished bootstrap, for which the other members would otherwise wait."""
         logger.warning("The bootstrap was interrupted: its data directory is moved aside, the initialize key removed")
         self._parts.server.move_data_directory_aside()
         if self._parts.dcs.cancel_initialization():
             self._parts.server.initialize_key_settled()
 
     def _stop_server(self) -> None:
-        """Stop it on another thread, and renew the lock meanwhile."""
+        """Stop the server on another thread, and renew the lock meanwhile."""
         parts, state = self._parts, self._state
         finished = parts.runtime.alarm()
         reads = self._read_only_end()
@@ -122,8 +126,8 @@ class Shutdown:
             if self._hand_over.awaited_standby and not state.lease.handed_over and len(state.view.members) > 1:
                 text = "No other member has all WAL up to the shutdown checkpoint"
                 if state.last is not None and not (state.last.sync_active or state.last.quorum_active):
-                    # a store that runs in the members may have ended with them: then nobody will answer
-                    self._alone_complete = not parts.dcs.runs_in_members
+                    # A DCS that runs inside the members may have stopped with them and would never answer.
+                    self._only_copy_of_wal = not parts.dcs.runs_in_members
                     text += ". A standby that lacks commits waits for this member; see primary_return_timeout"
                 logger.warning("%s", text)
                 self._reasons = (Reason("position", text),)
@@ -141,16 +145,16 @@ class Shutdown:
 
         try:
             parts.runtime.spawn("shutdown", work)
-        except RuntimeError as error:  # no thread to be had: if the stop outlasts the lease, the fence ends it
+        except RuntimeError as error:  # no thread is available; the lease enforcer limits the stop
             logger.warning("PostgreSQL is stopped without renewing the leader key meanwhile: %s", error)
             work()
         ended = False
         while not ended or self._action.beside:
-            ended = finished.wait(_LOOK_SECONDS) or self._killed or ended
+            ended = finished.wait(_CHECK_SECONDS) or self._killed or ended
             if not ended or self._action.beside:
                 self._hold_lock()
                 with logged:
-                    self._look_at_disk()
+                    self._check_disk()
                     self._release_after_checkpoint()
         self._end = self._end or self._hand_over.end or reads
 
@@ -171,9 +175,10 @@ class Shutdown:
         state.lease.release(self._end or self._hand_over.end)
 
     def _read_only_end(self) -> Status | None:
-        """What the others have to wait for if this leader runs read-only, as on a full disk: its stop does not tell the
-        end of its WAL, and they may lack its last commits. One that was not promoted yet adds nothing to what the
-        leader before it has published."""
+        """Return the end of the WAL of a leader that runs read-only, as it does on a full disk; otherwise None.
+
+        The stop of such a server does not report that position, and the standbys may lack its last commits. A leader
+        that has not been promoted yet adds nothing to what its predecessor has published."""
         leads = self._state.lease.until and self._state.view.status.clean_stop is None
         seen = self._parts.server.live_status() if leads else None
         if seen is None or not seen.in_recovery or seen.replaying or not seen.position:
@@ -182,9 +187,10 @@ class Shutdown:
             return None
         return self._state.stopped_at(ShutdownLsns(seen.position, seen.position, seen.timeline))
 
-    def _look_at_disk(self) -> None:
-        """A server whose disk hangs does not stop, and the lock is renewed meanwhile: it is fenced if another member is
-        better, as during a switchover."""
+    def _check_disk(self) -> None:
+        """Kill a server whose disk hangs if another member can take over, as during a switchover.
+
+        Such a server never stops, and the lock would be renewed indefinitely."""
         parts, state, now = self._parts, self._state, self._parts.runtime.monotonic()
         if state.last is None or not state.lease.until or self._action.beside:
             return
@@ -196,7 +202,7 @@ class Shutdown:
         if not state.memory.health.failing or now < self._asked_at + _ASK_SECONDS:
             return
         self._asked_at = now
-        state.last = replace(state.last, server=parts.server.live_status())  # WAL flushed from now on ends the trouble
+        state.last = replace(state.last, server=parts.server.live_status())  # WAL flushed from now on clears the fault
         obs = state.latest_observation()
         assert obs is not None
         answers = Answers(renewed=True, peers=parts.peers.ask(candidates.candidates(obs)))
@@ -208,9 +214,9 @@ class Shutdown:
             if isinstance(step, Fence):
                 logger.warning("%s", decision.reasons[0].text)
                 state.note(decision)
-                self._action.begin_beside("giving way", partial(self._fence, step.procedure))
+                self._action.begin_beside("giving way", partial(self._kill_hung_server, step.procedure))
 
-    def _fence(self, procedure: GiveWay) -> None:
+    def _kill_hung_server(self, procedure: GiveWay) -> None:
         self._killed = fence_beside(procedure, self._state, self._action)
 
     def _hold_lock(self) -> None:

@@ -28,45 +28,44 @@ _LASTING = (Rewind.FAILED, Rewind.FOREIGN)
 
 @dataclass
 class LoopState:
-    """What changes from cycle to cycle. `memory` is replaced, never modified; `lock` guards the replacing.
+    """What changes from cycle to cycle. `memory` is replaced, never modified, and `lock` guards the replacement.
 
-    `publish`, `touch` and `note` tell others: the REST API of the node's status, the store of the member key (with the
-    view of an observation), the journal of what is decided apart from the cycles. `wake` has the loop run a cycle now.
-    Any thread may call them."""
+    Any thread may call the four callbacks. `publish` updates the status for the REST API, `touch` writes the member key
+    (optionally with the view of an observation), `note` adds a decision made outside a cycle to the decision log, and
+    `wake` makes the loop run a cycle now."""
 
     parts: Parts
     lock: Any
     memory: Memory = field(default_factory=Memory)
     view: Cluster = field(default_factory=Cluster)
-    """The cluster as the store last showed it."""
+    """The cluster as last read from the DCS."""
     view_at: float = 0.0
-    """When a cycle last read it, in monotonic seconds; 0: never yet."""
+    """The monotonic time at which a cycle last read `view`, or 0 if none has."""
     dcs_last_seen: int = 0
-    """The same as Unix time, for the REST API; 0: never yet."""
+    """`view_at` as Unix time, for the REST API."""
     last: Observation | None = None
-    """What the last cycle has seen and was answered; None: there was none."""
+    """The observation of the last cycle with its answers, or None before the first cycle."""
     scheduled_restart: ScheduledRestart | None = None
     checkpoint_epoch: int = 0
-    """Grows with each demotion: the result of a checkpoint that began before it does not count."""
+    """Incremented by each demotion, so that the result of an earlier checkpoint is ignored."""
     fatal: str | None = None
-    """Why the daemon has to end."""
+    """The reason why the daemon must exit."""
     leave_server: bool = False
-    """With `fatal`: PostgreSQL keeps running."""
+    """True if PostgreSQL keeps running when the daemon exits because of `fatal`."""
     publish: Callable[[], None] = lambda: None
     touch: Callable[..., object] = lambda: None
     note: Callable[[Decision], None] = lambda decision: None
     wake: Callable[[], None] = lambda: None
     gave_way: Mapping[str, int] = field(default_factory=dict)
-    """How often this leader gave way since the daemon was started, by the reason. Replaced, never modified."""
+    """How often this member has stepped down since the daemon started, by reason. It is replaced, never modified."""
     tidying: bool = False
-    """What is left of an upgrade to another major version is being done."""
+    """True while the final tasks of a major upgrade are running."""
     ending: bool = False
-    """The daemon is about to end: nobody starts the server again."""
+    """True once the daemon is shutting down, so the server must not be started again."""
     drained: bool = False
-    """The server is stopping, and its last client has gone: nobody can write any more."""
-
+    """True once the last client of the stopping server has disconnected, so no more writes are possible."""
     undead: bool = False
-    """Processes of the killed server are left. Nothing may disarm the watchdog: they may still take writes."""
+    """True while processes of a killed server are left. They may still accept writes, so the watchdog stays armed."""
 
     def __post_init__(self) -> None:
         self.failsafe = FailsafeState(self.parts.name, self.parts.runtime.monotonic)
@@ -74,12 +73,14 @@ class LoopState:
         self._dynamic = Dynamic()
 
     def dynamic(self, view: Cluster) -> Dynamic:
-        """The configuration in the view if it is usable, else the one in use: pause survives a wiped store."""
+        """Return the dynamic configuration of the view, or the one in use if the view has no valid one.
+
+        A pause therefore survives a DCS that has lost its keys."""
         config = view.config
         usable = config is not None and config.valid and config.data
         data = config.data if usable and config is not None else self.parts.config.dynamic
         known = self._dynamic
-        if known.data is not data:  # a Dynamic remembers what it has read
+        if known.data is not data:  # a Dynamic caches the values that it has parsed
             self._dynamic = known = Dynamic(data)
         return known
 
@@ -98,36 +99,38 @@ class LoopState:
         return replace(self.last, cluster=view, dynamic=dynamic, answers=Answers(), memory=self.memory)
 
     def may_promote(self) -> bool:
-        """Asked at the last moment: the lock is fresh, and the cluster has not become a standby cluster meanwhile."""
+        """Return True if the lease is fresh and the cluster has not become a standby cluster. This is checked last."""
         return self.lease.fresh and self.dynamic(self.view).standby_cluster is None
 
     def may_start(self) -> bool:
-        """Asked at the last moment before a server is started again: a primary needs a fresh lock, except in pause."""
+        """Return True if the server may be started now. A primary needs a fresh lease, except while paused."""
         _, role = self.parts.server.current()
         alone = self.view.leader_name in (None, self.parts.name)
         return role is not Role.PRIMARY or (self.dynamic(self.view).pause and alone) or self.lease.fresh
 
     def clients_gone(self) -> None:
-        """The stopping server has no client any more: neither the watchdog nor the fence is needed."""
+        """Record that the stopping server has no clients, so neither the watchdog nor the enforcer is needed."""
         if not self.undead:
             self.drained = True
             self.parts.watchdog.disable()
 
     def disarm(self) -> None:
-        """The watchdog is not needed."""
+        """Disable the watchdog, unless processes of a killed server are left."""
         if not self.undead:
             self.parts.watchdog.disable()
 
     def stopped_at(self, lsns: ShutdownLsns, holders: tuple[str, ...] = ()) -> Status:
-        """What a leader publishes with the release of the lock after its clean stop. `holders`: others with all WAL."""
+        """Return the status that a leader publishes after a clean stop. `holders` are the others that have all WAL."""
         server = self.last.server if self.last else None
         begun = server.timeline_begun if server and server.timeline == lsns.timeline else 0
         stop = CleanStop(lsns.data_end, lsns.timeline, (self.parts.name, *holders), begun, lsns.commit_end)
         return Status(lsns.data_end, clean_stop=stop)
 
     def clean_end(self) -> Status | None:
-        """The same for a server that is down, by its data directory. None: it runs, belongs to another cluster, or has
-        crashed, also if a single-user server has recovered it since: no member is to wait for a crashed leader."""
+        """Return `stopped_at` for a server that is down, according to its data directory.
+
+        Return None if the server runs, belongs to another cluster or has crashed. That includes a crash that
+        single-user mode has since recovered, because no member should wait for a crashed primary."""
         ours = self.last.server.system_identifier if self.last else ""
         if self.memory.crash_recovery_done or (self.view.initialized and self.view.initialize != ours):
             return None
@@ -146,11 +149,11 @@ class LoopState:
             self.parts.verdict.write(found.value if found in _LASTING else "")
 
     def forget_checkpoint(self) -> None:
-        """The result of a checkpoint that still runs belongs to a promotion that is over."""
+        """Discard the result of a running checkpoint, because it belongs to an earlier promotion."""
         with self.lock:
             self.checkpoint_epoch += 1
             self.memory = replace(self.memory, checkpoint=Checkpoint.UNKNOWN)
 
     def led_by_consent(self) -> bool:
-        """Whether failsafe mode is in effect: this node leads with the consent of others, or somebody with its own."""
+        """Return True if failsafe mode is in effect, with this member either as the leader or as a consenting one."""
         return self.lease.by_consent or self.failsafe.leader() is not None

@@ -35,7 +35,7 @@ def mutant(focus: str, mode: str = "unable") -> Any:
 @mutant("unable_leader")
 def released_before_the_server_is_killed(patch: Patch) -> None:
     """The disk answers a moment later, and clients get their commits acknowledged."""
-    patch.setattr(stepping_down, "_killed", lambda state, task: True)
+    patch.setattr(stepping_down, "_kill_server", lambda state, task: True)
 
 
 @mutant("unable_leader")

@@ -74,7 +74,7 @@ def nothing_stops_a_primary_whose_lease_ends(patch: Patch) -> None:
 def a_stop_is_not_fenced(patch: Patch) -> None:
     """While a long checkpoint precedes the stop, clients write beyond the end of the lease. The fence has to prevent it
     without a watchdog, too."""
-    patch.setattr(LeaseEnforcer, "_look", lambda _: 60.0)
+    patch.setattr(LeaseEnforcer, "_check", lambda _: 60.0)
     patch.setattr(world, "_WATCHDOGS", ("none",))
 
 
