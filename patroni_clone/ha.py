@@ -444,9 +444,7 @@ class HaLoop:
         except Exception as error:
             logger.exception("The local server could not be observed")
             self._observe_failed = True
-            unknown = ServerSnapshot(
-                data_dir=DataDir.PRESENT, postmaster_alive=True
-            )  # never assume that it has no data
+            unknown = ServerSnapshot(data_dir=DataDir.PRESENT, postmaster_alive=True)  # never assume it has no data
             before = last.server if last is not None else unknown
             return replace(
                 _with_current_state(before, *self._parts.server.current()), in_recovery=None, error=str(error)

@@ -86,7 +86,7 @@ class RequestQueue:
         return pending.future
 
     def work(self) -> None:
-        """Answer waiting requests for about a second. The rest follows after the next cycle."""
+        """Handle waiting requests for about a second. The others follow after the next cycle."""
         if self._restarts and self._action.current is None:
             self._answer_restarts()
         if self._reinit is None and self._queue.empty():

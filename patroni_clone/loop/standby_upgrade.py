@@ -1,9 +1,10 @@
-"""A standby cluster gets the major version that its primary cluster has by now.
+"""The upgrade of a standby cluster to the major version that its primary cluster already has.
 
-Its leader comes along as a replica does, but from outside: it links its own files, and fetches what the upgraded leader
-of the primary cluster has made anew. It hands that on to its replicas. Nobody writes here, so nobody waits.
+The standby leader is upgraded like a standby of that cluster. It links its own files, fetches the files that the
+upgraded primary has created, and passes them on to its own standbys. A standby cluster has no writes, so no client
+waits.
 
-Until the commit, which is the same write to `/upgrade` as in a primary cluster, the old server can start again.
+Until the commit, which is the same write to `/upgrade` as in a primary cluster, the old server can be started again.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _ANEW = "Or create this cluster again, as the manual says"
 
 
 def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTask) -> bool:
-    """All of it, on the standby leader."""
+    """Run all phases of the upgrade on the standby leader."""
     parts = state.parts
     try:
         key = upgrade.begun(procedure, state)
@@ -70,7 +71,7 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
 
 
 def examined(state: LoopState, found: Examination) -> Examination:
-    """The findings of this member, with what the leader of a standby cluster knows of its primary cluster."""
+    """Return this member's findings. A standby leader adds what it knows about its primary cluster."""
     if state.dynamic(state.view).standby_cluster is None or state.view.leader_name != state.parts.name:
         return found
     text, fix = _obstacle(state)
@@ -84,7 +85,7 @@ def _source(state: LoopState) -> Upstream:
 
 
 def _obstacle(state: LoopState) -> tuple[str, str]:
-    """Why this cluster cannot follow the other one to its version, and the remedy; ('', '') if it can."""
+    """Return why this cluster cannot be upgraded now and how to fix that, or two empty strings."""
     if state.last is None:
         return "this member has just been started", "Repeat the command"
     source = _source(state)

@@ -1,10 +1,10 @@
-"""Another major version, carried out: on the leader, and on the replicas after it.
+"""The upgrade to another major version, first on the leader and then on the standbys.
 
-The leader keeps its lock: the loop renews it meanwhile, and cancels this action when it is lost. The commit is one
-write to `/upgrade`, conditioned on its revision. What goes wrong before it is undone, and the old server starts again.
+The leader keeps its lock. The loop renews it meanwhile, and cancels this action if it is lost. The commit is one
+compare-and-set of `/upgrade`. After a failure before the commit, everything is undone and the old server starts again.
 
-A commit without an answer may have been carried out, now or later. So nothing is undone before the store has said that
-it was not: the old data never lead after a commit, and without the new ones the cluster would have none.
+An unanswered commit may have been carried out, or may be later. So nothing is undone until the DCS has confirmed that
+it was not, because the old data must never serve after a commit, and the cluster would have no data without the new.
 """
 
 from __future__ import annotations
@@ -30,20 +30,19 @@ from .log import DEFECT, logger
 from .state import LoopState
 
 LAG_SECONDS = 10.0
-"""Before writes end, a replica must receive within this time what has been written up to now."""
+"""Before the write outage begins, a standby must catch up within this time."""
 _REPEAT_SECONDS = 2.0
 _PRIMARY_START_SECONDS = 5.0
 _RESERVE_SECONDS = 3.0
-"""Nobody can write meanwhile; mostly all replicas have everything at once."""
+"""The wait for all standbys, which adds to the write outage. Usually they have all WAL at once."""
 _SCRIPT_SECONDS = 30.0
-"""Between two tries of a script that prepares the archive, or resumes the connection poolers."""
+"""The delay between attempts of a script that prepares the archive or resumes the connection poolers."""
 _IDLE_SECONDS = 10.0
-"""A replica that has replayed nothing for so long is asked whether it has no more WAL."""
+"""A standby that has replayed nothing for this long is checked for having run out of WAL."""
 _HELD_UP_SECONDS = 300.0
-"""So long something else may hold it up, such as a query or a pause. At the first time its server is then restarted,
-which ends both."""
+"""How long a query or a pause may block replay. The first time, the server is then restarted, which ends both."""
 _NOBODY = Upstream("", {}, recovery_min_apply_delay="0")
-"""A replica replays without delay what it still needs of the old version."""
+"""The upstream with which a standby replays its remaining WAL of the old version without delay."""
 CANCELLED = "it was cancelled, or the leader lock was lost"
 _STANDBY_STATES = ("shut down in recovery", "in archive recovery")
 
@@ -52,7 +51,7 @@ _STANDBY_STATES = ("shut down in recovery", "in archive recovery")
 
 
 def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> bool:
-    """All phases."""
+    """Run all phases of the upgrade on the leader."""
     parts = state.parts
     try:
         key = begun(procedure, state)
@@ -78,15 +77,15 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
         key = _next(state, key)
         still_wanted(task)
         key = replace(key, phase="follow", new=parts.upgrader.convert(key))
-        parts.dcs.get_cluster()  # if the store is away, the old server goes on. After `commit` has begun it cannot
+        parts.dcs.get_cluster()  # if the DCS is down, fail now, while the old server can still be started
         with task as guarded:  # refused if the lease is not fresh
             still_wanted(guarded)
             guarded.complete(None)
     except (UpgradeError, DcsError) as error:
-        undo(state, CANCELLED if task.cancelled else str(error), task)  # not what the ended program said last
+        undo(state, CANCELLED if task.cancelled else str(error), task)  # not the killed program's last message
         return True
     except Exception:
-        logger.exception(DEFECT)  # else the old server could not be started again
+        logger.exception(DEFECT)  # without this, the old server would not be started again
         undo(state, "an unexpected exception: see the log of the leader", task)
         return True
     state.lease.stopped_cleanly(None)  # the new data have other positions, and may count from now on
@@ -111,8 +110,10 @@ def others(state: LoopState) -> list[Member]:
 def ask(
     state: LoopState, procedure: UpgradeServer | FollowUpgrade, task: CriticalTask
 ) -> Callable[[], dict[str, Examination]]:
-    """Have the others check themselves; the result waits for their findings. A member whose key expires is lost: while
-    this action lasts nobody replaces it as a synchronous standby, and commits wait."""
+    """Ask the other members to check themselves, and return a function that waits for their findings.
+
+    The wait ends if a member's key expires, because during this action a failed synchronous standby is not replaced,
+    and commits would block."""
     asked = others(state)
     answers = state.parts.peers.examine(asked, procedure.to, procedure.bin_dir)
 
@@ -129,7 +130,7 @@ def expect_ready(examined: Mapping[str, Examination]) -> None:
 
 
 def _look_again(state: LoopState, procedure: UpgradeServer) -> None:
-    """What may have changed since the checks would let the upgrade fail when nobody can write any more."""
+    """Repeat the checks whose result may have changed, so that the upgrade does not fail during the write outage."""
     parts = state.parts
     expect_ready({parts.name: parts.upgrader.examine_again(procedure.to, procedure.bin_dir)})
     position, obs = parts.server.observe().position, state.latest_observation()
@@ -142,7 +143,7 @@ def _look_again(state: LoopState, procedure: UpgradeServer) -> None:
 
 
 def begun(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade:
-    """The key of a new upgrade, in the phase `prepare`. Raises UpgradeError, DcsError."""
+    """Write and return the key of a new upgrade, in the phase `prepare`. Raises UpgradeError or DcsError."""
     cluster = state.parts.dcs.get_cluster()
     before, obs = cluster.upgrade, state.last
     if before is not None and (before.pending or before.phase == "follow"):
@@ -169,7 +170,7 @@ def begun(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade
 
 
 def _archived_version(before: Upgrade | None, server: ServerSnapshot) -> str:
-    """The WAL of an earlier upgrade may still wait."""
+    """Return the version whose WAL the archive accepts. The WAL of an earlier upgrade may still be waiting."""
     waits = before is not None and before.wal_waits(server.system_identifier)
     return before.archive if before is not None and waits else str(server.server_version // 10000)
 
@@ -183,8 +184,7 @@ def _next(state: LoopState, key: Upgrade) -> Upgrade:
 
 
 def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
-    """Stop the old server; where it stopped. A member that may take over has received everything up to there, within
-    this time."""
+    """Stop the old server, wait up to `seconds` until a candidate has all its WAL, and return where it stopped."""
     hand_over = handover.HandOver(state, handover.UPGRADE)
     if not hand_over.stop() or hand_over.lsns is None:
         raise UpgradeError("the server did not stop cleanly")
@@ -193,13 +193,13 @@ def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
     obs = state.latest_observation()
     if not holders and obs is not None and candidates.candidates(obs):
         raise UpgradeError(f"no replica has received all WAL within {seconds} seconds")
-    # pg_upgrade starts the old server once more: its data then end where no other member has been
+    # pg_upgrade starts the old server again, and its WAL then ends beyond that of every standby.
     state.lease.stopped_cleanly(state.stopped_at(hand_over.lsns, holders))
     return hand_over.lsns
 
 
 def _clones(procedure: UpgradeServer, examined: Mapping[str, Examination]) -> bool:
-    """Whether all members keep the old data by clones, which cost next to nothing."""
+    """Return True if all members keep the old data as file clones, which take almost no disk space."""
     missing = sorted(name for name, found in examined.items() if not found.clones)
     if procedure.way == "clone" and missing:
         raise UpgradeError(f"{', '.join(missing)} cannot keep clones of the old data")
@@ -209,13 +209,14 @@ def _clones(procedure: UpgradeServer, examined: Mapping[str, Examination]) -> bo
 def _with_reserve(
     state: LoopState, procedure: UpgradeServer, key: Upgrade, examined: Mapping[str, Examination]
 ) -> Upgrade:
-    """The key with the replica that keeps the old data. It stays down with them if the cluster has another one that can
-    take over (`last`: or not), else it copies them."""
+    """Return the key with the standby that keeps the old data for a rollback.
+
+    It stays down if another standby can take over, or if `last` allows it. Otherwise it copies the data."""
     complete = _complete(state, key.mark)
     if procedure.way != "copy" and len(complete) >= (1 if procedure.last else 2):
         return replace(key, reserve=complete[-1])
     able = [name for name in complete if name in examined and examined[name].size]
-    # without another replica nobody could take over while this one copies, nor confirm commits in strict mode
+    # While the only standby copies, no member could take over, or confirm commits in strict mode.
     dynamic = state.dynamic(state.view)
     strict = dynamic.synchronous_mode != "off" and dynamic.synchronous_mode_strict
     if able and not procedure.last and (len(complete) > 1 or not strict):
@@ -225,14 +226,14 @@ def _with_reserve(
 
 
 def _complete(state: LoopState, lsn: int) -> list[str]:
-    """Replicas that may lead and have received this. Synchronous ones first: commits wait for them."""
+    """Return the candidates that have received `lsn`, synchronous ones first, because commits wait for them."""
     view = state.view
     complete = catchup.wait_for_all_standbys(state, lsn, _RESERVE_SECONDS)
     return sorted(complete, key=lambda name: (not view.sync.lists(name), name))
 
 
 def commit(state: LoopState, key: Upgrade) -> Upgrade:
-    """From this write on the new data are the cluster's. Repeated until the store has said what became of it."""
+    """Write the key that makes the new data the cluster's, and repeat until the DCS has reported the outcome."""
     parts, told = state.parts, False
     while True:
         try:
@@ -240,7 +241,7 @@ def commit(state: LoopState, key: Upgrade) -> Upgrade:
                 break
             written = parts.dcs.get_cluster().upgrade
             if written is not None and written.committed and written.new == key.new:
-                break  # an earlier try, without an answer
+                break  # an earlier attempt succeeded without a response
             if written is None or written.revision != key.revision:
                 raise UpgradeError("another member leads, and has cancelled the upgrade")
         except UpgradeError:
@@ -255,12 +256,12 @@ def commit(state: LoopState, key: Upgrade) -> Upgrade:
 
 
 def _open(state: LoopState, key: Upgrade) -> None:
-    """Start the new server as the primary. Without a fresh lease the loop does it, when this member has the lock."""
+    """Start the new server as the primary. Without a fresh lease, the loop does so once this member has the lock."""
     parts = state.parts
     state.forget_checkpoint()
     state.remember(identified=True, rewind=Rewind.INITIAL)
     repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
-    if state.lease.fresh:  # else the keys may be another leader's by now, after a way back
+    if state.lease.fresh:  # otherwise the keys may belong to another leader by now, after a rollback
         try:
             parts.dcs.begin_anew(key.new, key.mark)
         except DcsError as error:
@@ -270,7 +271,7 @@ def _open(state: LoopState, key: Upgrade) -> None:
 
 
 def repeated(what: str, state: LoopState, work: Callable[[], None]) -> None:
-    """Until it succeeds: without it there is no server that could be started."""
+    """Repeat `work` until it succeeds, because no server can be started without it."""
     told = ""
     while True:
         try:
@@ -283,7 +284,7 @@ def repeated(what: str, state: LoopState, work: Callable[[], None]) -> None:
 
 
 def undo(state: LoopState, why: str, task: CriticalTask) -> None:
-    """`task`: that of the upgrade."""
+    """Cancel the upgrade whose task is `task`, and start the old server again."""
     parts = state.parts
     logger.error("The upgrade is cancelled, and the old server goes on: %s", why)
     repeated("The upgrade could not be undone", state, parts.upgrader.undo)
@@ -295,7 +296,7 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
         logger.warning("/upgrade still names a phase: %s", error)
     handover.report_aborted(state, handover.UPGRADE)
     if parts.server.observe().postmaster_alive or task.outrun or state.ending:
-        return  # outrun: the disk has hung, and this member has given way
+        return  # outrun means that the disk hung and this member has stepped down
     parts.server.begin_action()  # the cancelled commands are over
 
     def before_start() -> None:
@@ -313,8 +314,8 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
 
 
 def settled(dcs: Dcs, name: str) -> Upgrade | None:
-    """For a new daemon of this member that finds an unfinished upgrade: what the store says, which an earlier request
-    cannot change any more. Raises DcsError."""
+    """Return the final state of an unfinished upgrade for a new daemon, after making sure that no request of the
+    previous daemon can change it any more. Raises DcsError."""
     while True:
         found = dcs.get_cluster().upgrade
         if found is None or not found.pending or found.leader != name:
@@ -324,7 +325,7 @@ def settled(dcs: Dcs, name: str) -> Upgrade | None:
 
 
 def tidy(state: LoopState) -> None:
-    """What can wait until clients are served again; on a thread of its own, on whichever member leads."""
+    """Do the tasks that can wait until clients are served again. The leader runs this on a thread of its own."""
     upgrader, dcs = state.parts.upgrader, state.parts.dcs
     try:
         found = dcs.get_cluster().upgrade
@@ -337,7 +338,7 @@ def tidy(state: LoopState) -> None:
         if found.phase != "follow" and not found.unannounced:
             _prepare_archive(state, found)
             return
-        serves = state.dynamic(state.view).standby_cluster is None  # else nobody has waited, and statistics are copied
+        serves = state.dynamic(state.view).standby_cluster is None  # a standby cluster has no outage or ANALYZE
         if serves:
             _resume(state, found)
         if found.unannounced:
@@ -349,7 +350,7 @@ def tidy(state: LoopState) -> None:
         upgrader.forget_old()
         if missing := upgrader.analyze() if serves else "":
             if state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
-                return  # whoever leads next, or after a restart, does all of this again
+                return  # the next primary repeats all of this
             logger.warning("After the upgrade %s", missing)
         elif serves:
             logger.info("The statistics for the planner are complete")
@@ -375,8 +376,8 @@ def _record_outage(state: LoopState, key: Upgrade) -> Upgrade:
 
 
 def _resume(state: LoopState, found: Upgrade) -> None:
-    """Have the user's script resume the connection poolers. If it fails, it is repeated beside all else: clients wait
-    for it, and the statistics cannot wait for them. Raises UpgradeError."""
+    """Run the user's script that resumes the connection poolers. If it fails, repeat it in the background, because
+    clients wait for it but the statistics must not. Raises UpgradeError."""
 
     def again() -> None:
         done = False
@@ -395,7 +396,7 @@ def _resume(state: LoopState, found: Upgrade) -> None:
 
 
 def _prepare_archive(state: LoopState, found: Upgrade, *, once: bool = False) -> None:
-    """WAL of the new version waits until the user's script has succeeded. Raises DcsError."""
+    """Run the user's script that prepares the archive, for which the new WAL is waiting. Raises DcsError."""
     if found.archive in ("", found.version):
         return
     if state.parts.upgrader.announce(found, "archive"):
@@ -408,7 +409,7 @@ def _prepare_archive(state: LoopState, found: Upgrade, *, once: bool = False) ->
 
 
 def come_along(procedure: ComeAlong, state: LoopState, task: CriticalTask) -> bool:
-    """Get the version of the leader: by links if this member has replayed the mark, else by a new copy."""
+    """Upgrade this standby, by hard links if it has replayed the mark and otherwise by a new base backup."""
     parts, leader, key = state.parts, procedure.leader, state.view.upgrade
     if key is None or not key.outdated(parts.server.observe().system_identifier or key.old):
         return False
@@ -446,7 +447,7 @@ def come_along(procedure: ComeAlong, state: LoopState, task: CriticalTask) -> bo
 
 
 def _forgotten(state: LoopState) -> bool:
-    """The replaced data of this member are not needed as soon as its server runs."""
+    """Remove this member's replaced data once its server runs."""
     if state.parts.server.current()[0] is PgState.RUNNING:
         state.parts.upgrader.forget_old()
     return True
@@ -483,7 +484,7 @@ def begin_rollback(state: LoopState, back: Upgrade) -> Upgrade:
 
 
 def _restored(state: LoopState, key: Upgrade) -> bool:
-    """Use the data from before the upgrade again."""
+    """Switch back to the data from before the upgrade, and return True on success."""
     parts = state.parts
     if not parts.server.stop(StopMode.FAST):
         return False
@@ -501,8 +502,7 @@ def _restored(state: LoopState, key: Upgrade) -> bool:
 
 
 def _has_led(state: LoopState, key: Upgrade) -> bool:
-    """Whether this member has taken writes with the data that it has to give up, also before a restart of its
-    daemon."""
+    """Return True if this member has accepted writes with the data that it must give up, under any daemon."""
     asked = key.phase == "back" and state.parts.name in key.led
     return state.memory.led or (asked and state.parts.server.control_data().system_identifier == key.old)
 
@@ -521,14 +521,14 @@ def _await_primary(state: LoopState, leader: Upstream, key: Upgrade, task: Criti
 
 
 def _leads_with(state: LoopState, leader: Upstream, key: Upgrade) -> bool:
-    """Whether the leader's new server answers, as a primary unless this is a standby cluster."""
+    """Return True if the leader's new server responds, as a primary unless this is a standby cluster."""
     remote = state.parts.server.remote_position(leader)
     leads = remote is not None and (not remote.in_recovery or state.dynamic(state.view).standby_cluster is not None)
     return remote is not None and leads and remote.system_identifier == key.identifier
 
 
 def _keep_back(state: LoopState, key: Upgrade) -> bool:
-    """This member is the way back: it has received all data from before the upgrade, and stays down."""
+    """Stop the member that is kept for a rollback. It has received all WAL from before the upgrade."""
     if _replayed(state, key, CriticalTask()):
         state.parts.server.checkpoint()
     logger.info("This member keeps the data of PostgreSQL %s, and stops its server", key.from_version)
@@ -536,7 +536,7 @@ def _keep_back(state: LoopState, key: Upgrade) -> bool:
 
 
 def why_not_linked(state: LoopState, key: Upgrade, leader: Upstream, task: CriticalTask) -> str:
-    """Bring the old server to the mark. Gives why that is not possible."""
+    """Replay the old server up to the mark. Return why that is not possible, or an empty string."""
     server = state.parts.server
     seen = server.observe()
     if key.phase not in ("follow", "done") or seen.system_identifier != key.old:
@@ -553,7 +553,7 @@ def why_not_linked(state: LoopState, key: Upgrade, leader: Upstream, task: Criti
 
 
 def _replayed(state: LoopState, key: Upgrade, task: CriticalTask) -> bool:
-    """Whether the old server has replayed the mark, as soon as it has, or has nothing more to replay."""
+    """Wait until the old server has replayed the mark, and return False if it runs out of WAL first."""
     server, runtime = state.parts.server, state.parts.runtime
     seen = server.observe()
     if not seen.postmaster_alive or _position(seen) <= key.mark:
