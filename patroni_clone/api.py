@@ -1,4 +1,4 @@
-"""The REST API of a node: its life, and the way of a request from the server to its handler (see `rest.routes`)."""
+"""The REST API of a member: startup, reload, shutdown, and the routing of requests (see `rest.routes`)."""
 
 from __future__ import annotations
 
@@ -37,14 +37,17 @@ STATUS_THREADS, OPERATION_THREADS, FORWARD_THREADS = 2, 2, 8
 _LIVE: Mapping[Handler, Handler] = {check: partial(check, live=True) for check in (Handlers.health, Handlers.readiness)}
 """The checks that are answered from memory, and their variants that query the server."""
 _READING = ("GET", "HEAD", "OPTIONS")
-_STRANGERS = (401, 403)  # answers to who may not ask at all: the journal is not for them to fill
-_TOLD = ("leader", "candidate", "member", "scheduled_at", "schedule", "role", "force", "from_leader", "pause")
-"""What a request says under these names may be told to everybody; of others, only the names."""
+_UNAUTHORIZED = (401, 403)  # Unauthorized requests are not recorded, so that they cannot fill the decision log.
+_PUBLIC_FIELDS = ("leader", "candidate", "member", "scheduled_at", "schedule", "role", "force", "from_leader", "pause")
+"""The fields of a request whose values may be published. For other fields, only the name is recorded."""
 
 
 class RestApi:
-    """The REST API of `node`. `config` is the effective configuration (sections restapi, ctl, name, scope); `logs`
-    tells how the log is doing, for the status."""
+    """The REST API of `node`.
+
+    `config` is the effective configuration, of which `restapi`, `ctl`, `name` and `scope` are used. `logs` provides the
+    state of the log queue for the status document.
+    """
 
     def __init__(
         self,
@@ -55,10 +58,12 @@ class RestApi:
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
         session_lost: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`on_operation` is called when somebody has changed something, or was refused to; from any thread. `remarks`
-        gives what is wrong with the member's own configuration. `session_lost` returns True, without blocking, if
-        PostgreSQL has closed the loop's session. Raises RestConfigError when `restapi.listen` is missing or
-        malformed."""
+        """Raises RestConfigError if `restapi.listen` is missing or malformed.
+
+        `on_operation` is called, from any thread, when a request for a change has been granted or refused. `remarks`
+        returns the problems in the member's own configuration. `session_lost` returns True, without blocking, if
+        PostgreSQL has closed the HA loop's session.
+        """
         self._node, self._session_lost = node, session_lost
         self._settings = read_settings(_section(config))
         self._access = Access(self._settings)
@@ -66,15 +71,15 @@ class RestApi:
         self._handlers = Handlers(node, self._waiter, logs, remarks)
         self._forwarder = Forwarder(node, config)
         store_threads = self._settings.threads - STATUS_THREADS - 1
-        self._lanes = {
+        self._pools = {
             STATUS: WorkerPool("api-status", STATUS_THREADS),
             STORE: WorkerPool("api-store", store_threads),
             OPERATION: WorkerPool("api-operation", OPERATION_THREADS, limit=8),
             FORWARD: WorkerPool("api-forward", FORWARD_THREADS, limit=16, rare=True),
         }
         self._server: HttpServer | None = None
-        self._place = ""
-        """Where it listens: the host of `restapi.listen` as a number."""
+        self._bound_host = ""
+        """The numeric address to which the host in `restapi.listen` was resolved."""
         self.on_operation = on_operation
 
     @property
@@ -82,23 +87,25 @@ class RestApi:
         return self._settings
 
     def start(self) -> None:
-        """Listen, as soon as the address is known. Raises RestConfigError when it is taken or a TLS file cannot be
-        used."""
+        """Wait until the listen address is available, and start serving.
+
+        Raises RestConfigError if the address is in use or a TLS file cannot be used.
+        """
         settings = self._settings
         context = tls_context(settings.tls)
         wait_for_name_server(settings)
         listener = bind(settings)
-        self._place = listener.getsockname()[0] if settings.host else ""
+        self._bound_host = listener.getsockname()[0] if settings.host else ""
         self._server = HttpServer(listener, self._route, Encoder(settings.server, settings.extra_headers), context)
-        for lane in self._lanes.values():
-            lane.start()
+        for pool in self._pools.values():
+            pool.start()
         self._server.start()
         self._warn_if_open()
 
     def reload(self, config: Mapping[str, Any]) -> None:
-        """Put a changed configuration into effect. What cannot be used is logged, and the old setting stays.
+        """Apply a changed configuration. If it cannot be used, log the error and keep the previous settings.
 
-        Certificates are read anew every time; running requests are not disturbed, even when the address changes.
+        Certificates are read again at every reload. Running requests continue, even if the address changes.
         """
         server = self._server
         if server is None:
@@ -128,37 +135,37 @@ class RestApi:
             )
 
     def _rebind(self, server: HttpServer, settings: Settings) -> Settings:
-        """Move to another address; give the settings with the address that is in use afterwards."""
+        """Move the listener to a new address. Return the settings with the address that is in use afterwards."""
         old = self._settings
         overlapping = settings.port == old.port
-        given_up = False
+        released = False
         try:
             numeric = dataclasses.replace(settings, host=look_up(settings))
             if overlapping:
                 server.replace_listener(None)
-                given_up = True
+                released = True
             server.replace_listener(bind(numeric))
-            self._place = numeric.host
+            self._bound_host = numeric.host
         except RestConfigError as error:
             logger.error("The REST API stays at '%s': %s", old.address, error)
             settings = dataclasses.replace(settings, host=old.host, port=old.port)
-            if given_up:
+            if released:
                 settings = self._bind_again(server, settings)
         return settings
 
     def _bind_again(self, server: HttpServer, settings: Settings) -> Settings:
         try:
-            server.replace_listener(bind(dataclasses.replace(settings, host=self._place)))
+            server.replace_listener(bind(dataclasses.replace(settings, host=self._bound_host)))
         except RestConfigError:
             logger.critical("The REST API is unreachable. Reload as soon as its address is free")
-            return dataclasses.replace(settings, port=0)  # so that the next reload binds again
+            return dataclasses.replace(settings, port=0)  # Port 0 makes the next reload bind again.
         return settings
 
     def close(self) -> None:
-        """Stop answering. Requests that wait for the loop are told so."""
+        """Stop serving. Requests that are waiting for the HA loop get status 503."""
         self._waiter.close()
-        for lane in self._lanes.values():
-            lane.close()
+        for pool in self._pools.values():
+            pool.close()
         if self._server is not None:
             self._server.close()
             self._server = None
@@ -176,18 +183,18 @@ class RestApi:
         if endpoint.handler in _LIVE and self._status_outdated():
             endpoint = replace(endpoint, handler=_LIVE[endpoint.handler], lane=STATUS)
         elsewhere = endpoint.forwarded and self._forwarder.concerns_other(request)
-        lane = FORWARD if elsewhere else endpoint.lane
+        pool = FORWARD if elsewhere else endpoint.lane
 
         def respond() -> Response:
             response = self._respond(endpoint, request, elsewhere)
             if endpoint.guarded and not elsewhere:
-                self._tell(endpoint, request, response)
+                self._record_operation(endpoint, request, response)
             return Response(response.status, bare=True) if status_only and not response.bare else response
 
-        if lane is None or (endpoint.recalled and request.query.get("view") == "last"):
+        if pool is None or (endpoint.recalled and request.query.get("view") == "last"):
             return respond()
         shared = f"{method} {endpoint.path}" if endpoint.shared and not elsewhere else None
-        return Deferred(self._lanes[lane], respond, shared)
+        return Deferred(self._pools[pool], respond, shared)
 
     def _status_outdated(self) -> bool:
         """Return True if the server may have stopped since the loop last queried it.
@@ -196,17 +203,20 @@ class RestApi:
         server = self._node.status().server
         return server.running and server.in_recovery is not None and self._session_lost()
 
-    def _tell(self, endpoint: Endpoint, request: HttpRequest, response: Response) -> None:
-        """What somebody has changed or was refused. Members that ask each other for consent do so in every cycle."""
+    def _record_operation(self, endpoint: Endpoint, request: HttpRequest, response: Response) -> None:
+        """Record a granted or refused change in the decision log.
+
+        Successful requests between members are left out, because failsafe mode sends them in every cycle.
+        """
         refused = response.status >= 400
-        if response.status in _STRANGERS or not (refused or endpoint.members_allowed):
+        if response.status in _UNAUTHORIZED or not (refused or endpoint.members_allowed):
             return
-        # a page says it in HTML, too
-        said = (response.phrase or response.body.decode()) if refused else _wishes(request.body)
+        # For an error page, use its phrase, because the body is HTML.
+        detail = (response.phrase or response.body.decode()) if refused else _summarize(request.body)
         if refused:
-            logger.info("%s %s was answered with %s: %s", request.method, request.path, response.status, said)
+            logger.info("%s %s was answered with %s: %s", request.method, request.path, response.status, detail)
         message = f"{'refused' if refused else 'granted'} {request.method} {request.path} from {request.client}"
-        self.on_operation(done(message, reasons=(Reason("request", said, value=response.status),)))
+        self.on_operation(done(message, reasons=(Reason("request", detail, value=response.status),)))
 
     def _respond(self, endpoint: Endpoint, request: HttpRequest, elsewhere: bool) -> Response:
         try:
@@ -227,15 +237,16 @@ class RestApi:
             return error_page(503, f"the distributed configuration store is not available: {error}")
 
 
-def _wishes(body: bytes | None) -> str:
-    """What a request asks for, without secrets."""
+def _summarize(body: bytes | None) -> str:
+    """Return a summary of a request body that contains no secrets."""
     try:
         wanted = json.loads(body or b"{}")
     except (ValueError, RecursionError):
         return ""
     if not isinstance(wanted, dict):
         return ""
-    return ", ".join(f"{name}: {json.dumps(value)}" if name in _TOLD else name for name, value in wanted.items())
+    fields = (f"{name}: {json.dumps(value)}" if name in _PUBLIC_FIELDS else name for name, value in wanted.items())
+    return ", ".join(fields)
 
 
 def _section(config: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -52,10 +52,10 @@ class Client(Writer):
         self._ports = [member.pg_port for member in cluster.members]
         super().__init__(self._ports[:1], *SUPERUSER, every=_WRITE_SECONDS)
 
-    def _connect(self, patience: int = 2) -> Any:
+    def _connect(self, timeout: int = 2) -> Any:
         self._ports.append(self._ports.pop(0))
         self._servers["port"] = str(self._ports[0])
-        return super()._connect(patience)
+        return super()._connect(timeout)
 
 
 @dataclass(frozen=True)

@@ -145,6 +145,20 @@ NAMES: dict[str, dict[str, str]] = {
         "fsync_directory": "system.files:fsync_directory",
     },
     # ------------------------------------------------------------------------------------ rest
+    "rest.explain": {
+        "crashes": "rest.explain:describe_crashes",
+        "crowd": "rest.explain:describe_connection_limit",
+        "judge": "rest.explain:explain_view",
+    },
+    "rest.manual": {
+        "LOOK_SECONDS": "rest.manual:POLL_SECONDS",
+        "PATIENCE_SECONDS": "rest.manual:CANDIDATE_WAIT_SECONDS",
+    },
+    "rest.status": {
+        "Facts.holds": "rest.status:Facts.is_current",
+        "Facts.leads": "rest.status:Facts.acts_as_leader",
+        "Facts.serves": "rest.status:Facts.can_serve",
+    },
     # ------------------------------------------------------------------------------------ rules
     "rules.failover.candidates": {
         "failover_possible": "_compat.rules:failover_possible",

@@ -1,1 +1,1 @@
-"""A cluster of three members on one machine that loses its leader and heals: `python -m patroni_clone.demo`."""
+"""A demo of failover and recovery in a cluster of three members on one machine: `python -m patroni_clone.demo`."""

@@ -1,4 +1,4 @@
-"""`python -m patroni_clone.demo`: arguments, signals, exit codes."""
+"""The entry point of the demo, which handles arguments, signals and exit codes."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from .story import EXPECTED_ERRORS, Story, tell
 
 
 class Ended(BaseException):
-    """A signal asked the demo to end."""
+    """A signal has asked the demo to exit."""
 
 
-def _end(number: int, _: FrameType | None) -> None:
-    # the second Ctrl-C of an impatient person must not keep servers from being stopped
+def _on_signal(number: int, _: FrameType | None) -> None:
+    # A second Ctrl-C must not interrupt the shutdown of the servers.
     for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(ignored, signal.SIG_IGN)
     raise Ended
@@ -43,30 +43,30 @@ def _arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def _refuse(text: str) -> int:
+def _fail(text: str) -> int:
     print(f"patroni_demo: {text}", file=sys.stderr)
     return 1
 
 
 def main() -> int:
-    """Exit code 0: everything succeeded; 1: something failed, and the logs are named."""
+    """Run the demo. Return 0 on success, or 1 after printing what has failed and where the logs are."""
     return console.run(_main)
 
 
 def _main() -> int:
     arguments = _arguments()
     if os.geteuid() == 0:
-        return _refuse("PostgreSQL refuses to run as root. Run this as another account, or run scripts/demo.")
+        return _fail("PostgreSQL refuses to run as root. Run this as another account, or run scripts/demo.")
     if not importlib.util.find_spec("pysyncobj"):
-        return _refuse("the raft store's library is missing. Install it: pip install 'patroni-clone[raft]'")
+        return _fail("the raft store's library is missing. Install it: pip install 'patroni-clone[raft]'")
     try:
         bin_dir = programs.find_bin_dir(arguments.bin_dir)
         directory = _directory(arguments.dir)
         story = Story(directory, bin_dir)
     except (LookupError, OSError) as error:
-        return _refuse(str(error))
+        return _fail(str(error))
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, _end)
+        signal.signal(number, _on_signal)
     return _play(story, wait=not arguments.exit, keep=bool(arguments.dir))
 
 
@@ -80,8 +80,8 @@ def _directory(given: str | None) -> Path:
     return path
 
 
-def _say(text: str = "") -> None:
-    """Print a line, if anybody still reads: without a terminal the servers must be stopped as well."""
+def _try_print(text: str = "") -> None:
+    """Print a line and ignore errors, because the servers must be stopped even if the terminal is gone."""
     try:
         tell(text)
     except OSError:
@@ -98,18 +98,18 @@ def _play(story: Story, *, wait: bool, keep: bool) -> int:
             while True:
                 signal.pause()
     except Ended:
-        _say()
+        _try_print()
     except EXPECTED_ERRORS as error:
         code = 1
-        _say(f"\nFailed: {error}\n{story.logs()}")
+        _try_print(f"\nFailed: {error}\n{story.logs()}")
     finally:
-        # from here on a signal must not leave servers behind
+        # From here on, a signal must not interrupt the shutdown, or servers would be left running.
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)
-        _say("Stopping all daemons and servers. This takes up to 30 s: the last leader waits for a successor ...")
+        _try_print("Stopping all daemons and servers. This takes up to 30 s: the last leader waits for a successor ...")
         story.end()
         if keep or code:
-            _say(f"All files are kept in {story.directory}")
+            _try_print(f"All files are kept in {story.directory}")
         else:
             shutil.rmtree(story.directory, ignore_errors=True)
     return code

@@ -1,4 +1,4 @@
-"""Members of a cluster as processes of this machine: one daemon and its PostgreSQL server each."""
+"""Runs the members of a cluster on this machine, each as one daemon with its PostgreSQL server."""
 
 from __future__ import annotations
 
@@ -18,21 +18,22 @@ from ..system.httpclient import ApiClient, ApiUnreachable
 
 T = TypeVar("T")
 LOCALHOST = "127.0.0.1"
-_GLANCE = 5.0  # seconds for an answer where another member is asked next, or the same one again
+_POLL_TIMEOUT = 5.0  # The timeout in seconds for a request that the caller repeats or sends to the next member.
 
 
 class NotInTime(Exception):
-    """A condition did not become true in time; the text names it."""
+    """A condition has not become true in time. The message names the condition."""
 
 
 def wait_until(condition: Callable[[], T | None], seconds: float, what: str, *, interval: float = 0.1) -> T:
-    """The first true value of a condition that nothing announces. Raises NotInTime after `seconds`.
+    """Poll a condition and return its first true value. Raises NotInTime after `seconds`.
 
-    The longer it takes, the less often is asked: each question costs the members some of their processor."""
+    The interval grows over time, because each poll costs the members CPU time.
+    """
     begun = time.monotonic()
     while True:
         passed = time.monotonic() - begun
-        value = condition()  # the last time after `seconds`, as this process may have stood still
+        value = condition()  # Check once more after the timeout, because this process may have been suspended.
         if value:
             return value
         if passed > seconds:
@@ -41,9 +42,9 @@ def wait_until(condition: Callable[[], T | None], seconds: float, what: str, *, 
 
 
 class Member:
-    """One member: its directory, its configuration file and its daemon.
+    """One member with its directory, its configuration file and its daemon.
 
-    `directory` receives `<name>.yml`, `<name>.log` (of the daemon) and whatever the configuration says.
+    `directory` receives `<name>.yml`, the daemon's log `<name>.log`, and any files that the configuration places there.
     """
 
     def __init__(
@@ -59,8 +60,8 @@ class Member:
         self.data_dir = Path(config["postgresql"]["data_dir"])
         self.process: subprocess.Popen[bytes] | None = None
         self.launcher: Sequence[str] = ()
-        """What stands before the daemon's command, to run it somewhere else."""
-        # nothing of the caller's own cluster may reach this one
+        """A prefix for the daemon's command, for example to run it in another namespace."""
+        # Settings for the caller's own cluster must not affect this one.
         inherited = {
             k: v for k, v in os.environ.items() if not k.startswith(("PATRONI", "PG")) and k != "NOTIFY_SOCKET"
         }
@@ -68,7 +69,7 @@ class Member:
         self.write_config()
 
     def write_config(self) -> None:
-        """Write the configuration file; for its owner only, as passwords are in it."""
+        """Write the configuration file. Only its owner may read it, because it contains passwords."""
         descriptor = os.open(self.config_file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         with open(descriptor, "w") as file:
             yaml.safe_dump(self.config, file, sort_keys=False)
@@ -80,7 +81,7 @@ class Member:
         return self.process is not None and self.process.poll() is None
 
     def start(self) -> None:
-        """Start the daemon, out of reach of the terminal's Ctrl-C."""
+        """Start the daemon in its own session, so that Ctrl-C in the terminal does not reach it."""
         with open(self.log_file, "ab") as log:
             self.process = subprocess.Popen(
                 [*self.launcher, sys.executable, "-m", "patroni_clone", str(self.config_file)],
@@ -97,7 +98,7 @@ class Member:
             self.process.send_signal(number)
 
     def wait(self, seconds: float) -> int | None:
-        """The daemon's exit status; None if it still runs after `seconds`."""
+        """Wait for the daemon and return its exit status, or None if it is still running after `seconds`."""
         if self.process is None:
             return None
         try:
@@ -106,7 +107,7 @@ class Member:
             return None
 
     def postmaster(self) -> int | None:
-        """The process id of the server that runs on our data directory, which is proven by its working directory."""
+        """Return the postmaster's pid, or None unless that process runs in this member's data directory."""
         try:
             pid = int((self.data_dir / "postmaster.pid").read_text().split()[0])
             return pid if os.path.samefile(f"/proc/{pid}/cwd", self.data_dir) else None
@@ -114,7 +115,7 @@ class Member:
             return None
 
     def kill_postmaster(self, number: int = signal.SIGKILL) -> int | None:
-        """Send a signal to the server alone; its process id, None if there is none."""
+        """Send a signal to the postmaster only. Return its pid, or None if it is not running."""
         pid = self.postmaster()
         if pid:
             try:
@@ -124,13 +125,13 @@ class Member:
         return pid
 
     def kill(self) -> None:
-        """SIGKILL the daemon and its server, as the death of a machine would."""
+        """Send SIGKILL to the daemon and the postmaster, to imitate a host failure."""
         if self.process:
             self.send(signal.SIGKILL)
             self.process.wait()
         self.kill_postmaster()
 
-    # -- questions
+    # -- queries
 
     def rest(
         self,
@@ -154,32 +155,32 @@ class Member:
         return response.status, response.text
 
     def get(self, path: str, timeout: float = 30.0) -> Any:
-        """The JSON value of a GET; None when nobody answers or it is no JSON."""
+        """Send a GET request and return the parsed body, or None if there is no response or it is not JSON."""
         try:
             return json.loads(self.rest("GET", path, timeout=timeout)[1])
         except ValueError:
             return None
 
     def log_size(self) -> int:
-        """Bytes in the daemon's log so far."""
+        """Return the size of the daemon's log in bytes."""
         return self.log_file.stat().st_size if self.log_file.exists() else 0
 
     def log_text(self, since: int = 0) -> str:
-        """The daemon's log from a byte on."""
+        """Return the daemon's log from the byte offset `since` on."""
         try:
             return self.log_file.read_bytes()[since:].decode("utf-8", "replace")
         except OSError:
             return ""
 
     def log_tail(self, lines: int = 15) -> str:
-        """The last lines of the daemon's log, after earlier warnings and errors: the cause may be logged only once."""
+        """Return the last lines of the daemon's log, preceded by earlier warnings, which may be logged only once."""
         text = self.log_text().splitlines()
         earlier = [line for line in text[:-lines] if " WARNING: " in line or " ERROR: " in line]
         return "\n".join(earlier[-5:] + text[-lines:])
 
 
 def end_all(members: Sequence[Member], seconds: float = 30.0) -> None:
-    """End every daemon and server: politely at first, by force after `seconds`."""
+    """Stop all daemons and servers cleanly, and kill those that are still running after `seconds`."""
     for member in members:
         member.send(signal.SIGTERM)
         member.send(signal.SIGCONT)
@@ -198,26 +199,26 @@ def end_all(members: Sequence[Member], seconds: float = 30.0) -> None:
 
 
 def cluster_view(members: Sequence[Member]) -> list[dict[str, Any]]:
-    """The members as GET /cluster tells them, from the first daemon that answers; empty if none does."""
+    """Return the members from GET /cluster of the first daemon that answers, or an empty list if none does."""
     for member in members:
         if member.running:
-            view = member.get("/cluster", _GLANCE)
+            view = member.get("/cluster", _POLL_TIMEOUT)
             if isinstance(view, dict) and isinstance(view.get("members"), list):
                 return [row for row in view["members"] if isinstance(row, dict)]
     return []
 
 
 def current_leader(members: Sequence[Member]) -> Member | None:
-    """The member that answers 200 to GET /primary, which it does while it holds the lock, during its promotion, too."""
+    """Return the first member that answers GET /primary with 200, or None."""
     for member in members:
-        if member.running and member.rest("GET", "/primary", timeout=_GLANCE)[0] == 200:
+        if member.running and member.rest("GET", "/primary", timeout=_POLL_TIMEOUT)[0] == 200:
             return member
     return None
 
 
 def streaming(members: Sequence[Member]) -> set[str]:
-    """Names of the members that stream from the leader, as the leader's own server sees it."""
+    """Return the names of the members that stream from the primary, according to the primary's PostgreSQL."""
     leader = current_leader(members)
-    status = leader.get("/patroni", _GLANCE) if leader else None
+    status = leader.get("/patroni", _POLL_TIMEOUT) if leader else None
     rows = status.get("replication", []) if isinstance(status, dict) else []
     return {row["application_name"] for row in rows if row.get("state") == "streaming"}

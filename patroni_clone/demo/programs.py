@@ -1,4 +1,4 @@
-"""Finds what the demo needs on this machine: PostgreSQL's programs, free ports, the command line tool."""
+"""Finds what the demo needs on this machine: PostgreSQL's programs, free ports and patronictl."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from pathlib import Path
 from ..system import programs
 
 NEEDED = (*programs.NEEDED, "psql")
-_FIRST_PORT, _LAST_PORT = 10000, 19999  # below the kernel's ephemeral range
+_FIRST_PORT, _LAST_PORT = 10000, 19999  # These are below the kernel's range of ephemeral ports.
 
 
 def find_bin_dir(given: str | None = None) -> str:
-    """The directory with all of PostgreSQL's programs: the given one, else the newest installed, else in PATH.
+    """Return the directory of PostgreSQL's programs. Raises LookupError with a message for the user.
 
-    Raises LookupError with a sentence for the user.
+    The order of preference is: the given directory, the newest installed version, PATH.
     """
     if given is not None:
         missing = [program for program in NEEDED if not os.access(os.path.join(given, program), os.X_OK)]
@@ -43,7 +43,7 @@ def find_bin_dir(given: str | None = None) -> str:
 
 
 def postgres_version(bin_dir: str) -> str:
-    """As in `PostgreSQL 15.8`."""
+    """Return the version in the form `PostgreSQL 15.8`."""
     output = subprocess.run(
         [os.path.join(bin_dir, "postgres"), "--version"], capture_output=True, text=True, timeout=30
     )
@@ -52,14 +52,14 @@ def postgres_version(bin_dir: str) -> str:
 
 
 def preloaded(bin_dir: str) -> dict[str, str]:
-    """The parameter for the library that nearly every production server preloads, where these programs bring it."""
+    """Return the parameter that preloads pg_stat_statements, as most production servers do, if it is installed."""
     root = Path(bin_dir or os.path.dirname(shutil.which("postgres") or "")).parent
     name = "pg_stat_statements"
     return {"shared_preload_libraries": name} if any(root.glob(f"lib/**/{name}.so")) else {}
 
 
 def free_ports(count: int) -> list[int]:
-    """`count` ports in a row on loopback that nobody listens on."""
+    """Return `count` consecutive ports that are free on the loopback interface."""
     for _ in range(200):
         first = random.randrange(_FIRST_PORT, _LAST_PORT - count)
         if all(_free(port) for port in range(first, first + count)):
@@ -78,7 +78,7 @@ def _free(port: int) -> bool:
 
 
 def command(name: str, module: str) -> str:
-    """How a person calls a program that belongs to this interpreter."""
+    """Return the command that a user types to run a program of this Python installation."""
     beside = os.path.join(os.path.dirname(sys.executable), name)
     found = beside if os.access(beside, os.X_OK) else shutil.which(name)
     return found or f"{sys.executable} -m {module}"

@@ -1,4 +1,4 @@
-"""What the demo does, act by act."""
+"""The steps of the demo."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def _all_stream(view: list[dict[str, Any]]) -> bool:
 
 
 class Story:
-    """The cluster of the demo in a directory; `play` shows everything, `end` ends what it started."""
+    """The demo's cluster in one directory. `play` runs all steps, and `end` stops all processes."""
 
     def __init__(self, directory: Path, bin_dir: str) -> None:
         self.directory = directory
@@ -106,10 +106,10 @@ class Story:
             },
         }
 
-    # -- the acts
+    # -- the steps
 
     def play(self) -> None:
-        """Raises NotInTime or psycopg2.Error when something does not come about."""
+        """Run all steps. Raises NotInTime or psycopg2.Error if one fails."""
         self.begin()
         leader = self.bootstrap()
         self.write()
@@ -133,7 +133,7 @@ class Story:
         others = {m.name for m in self.members if m is not leader}
         self._wait(lambda: streaming(self.members) >= others, 120, "two streaming replicas")
         tell(f"   both replicas stream after {time.monotonic() - began:.1f} s")
-        self._table(lambda view: any(row.get("role") == "sync_standby" for row in view) and _all_stream(view))
+        self._print_table(lambda view: any(row.get("role") == "sync_standby" for row in view) and _all_stream(view))
         return leader
 
     def write(self) -> None:
@@ -154,54 +154,54 @@ class Story:
         gap = self.writer.longest_silence(died - 1)
         lost = self.writer.missing(successor.pg_port)
         tell(f"   {successor.name} took over: writes were refused for {gap:.1f} s")
-        tell("   " + self._loss(lost))
-        self._table(lambda view: any(row.get("role") == "leader" and row["name"] == successor.name for row in view))
+        tell("   " + self._describe_loss(lost))
+        self._print_table(lambda view: any(r.get("role") == "leader" and r["name"] == successor.name for r in view))
         return successor
 
-    def _loss(self, lost: list[int]) -> str:
+    def _describe_loss(self, lost: list[int]) -> str:
         if lost:
             raise NotInTime(f"{len(lost)} acknowledged rows are missing, which must never happen in synchronous mode")
         return f"of {self.writer.acknowledged} acknowledged rows none is missing (synchronous_mode is on)"
 
     def bring_back(self, member: Member, leader: Member) -> None:
         tell(f"4. {member.name} comes back")
-        began, told = time.monotonic(), member.log_size()
+        began, log_offset = time.monotonic(), member.log_size()
         member.start()
         self._wait(lambda: member.name in streaming(self.members), 120, f"{member.name} streams again")
-        rewound = "running pg_rewind from" in member.log_text(told)
+        rewound = "running pg_rewind from" in member.log_text(log_offset)
         how = "after pg_rewind" if rewound else "without pg_rewind, it had not diverged"
         tell(f"   it follows {leader.name} and streams after {time.monotonic() - began:.1f} s ({how})")
-        self._table(_all_stream)
+        self._print_table(_all_stream)
 
-    # -- showing
+    # -- waiting and output
 
     def _wait(self, condition: Callable[[], T | None], seconds: float, what: str, *, progress: bool = False) -> T:
-        told = time.monotonic()
+        printed_at = time.monotonic()
 
         def watched() -> T | None:
-            nonlocal told
+            nonlocal printed_at
             if any(m.process is not None and m.process.poll() not in (None, -signal.SIGKILL) for m in self.members):
                 raise NotInTime("a daemon ended by itself, see its log")
             value = condition()
-            if not value and time.monotonic() - told > 5:
-                told = time.monotonic()
+            if not value and time.monotonic() - printed_at > 5:
+                printed_at = time.monotonic()
                 if progress:
                     tell(f"   no writes for {self.writer.silent_for():.0f} s so far")
                 else:
-                    self._states()
+                    self._print_states()
             return value
 
         return wait_until(watched, seconds, what)
 
-    def _states(self) -> None:
+    def _print_states(self) -> None:
         for row in cluster_view(self.members):
             state = f"{row.get('name')}: {row.get('role')}, {row.get('state')}"
             if self._shown.get(row["name"]) != state:
                 self._shown[row["name"]] = state
                 tell(f"   {state}")
 
-    def _table(self, ready: Callable[[list[dict[str, Any]]], bool]) -> None:
-        # members publish their state once a loop: the table waits for what the servers know already
+    def _print_table(self, ready: Callable[[list[dict[str, Any]]], bool]) -> None:
+        # Members publish their state once per cycle, so the table can lag behind the servers.
         asked = [m for m in self.members if m.running]
         wait_until(lambda: ready(cluster_view(asked)), 120, "the members' published states")
         command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(asked[0].config_file), "list"]
@@ -214,7 +214,7 @@ class Story:
         tell()
 
     def what_next(self, *, runs_on: bool) -> None:
-        """The commands to try while the cluster runs."""
+        """Print the commands that the user can try while the cluster is running."""
         ctl, config = programs.command("patronictl", "patroni_clone.ctl"), shlex.quote(str(self.members[0].config_file))
         servers = ",".join(f"{LOCALHOST}:{m.pg_port}" for m in self.members)
         url = f"postgresql://postgres@{servers}/postgres?target_session_attrs=read-write"
@@ -242,16 +242,16 @@ class Story:
             tell(f"Logs: {self.directory}/*.log")
 
     def logs(self) -> str:
-        """Names and last lines of the members' logs."""
+        """Return the paths and the last lines of all logs."""
         return "\n".join(f"--- {m.log_file}\n{m.log_tail()}" for m in self.members)
 
     def end(self) -> None:
-        """Stop writing and end all daemons and servers."""
+        """Stop the writer, all daemons and all servers."""
         self.writer.stop()
         files = {str(m.config_file) for m in self.members}
-        ours = {m.process.pid for m in self.members if m.process}
+        children = {m.process.pid for m in self.members if m.process}
         for pid, file in daemons.processes():
-            if file in files and pid not in ours:  # somebody has killed a daemon, and started it again by hand
+            if file in files and pid not in children:  # The user has killed this daemon and started it again by hand.
                 os.kill(pid, signal.SIGKILL)
         end_all(self.members)
 

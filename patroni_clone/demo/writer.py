@@ -1,4 +1,4 @@
-"""A small application that writes rows without a pause and records which ones the cluster has acknowledged."""
+"""A small application that writes rows continuously and records which of them the cluster has acknowledged."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ import psycopg2
 from ..system.threads import Thread
 from .members import LOCALHOST
 
-_PATIENCE = 30  # seconds for a connection where no other server would do
+_LONG_TIMEOUT = 30  # The connect timeout in seconds when there is no other server to try.
 
 
 class Writer:
-    """Inserts numbered rows into a table of its own, through whichever server takes writes.
+    """Inserts numbered rows into its own table, on whichever server is the primary.
 
-    It behaves as an application should: names all servers, asks for one that is writable, connects again after an
-    error, and never takes a row for written whose COMMIT was not acknowledged.
+    It behaves like a well-written application. It lists all servers, asks libpq for a writable one, and reconnects
+    after an error. It counts a row as written only if the commit was acknowledged.
     """
 
     def __init__(
@@ -33,27 +33,26 @@ class Writer:
         self._times: list[float] = []
         self._numbers: list[int] = []
         self._next = 0
-        self._end = threading.Event()
+        self._stopping = threading.Event()
         self._thread = Thread(target=self._run, name="writer")
         self.last_error = ""
 
     def start(self) -> None:
-        """Create the table and begin. Raises psycopg2.Error."""
-        until = time.monotonic() + _PATIENCE
+        """Create the table and start writing. Raises psycopg2.Error."""
+        until = time.monotonic() + _LONG_TIMEOUT
         while True:
             try:
                 self._create_table()
                 break
-            except (
-                psycopg2.OperationalError
-            ):  # a standby that stops ends a session, and libpq asks no other server then
+            except psycopg2.OperationalError:
+                # A standby that is stopping closes the session, and libpq then does not try the other servers.
                 if time.monotonic() > until:
                     raise
                 time.sleep(0.2)
         self._thread.start()
 
     def _create_table(self) -> None:
-        connection = self._connect(_PATIENCE)
+        connection = self._connect(_LONG_TIMEOUT)
         try:
             with connection.cursor() as cursor:
                 cursor.execute(f"CREATE TABLE IF NOT EXISTS {self.table} (id bigint PRIMARY KEY, at timestamptz)")
@@ -61,16 +60,16 @@ class Writer:
             connection.close()
 
     def stop(self) -> None:
-        self._end.set()
+        self._stopping.set()
         if self._thread.is_alive():
             self._thread.join(10)
 
-    def _connect(self, patience: int = 2) -> Any:
-        """`patience`: seconds for each server."""
+    def _connect(self, timeout: int = 2) -> Any:
+        """Connect to the primary. `timeout` is the number of seconds for each server."""
         connection = psycopg2.connect(
             **self._login,
             **self._servers,
-            connect_timeout=patience,
+            connect_timeout=timeout,
             target_session_attrs="read-write",
             options="-c statement_timeout=5s",
         )
@@ -80,7 +79,7 @@ class Writer:
     def _run(self) -> None:
         connection: Any = None
         pause = self._every
-        while not self._end.wait(pause):
+        while not self._stopping.wait(pause):
             try:
                 connection = connection or self._connect()
                 self._insert(connection)
@@ -90,12 +89,13 @@ class Writer:
                 if connection is not None:
                     connection.close()
                 connection = None
-                pause = max(self._every, min(0.2, self.silent_for() / 20))  # a login costs the servers some work
+                # Back off, because each login costs the servers CPU time.
+                pause = max(self._every, min(0.2, self.silent_for() / 20))
         if connection is not None:
             connection.close()
 
     def _insert(self, connection: Any) -> None:
-        # a number is used once: an insert that failed may have been committed all the same
+        # A number is never reused, because a failed insert may nevertheless have been committed.
         self._next += 1
         number = self._next
         with connection.cursor() as cursor:
@@ -105,39 +105,39 @@ class Writer:
 
     @property
     def acknowledged(self) -> int:
-        """How many rows were acknowledged so far."""
+        """The number of rows acknowledged so far."""
         return len(self._times)
 
     def number(self, count: int) -> int:
-        """The number of the `count`-th acknowledged row (from 1)."""
+        """Return the id of the `count`-th acknowledged row, counting from 1."""
         return self._numbers[count - 1]
 
     def moment(self, count: int) -> float:
-        """When the `count`-th acknowledged row (from 1) was acknowledged, by the monotonic clock."""
+        """Return the monotonic time at which the `count`-th row was acknowledged, counting from 1."""
         return self._times[count - 1]
 
     def silent_for(self) -> float:
-        """Seconds since the last acknowledged row."""
+        """Return the seconds since the last acknowledged row."""
         return time.monotonic() - self._times[-1] if self._times else 0.0
 
     def acknowledged_since(self, moment: float) -> bool:
-        """Whether a row was acknowledged after a moment of the monotonic clock."""
+        """Return True if a row was acknowledged after this monotonic time."""
         return bool(self._times) and self._times[-1] > moment
 
     def numbers_since(self, moment: float) -> list[int]:
-        """The rows acknowledged after a moment of the monotonic clock."""
+        """Return the ids of the rows that were acknowledged after this monotonic time."""
         return self._numbers[bisect.bisect_right(self._times, moment) : len(self._times)]
 
     def longest_silence(self, since: float) -> float:
-        """The longest time between two acknowledged rows, in seconds, that ended after `since` (monotonic clock)."""
+        """Return the longest gap between two acknowledged rows, in seconds, that ended after the monotonic `since`."""
         first = max(1, bisect.bisect_right(self._times, since))
         gaps = [later - earlier for earlier, later in zip(self._times[first - 1 :], self._times[first:], strict=False)]
         return max(gaps, default=0.0)
 
     def missing(self, port: int) -> list[int]:
-        """Acknowledged rows that the server on this port does not have. Raises psycopg2.Error."""
+        """Return the ids of acknowledged rows that are missing on the server at `port`. Raises psycopg2.Error."""
         numbers = list(self._numbers)
-        connection = psycopg2.connect(**self._login, connect_timeout=_PATIENCE, host=LOCALHOST, port=port)
+        connection = psycopg2.connect(**self._login, connect_timeout=_LONG_TIMEOUT, host=LOCALHOST, port=port)
         try:
             with connection.cursor() as cursor:
                 cursor.execute(f"SELECT id FROM {self.table}")

@@ -1,20 +1,21 @@
-"""Helpers of the REST API (`api`): the HTTP server, what is answered from memory, and what changes something.
+"""The parts of the REST API, which `patroni_clone.api` assembles.
 
-http        request and response values, framing, error pages
-server      sockets: one thread for all I/O; what may block runs on pools of worker threads (`system.worker_pool`)
-listener    binding and TLS
-settings    section `restapi` as typed values
-access      allowlist, client certificate, basic authentication
-routes      the table of endpoints, made of what is in endpoint and schemas; openapi describes it
-handlers    what the endpoints do
+server      connections: one thread does all I/O, and work that may block runs on worker pools
+http        requests and responses as values, framing, error pages; `chunked` decodes chunked bodies
+listener    the listening socket and TLS
+settings    the `restapi` section as typed values
+access      allowlist, client certificates and basic authentication; `commands` finds privileged settings
+routes      the table of endpoints, built from `endpoint` and `schemas`; `openapi` publishes it
+handlers    one method for each endpoint
 status      the published status at one instant, and its JSON document
-checks      health checks, liveness, readiness
+checks      health checks, liveness and readiness
 metrics     /metrics
-documents   /cluster
+documents   /cluster, and the body of POST /failsafe
 explain     /explain
-manual      switchover, failover, restart, reinitialize, configuration
-forward     requests that concern another member
-page        the web page, from the files in ui/
+manual      switchover, failover, restart, reinitialize and configuration changes; `fields` checks their field names
+forward     requests for another member
+page        the web page, served from the files in ui/
+waiting     the reduced API of a daemon that is waiting for the DCS
 
-Texts listed in tests/released/texts.txt are Patroni's: users and programs search for them, so they never change.
+The messages listed in tests/released/texts.txt are Patroni's. Users and programs search for them, so they never change.
 """

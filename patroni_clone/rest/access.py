@@ -1,4 +1,4 @@
-"""Access checks of endpoints that change something: allowlist, client certificate, password, in this order."""
+"""The access checks for endpoints that change something: allowlist, client certificate and password, in that order."""
 
 from __future__ import annotations
 
@@ -22,16 +22,21 @@ logger = logging.getLogger(__name__)
 
 RESOLVE_SECONDS = 2.0
 ORIGIN = "x-patroni-client"
-"""Header of a forwarded request: the address of the original client. Both addresses must be allowed, so this header can
-only restrict access."""
+"""The header that carries the original client's address in a forwarded request.
+
+Both the client and the forwarding member must be allowed, so this header can only restrict access.
+"""
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class Access:
-    """The checks as configured. Host names of the allowlist are resolved once, here. The caller waits `RESOLVE_SECONDS`
-    at most; what a slow resolver finds later still takes effect."""
+    """The access checks for one version of the settings.
+
+    The constructor resolves the host names in the allowlist once, and waits at most `RESOLVE_SECONDS` for that.
+    Addresses that a slow resolver returns later still take effect.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -44,10 +49,14 @@ class Access:
             self._networks += tuple(_networks(entry))
 
     def check(self, request: HttpRequest, view: Cluster | None, *, members_allowed: bool = True) -> Response | None:
-        """The refusal, or None. `view` supplies the members' addresses, if the allowlist includes them."""
+        """Return the response that refuses the request, or None if it is allowed.
+
+        `view` supplies the members' addresses if the allowlist includes them.
+        """
         settings = self._settings
         if request.headers.get("sec-fetch-site") == "cross-site":
-            return text(403, "Access is denied")  # a browser says that a page from elsewhere made it ask
+            # The browser reports that a page of another site has sent the request.
+            return text(403, "Access is denied")
         by_members = settings.allowlist_include_members and members_allowed
         if (settings.allowlist or by_members) and not self._allowed(request, view if by_members else None):
             return text(403, "Access is denied")
@@ -58,8 +67,11 @@ class Access:
         return None
 
     def check_commands(self, request: HttpRequest, view: Cluster | None) -> Response | None:
-        """An open API takes commands for the servers only from this machine and from members: whoever may set
-        `archive_command` has a shell."""
+        """Return a refusal if the request sets a command that this client may not set, and None otherwise.
+
+        An API without access control accepts commands only from this machine and from members, because a client that
+        can set `archive_command` has shell access.
+        """
         if not self._settings.open or self._settings.commands_without_authentication:
             return None
         current = view.config.data if view and view.config and view.config.valid else {}
@@ -68,7 +80,7 @@ class Access:
             found, local_command = "bin_dir" if content.get("bin_dir") else "", "run patronictl on a member"
         else:
             found, local_command = ", ".join(new_commands(content, current)), "use patronictl edit-config"
-        if not found or (self._is_near(request, view) and not _rebound(request, view)):
+        if not found or (self._is_local_or_member(request, view) and not _may_be_rebinding(request, view)):
             return None
         return text(
             403,
@@ -77,10 +89,10 @@ class Access:
             "or allow it to everybody with restapi.commands_without_authentication: true",
         )
 
-    def _is_near(self, request: HttpRequest, view: Cluster | None) -> bool:
+    def _is_local_or_member(self, request: HttpRequest, view: Cluster | None) -> bool:
         members = _member_addresses(view)
         clients = {_address(client) for client in (request.client, request.headers.get(ORIGIN, request.client))}
-        return all(client is not None and (client in members or _is_own(client)) for client in clients)
+        return all(client is not None and (client in members or _is_local(client)) for client in clients)
 
     def _allowed(self, request: HttpRequest, view: Cluster | None) -> bool:
         origin = request.headers.get(ORIGIN, request.client)
@@ -99,7 +111,7 @@ class Access:
         given = request.headers.get("authorization")
         if given is None:
             return text(401, "no auth header received", challenge)
-        matches = hmac.compare_digest(_in_utf8(given[6:]), credentials)
+        matches = hmac.compare_digest(_as_utf8(given[6:]), credentials)
         if not given.startswith("Basic ") or not matches:
             return text(401, "not authenticated", challenge)
         return None
@@ -113,8 +125,8 @@ def _member_hosts(view: Cluster | None) -> set[str]:
     return {host for m in (view.members if view else ()) if m.api_url and (host := _host(m.api_url))}
 
 
-def _is_own(address: Address) -> bool:
-    """Whether this machine has the address: only then can a socket be bound to it."""
+def _is_local(address: Address) -> bool:
+    """Return True if the address belongs to this machine, which is tested by binding a socket to it."""
     if address.is_loopback:
         return True
     family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
@@ -126,8 +138,8 @@ def _is_own(address: Address) -> bool:
     return True
 
 
-def _rebound(request: HttpRequest, view: Cluster | None) -> bool:
-    """Whether a browser was led here under a stranger's name: the page of that stranger could ask anything."""
+def _may_be_rebinding(request: HttpRequest, view: Cluster | None) -> bool:
+    """Return True if a browser has used an unknown host name. With DNS rebinding, any web page could send requests."""
     if "sec-fetch-site" not in request.headers:
         return False
     host = _host(f"//{request.headers.get('host', '')}") or ""
@@ -135,8 +147,8 @@ def _rebound(request: HttpRequest, view: Cluster | None) -> bool:
     return _address(host) is None and host.lower() not in known
 
 
-def _in_utf8(encoded: str) -> bytes:
-    """Credentials as a client sent them. Many clients write letters such as ö in Latin-1."""
+def _as_utf8(encoded: str) -> bytes:
+    """Return the client's Base64 credentials, re-encoded if necessary. Many clients use Latin-1 instead of UTF-8."""
     try:
         text = base64.b64decode(encoded, validate=True)
         text.decode()
@@ -164,7 +176,7 @@ def _host(url: str) -> str | None:
 
 
 def _resolve(host: str) -> frozenset[Address]:
-    """All addresses of a host; empty when it cannot be resolved."""
+    """Return all addresses of a host, or an empty set if it cannot be resolved."""
     literal = _address(host)
     if literal is not None:
         return frozenset((literal,))

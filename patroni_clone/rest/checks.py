@@ -1,4 +1,4 @@
-"""Health checks, liveness and readiness: pure functions of the facts, answered from memory."""
+"""Health checks, liveness and readiness, as pure functions of the published status."""
 
 from __future__ import annotations
 
@@ -16,25 +16,25 @@ Query = Mapping[str, str]
 
 
 _SIZE = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([kmgt]?)(?:i?b)?\s*", re.IGNORECASE)
-_LIMITED = ("replica", "read-only", "sync", "quorum", "readiness")
-"""Parts of the paths of checks that look at the lag."""
+_LAG_CHECKS = ("replica", "read-only", "sync", "quorum", "readiness")
+"""A check honours the lag limit if its path contains one of these strings."""
 
 
 def bad_query(path: str, query: Query) -> str | None:
     """Return what is wrong with the query of a check, or None."""
     lag = _parameter(query, "lag")
-    if lag is None or _bytes(lag) is not None or not any(part in path for part in _LIMITED):
+    if lag is None or _parse_size(lag) is not None or not any(part in path for part in _LAG_CHECKS):
         return None
     return f"lag={lag!r} is not a size. Write bytes, or a number with a unit: lag=16MB"
 
 
 def _parameter(query: Query, name: str) -> str | None:
-    """The value of a parameter, whatever the case of its name."""
+    """Return the value of a query parameter. Its name is not case-sensitive."""
     return query.get(name) or next((value for key, value in query.items() if key.lower() == name), None)
 
 
-def _bytes(text: str) -> int | None:
-    """A size in PostgreSQL's notation, or with units as people write them."""
+def _parse_size(text: str) -> int | None:
+    """Parse a size in PostgreSQL's notation or a common variant such as `16m` or `1.5GiB`. Return None if invalid."""
     size = parse_int(text, "B")
     match = _SIZE.fullmatch(text)
     if size is not None or match is None:
@@ -43,7 +43,7 @@ def _bytes(text: str) -> int | None:
 
 
 def health(path: str, query: Query, facts: Facts) -> int:
-    """200 or 503 for a health check path (without its query string)."""
+    """Return 200 or 503 for the path of a health check, which must not include the query string."""
     if facts.silent and not facts.lease:
         return 503
     good, filtered = _check(path, query, facts)
@@ -51,13 +51,13 @@ def health(path: str, query: Query, facts: Facts) -> int:
 
 
 def _check(path: str, query: Query, facts: Facts) -> tuple[bool, bool]:
-    """Whether the check is positive, and whether the tag filters apply to it. The first match counts."""
+    """Return whether the check passes, and whether tag filters apply to it. The first matching pattern wins."""
     if "standby_leader" in path or "standby-leader" in path:
         return _standby_leader(facts), False
     if "leader" in path:
-        return facts.leads(Role.PRIMARY, Role.STANDBY_LEADER), False
+        return facts.acts_as_leader(Role.PRIMARY, Role.STANDBY_LEADER), False
     if path == "/" or "master" in path or "primary" in path or "read-write" in path:
-        return _primary(facts) and facts.serves, False
+        return _primary(facts) and facts.can_serve, False
     if "replica" in path:
         return _replica(query, facts), True
     if "read-only" in path and "sync" not in path and "quorum" not in path:
@@ -84,11 +84,11 @@ def _by_synchronous_state(path: str, query: Query, facts: Facts) -> bool:
 
 def _standby_leader(facts: Facts) -> bool:
     follows = facts.role in (Role.REPLICA, Role.STANDBY_LEADER)
-    return facts.standby_cluster and follows and facts.leads(Role.STANDBY_LEADER)
+    return facts.standby_cluster and follows and facts.acts_as_leader(Role.STANDBY_LEADER)
 
 
 def _primary(facts: Facts) -> bool:
-    return not facts.standby_cluster and facts.leads(Role.PRIMARY)
+    return not facts.standby_cluster and facts.acts_as_leader(Role.PRIMARY)
 
 
 def _any_leader(facts: Facts) -> bool:
@@ -99,18 +99,18 @@ def _replica(query: Query, facts: Facts) -> bool:
     if facts.role is not Role.REPLICA or not facts.running or facts.status.tags.noloadbalance:
         return False
     if (facts.standby_cluster and facts.lease) or facts.status.server.role is Role.PRIMARY:
-        return False  # just promoted: what the server has answered is older
+        return False  # The member has just been promoted, and the monitoring result is older than that.
     wanted = _parameter(query, "replication_state")
     if wanted is not None and wanted.lower() != facts.status.server.replication_state:
         return False
-    limit = _limit(query)
+    limit = _lag_limit(query)
     return limit is None or not facts.leader_lsn or facts.leader_lsn <= facts.replayed_location + limit
 
 
-def _limit(query: Query) -> int | None:
-    """The largest lag that the client accepts, in bytes."""
+def _lag_limit(query: Query) -> int | None:
+    """Return the largest lag in bytes that the client accepts, or None for no limit."""
     lag = _parameter(query, "lag")
-    return None if lag is None else _bytes(lag)
+    return None if lag is None else _parse_size(lag)
 
 
 def _tags_match(query: Query, facts: Facts) -> bool:
@@ -123,7 +123,7 @@ def _tags_match(query: Query, facts: Facts) -> bool:
 
 
 def liveness(facts: Facts) -> int:
-    """503 when the loop is overdue; a running primary is given less time, because it may lose its lock."""
+    """Return 503 if the HA loop is overdue. A running primary gets less time, because it may lose the leader lock."""
     server = facts.status.server
     grace = 1 if server.role is Role.PRIMARY and server.postmaster_alive else 2
     overdue = facts.now >= facts.status.next_run_at + grace * facts.status.dynamic.timing.ttl
@@ -131,16 +131,16 @@ def liveness(facts: Facts) -> int:
 
 
 def readiness(query: Query, facts: Facts) -> int:
-    """Leader, or a streaming standby within the lag limit. The reason for a 503 is logged at DEBUG."""
-    if facts.lease or facts.leads(Role.PRIMARY, Role.STANDBY_LEADER):
+    """Return 200 for the leader and for a streaming standby within the lag limit. Log the reason for a 503 at DEBUG."""
+    if facts.lease or facts.acts_as_leader(Role.PRIMARY, Role.STANDBY_LEADER):
         return 200
-    reason = _unready(query, facts)
+    reason = _why_not_ready(query, facts)
     if reason:
         logger.debug("Readiness check failure: %s", reason)
     return 503 if reason else 200
 
 
-def _unready(query: Query, facts: Facts) -> str | None:
+def _why_not_ready(query: Query, facts: Facts) -> str | None:
     status = facts.status
     if facts.silent:
         return "the HA loop has stopped publishing its status"
@@ -150,7 +150,7 @@ def _unready(query: Query, facts: Facts) -> str | None:
         return "PostgreSQL replication state is not streaming"
     if facts.view is None and not status.server.latest_end_lsn:
         return None if status.failsafe_active else "DCS is not accessible"
-    limit = _limit(query)
+    limit = _lag_limit(query)
     if limit is None:
         limit = status.dynamic.maximum_lag_on_failover
     mode = "write" if (_parameter(query, "mode") or "").lower() == "write" else "apply"

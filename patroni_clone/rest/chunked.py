@@ -1,4 +1,4 @@
-"""Request bodies that come in chunks: clients send them so when they do not know the length beforehand."""
+"""Decodes chunked request bodies, which clients send when they do not know the length in advance."""
 
 from __future__ import annotations
 
@@ -7,26 +7,28 @@ import re
 from .http import MAX_BODY_BYTES, Reply, error_page
 
 MAX_LINE = 1024
-"""Longest line between chunks, in bytes: a size with extensions, or a trailer."""
+"""The maximum length in bytes of a line outside of the chunks, that is, of a size with extensions or a trailer."""
 
 _SIZE = re.compile(rb"[ \t]*([0-9A-Fa-f]{1,8})[ \t]*(?:;.*)?")
 
 
 class ChunkedBody:
-    """Takes the chunks out of what has arrived (RFC 9112, section 7.1)."""
+    """An incremental decoder for one chunked body (RFC 9112, section 7.1)."""
 
     def __init__(self) -> None:
         self._content = bytearray()
         self._left = 0
-        """Bytes of the present chunk that are still to come."""
+        """The number of bytes still missing from the current chunk."""
         self._ending = False
-        """The last chunk has come; trailers and an empty line follow."""
+        """True after the last chunk. Only trailers and an empty line follow."""
         self._after_chunk = False
-        """The line end after a chunk is still to come."""
+        """True while the line break after a chunk is still missing."""
 
     def take(self, buffer: bytearray) -> bytes | None:
-        """Remove what is complete from `buffer`; the whole body at its end, None before. Ends the handling with 400 or
-        413 if it is malformed or too large."""
+        """Consume input from `buffer`, and return the whole body once it is complete. Until then, return None.
+
+        Raises a Reply if the body is malformed (400) or too large (413).
+        """
         while True:
             if self._left:
                 part = buffer[: self._left]
@@ -36,7 +38,7 @@ class ChunkedBody:
                 self._after_chunk = True
                 if self._left:
                     return None
-            line = self._line(buffer)
+            line = self._take_line(buffer)
             if line is None:
                 return None
             if self._after_chunk:
@@ -47,9 +49,9 @@ class ChunkedBody:
                 if not line:
                     return bytes(self._content)
             else:
-                self._begin(line)
+                self._begin_chunk(line)
 
-    def _begin(self, line: bytes) -> None:
+    def _begin_chunk(self, line: bytes) -> None:
         match = _SIZE.fullmatch(line)
         if match is None:
             raise Reply(error_page(400, "the size of a chunk of the body is not a hexadecimal number"))
@@ -59,7 +61,7 @@ class ChunkedBody:
             raise Reply(error_page(413, f"the body is larger than {MAX_BODY_BYTES} bytes"))
 
     @staticmethod
-    def _line(buffer: bytearray) -> bytes | None:
+    def _take_line(buffer: bytearray) -> bytes | None:
         end = buffer.find(b"\n", 0, MAX_LINE)
         if end < 0:
             if len(buffer) >= MAX_LINE:

@@ -51,7 +51,7 @@ def _is_privileged(section: schema.Key | None, key: schema.Key | None, name: str
     if key is not None:
         return key.is_privileged
     if section is None or section.path == "postgresql" or not section.open:
-        return False  # no member reads it
+        return False  # No member reads this setting.
     return section.is_privileged or bool(_PRIVILEGED_PARAMETER.fullmatch(name.strip().lower().replace("-", "_")))
 
 

@@ -1,4 +1,4 @@
-"""The /cluster document, and the one posted to /failsafe."""
+"""The response of GET /cluster and the body of POST /failsafe."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _COPIED = ("timeline", "pending_restart", "pending_restart_reason", "scheduled_r
 
 
 def cluster_document(cluster: Cluster, dynamic: Dynamic, scope: str) -> dict[str, Any]:
-    """`dynamic` is the configuration in force for this view."""
+    """Return the response of GET /cluster. `dynamic` is the configuration that applies to this view."""
     members = sorted(cluster.members, key=lambda m: m.name)
     result: dict[str, Any] = {"members": [_member(m, cluster, dynamic) for m in members]}
     if dynamic.pause:
@@ -73,13 +73,13 @@ def _lags(member: Member, leader_lsn: int) -> dict[str, Any]:
 
 
 def misdirected(content: Mapping[str, Any], name: str, scope: str) -> Response | None:
-    """The refusal if the body of POST /failsafe is for a member that has had this address before."""
+    """Return a refusal if `content` names another member or cluster, which may have had this address before."""
     asked = content.get("member", name), content.get("scope", scope)
     return None if asked == (name, scope) else text(421, f"This is member {name} of cluster {scope}")
 
 
 def failsafe_ping(content: Mapping[str, Any], ttl: str | None) -> FailsafePing:
-    """The body of POST /failsafe, with its header `ttl`. Ends the handling with 400 when it names nobody."""
+    """Parse the body and the `ttl` header of POST /failsafe. Raises a Reply with status 400 if no member is named."""
     texts = {key: content.get(key) for key in ("name", "conn_url", "api_url")}
     if not texts["name"] or not all(value is None or isinstance(value, str) for value in texts.values()):
         raise Reply(error_page(400, "name, conn_url and api_url must be texts, and name must not be empty"))

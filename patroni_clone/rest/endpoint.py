@@ -1,4 +1,4 @@
-"""What the table in `routes` consists of."""
+"""The types that make up the table in `routes`."""
 
 from __future__ import annotations
 
@@ -15,29 +15,31 @@ Handler = Callable[[Handlers, HttpRequest], Response]
 Schema = Mapping[str, Any]
 
 STATUS, STORE, OPERATION, FORWARD = "status", "store", "operation", "forward"
-"""Worker pools: for the local server, for the store, for operations of minutes, and for forwarded requests. A member
-that does not answer blocks only the last one."""
+"""The names of the worker pools, for queries to PostgreSQL, DCS requests, long operations and forwarded requests.
+
+A member that does not answer blocks only the last pool.
+"""
 
 
 class Body(Struct, frozen=True):
-    """A JSON object as request body. Its content type does not count."""
+    """A request body that is a JSON object. Its content type is ignored."""
 
     schema: Schema
     required: bool = True
 
 
 class Answer(Struct, frozen=True):
-    """Meaning of a status, and what comes with it; `schema` None: nothing."""
+    """The meaning and the content of one response status. `schema` is None if there is no body."""
 
     meaning: str
     schema: Schema | None = None
     content_type: str = JSON
     headers: Mapping[str, str] = field(default_factory=dict)
-    """Headers of its own, with their meaning."""
+    """The special headers of this response, with their meanings."""
 
 
 def text(meaning: str) -> Answer:
-    """A sentence, or a small page with one."""
+    """Describe a response that is a plain message or an error page."""
     return Answer(meaning, {"type": "string"}, TEXT_TYPE)
 
 
@@ -49,26 +51,26 @@ class Endpoint(Struct, frozen=True):
     handler: Handler
     summary: str
     lane: str | None = None
-    """Which workers run it; None: answered from memory, on the thread that does the I/O."""
+    """The worker pool that runs the handler. With None, the I/O thread runs it, and it must answer from memory."""
     guarded: bool = False
-    """Passes the access checks."""
+    """If True, a request must pass the access checks."""
     commands: bool = False
-    """Its body may hold commands for the servers (see `commands`)."""
+    """If True, the body may contain commands that the members would run (see `commands`)."""
     members_allowed: bool = True
-    """The allowlist may include the members' own addresses for it."""
+    """If True, `allowlist_include_members` applies to this endpoint."""
     forwarded: bool = False
-    """`?member=` forwards the request to that member."""
+    """If True, `?member=` forwards the request to that member."""
     shared: bool = False
-    """All clients get the same answer, so that requests may share one (see `server.Deferred`)."""
+    """If True, all clients get the same response, so concurrent requests may share one (see `server.Deferred`)."""
     recalled: bool = False
-    """`?view=last` answers from memory, with the view that this member saw last."""
+    """If True, `?view=last` is answered from memory, with the last cluster state that this member has read."""
     query: tuple[str, ...] = ()
-    """Names of `schemas.PARAMETERS`."""
+    """The accepted query parameters, as keys of `schemas.PARAMETERS`."""
     body: Body | None = None
     answers: Mapping[int, Answer] = field(default_factory=dict)
-    """Meaning and content of each status."""
+    """The meaning and the content of each response status."""
 
     @property
     def segment(self) -> str:
-        """First segment of the path. Requests are routed by it alone."""
+        """The first segment of the path. Routing ignores the rest."""
         return self.path[1:].partition("/")[0]

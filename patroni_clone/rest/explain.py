@@ -1,4 +1,4 @@
-"""GET /explain: the published status and one round of questions to the members, explained."""
+"""GET /explain, which combines the published status with one round of requests to the other members."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ACTIONS = ("switchover", "failover")
 
 
 def _request(query: Mapping[str, str]) -> Failover | None:
-    """`action`, `leader`, `candidate` of the query. Ends the handling with 400 when they make no sense."""
+    """Read `action`, `leader` and `candidate` from the query. Raises a Reply with status 400 if they are invalid."""
     action = query.get("action")
     if action is None:
         return None
@@ -38,8 +38,10 @@ def _request(query: Mapping[str, str]) -> Failover | None:
 
 
 def explain(query: Mapping[str, str], node: Node) -> Explanation:
-    """As this node sees it, also while the store is unreachable. Ends the handling with 503 when it has never had a
-    view."""
+    """Explain the cluster as this member sees it, even while the DCS is unreachable.
+
+    Raises a Reply with status 503 if the member has never been able to read the cluster state.
+    """
     request = _request(query)
     status, now = node.status(), time.monotonic()
     timing = status.dynamic.timing
@@ -50,11 +52,11 @@ def explain(query: Mapping[str, str], node: Node) -> Explanation:
             cluster, age, silent = node.fresh_cluster(), 0.0, False
         except DcsError as error:
             refuse(503, f"{status.name} has not seen the cluster yet, because the store does not answer: {error}")
-    return judge(node, cluster, status.dynamic, request, age=age, silent=silent)
+    return explain_view(node, cluster, status.dynamic, request, age=age, silent=silent)
 
 
-def crashes(status: NodeStatus) -> tuple[str, ...]:
-    """Those of the server that count at present."""
+def describe_crashes(status: NodeStatus) -> tuple[str, ...]:
+    """Return a message about PostgreSQL's recent crashes, if any of them still count."""
     within = status.dynamic.unable_within
     count = sum(time.time() - at < within for at in status.vitals.crashes)
     if not count or status.dynamic.unable_mode == "off":
@@ -62,9 +64,11 @@ def crashes(status: NodeStatus) -> tuple[str, ...]:
     return (f"PostgreSQL of {status.name} has crashed or not started {count} times within {within} s: see its log",)
 
 
-def crowd(node: Node) -> tuple[str, ...]:
-    """That the server refuses new sessions because there are too many. Ask only a server that answers: each question to
-    another one takes seconds."""
+def describe_connection_limit(node: Node) -> tuple[str, ...]:
+    """Return a message if PostgreSQL refuses new sessions because all connections are in use.
+
+    Call this only for a server that responds, because the query would otherwise take seconds.
+    """
     used, limit = node.connections()
     if not limit or used < limit:
         return ()
@@ -72,10 +76,10 @@ def crowd(node: Node) -> tuple[str, ...]:
     return (f"{text}. That moves no leader, as the clients would follow. End idle sessions, or use a connection pool",)
 
 
-def judge(
+def explain_view(
     node: Node, cluster: Cluster, dynamic: Dynamic, request: Failover | None, *, age: float = 0.0, silent: bool = False
 ) -> Explanation:
-    """Ask the members once, and explain this view, which was read `age` seconds ago."""
+    """Query the other members once, and explain this view of the cluster, which was read `age` seconds ago."""
     status, now = node.status(), time.monotonic()
     others = [m for m in cluster.members if m.name != status.name and m.api_url]
     answers = comparable(node.ask_members(others, quiet=True), cluster.upgrade)
@@ -92,12 +96,13 @@ def judge(
         replayed=server.replay_lsn,
     )
     since = status.optime_since
+    connection_limit = () if problem else describe_connection_limit(node)
     return explained(
         Facts(
             *(status.scope, cluster, dynamic, answers, datetime.now(UTC), age, request, silent),
             told_by=status.name,
             decided=status.message,
             published_age=None if since is None else now - since,
-            trouble=(*described(status, now), *crashes(status), *(() if problem else crowd(node))),
+            trouble=(*described(status, now), *describe_crashes(status), *connection_limit),
         )
     )

@@ -32,7 +32,7 @@ _NEAR_MISS = 0.7
 
 
 def as_header(texts: list[str]) -> str:
-    """A JSON list in ASCII, shortened to what clients and proxies take."""
+    """Return the strings as a JSON list in ASCII, shortened to a length that clients and proxies accept."""
     lengths = accumulate(len(json.dumps(each)) + len(", ") for each in texts)
     for count in range(sum(length <= _LONGEST_HEADER for length in lengths), 0, -1):
         left = [f"and {len(texts) - count} more"] if count < len(texts) else []

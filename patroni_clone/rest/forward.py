@@ -1,6 +1,9 @@
-"""Forwards requests to another member: `?member=NAME`. The web page needs this: a browser lets it talk only to the
-member that served it. Forwarding gives no additional rights. The request carries the client's own credentials and its
-address, for the other member's allowlist. This node presents its certificate only for a client that presented one."""
+"""Forwards requests with `?member=NAME` to that member.
+
+The web page needs this, because a browser lets it contact only the member that served it. Forwarding grants no
+additional rights. The request carries the client's own credentials, and the client's address for the other member's
+allowlist. This member presents its certificate only if the client has presented one.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +22,11 @@ logger = logging.getLogger(__name__)
 
 READ_SECONDS, OPERATION_SECONDS = 3.0, 300.0
 
-_KINDS = {JSON: JSON, ERROR_PAGE: ERROR_PAGE}
+_CONTENT_TYPES = {JSON: JSON, ERROR_PAGE: ERROR_PAGE}
 
 
 class Forwarder:
-    """Forwards requests. TLS settings are those of the daemon's own client (section ctl)."""
+    """Forwards requests, with the TLS settings of the daemon's own client (the `ctl` section)."""
 
     def __init__(self, node: Node, config: Mapping[str, Any]) -> None:
         self._node = node
@@ -39,7 +42,7 @@ class Forwarder:
         return name is not None and name != self._node.status().name
 
     def forward(self, request: HttpRequest) -> Response:
-        """The member's answer; 404 when there is no such member. Raises DcsError."""
+        """Return the other member's response, or 404 if there is no such member. Raises DcsError."""
         name = request.query["member"]
         status = self._node.status()
         last = status.cluster if status.store_silent else status.view(time.monotonic())
@@ -51,14 +54,14 @@ class Forwarder:
         headers |= {k: v for k, v in request.headers.items() if k == "authorization"}
         seconds = READ_SECONDS if request.method == "GET" else OPERATION_SECONDS
         url = endpoint_url(member.api_url, request.segment)
-        level = logging.DEBUG if request.method == "GET" else logging.INFO  # an open page reads every few seconds
+        level = logging.DEBUG if request.method == "GET" else logging.INFO  # An open web page polls every few seconds.
         logger.log(level, "Forwarding %s %s of %s to %s", request.method, request.path, request.client, url)
         try:
             client = self._clients[request.certified]
             answer = client.request(request.method, url, _text(request.body), seconds, headers)
         except ApiUnreachable as error:
             return error_page(504, f"{name} does not answer: {error}. The operation may have started")
-        kind = _KINDS.get(answer.headers.get("content-type", ""), TEXT)
+        kind = _CONTENT_TYPES.get(answer.headers.get("content-type", ""), TEXT)
         return Response(answer.status, answer.text.encode(), kind, HARMLESS)
 
 

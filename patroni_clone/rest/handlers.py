@@ -1,9 +1,9 @@
-"""What the endpoints of the REST API do. `routes` says which path leads here, and who may use it.
+"""The handlers of the REST API. `routes` maps the paths to them and defines the access rules.
 
-Health checks and metrics are answered from the published status alone, on the thread that does the I/O; nothing there
-waits for the loop, the server or the store. One deviation from what is customary: a lock holder whose PostgreSQL is
-known to be demoted, stopping, stopped, crashed or failed answers 503 on the checks for a leader, because a 200 would
-only lead clients to a server that takes no writes.
+Health checks and metrics are answered on the I/O thread from the published status, without waiting for the HA loop,
+PostgreSQL or the DCS. They deviate from the usual behaviour in one case. If the holder of the leader lock knows that
+PostgreSQL is demoted, stopping, stopped, crashed or failed, it answers the leader checks with 503, because 200 would
+send clients to a server that accepts no writes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _VOTE_SECONDS = 1.0  # the loop normally detaches within milliseconds, and the c
 
 
 class Handlers:
-    """The endpoints of one node, one method each. They raise Reply to end early, and DcsError for want of the store."""
+    """The endpoints of one member, one method each. They raise Reply to finish early, and DcsError if the DCS fails."""
 
     def __init__(
         self,
@@ -53,29 +53,31 @@ class Handlers:
         self._facts: Facts | None = None
         self._page = Page()
         self._changed_at = float("-inf")
-        """When the configuration was last changed here. Its client must not get an older view."""
+        """The time of the last configuration change through this API. Its client must not get an older view."""
         self._bad_queries = LogOnce(logger, debug_repeats=False)
 
     # ---------------------------------------------------------------- answered from memory
 
-    def _now(self) -> Facts:
-        """The published status as it reads at this moment; computed again only if that has changed."""
+    def _current_facts(self) -> Facts:
+        """Return the facts for the published status at this moment. They are cached for as long as they are current."""
         status, now = self._node.status(), time.monotonic()
         facts = self._facts
-        if facts is None or not facts.holds(status, now):
+        if facts is None or not facts.is_current(status, now):
             self._facts = facts = Facts(status, now, self._logs)
         return facts
 
     def _warn_of_query(self, request: HttpRequest) -> None:
-        """Log an unreadable limit. As in Patroni it is ignored, because an error would take every member out of the
-        load balancer."""
+        """Log an invalid lag limit.
+
+        As in Patroni, the limit is ignored, because an error would take every member out of the load balancer.
+        """
         if problem := bad_query(request.path, request.query):
             message = "The lag limit in a health check from %s is ignored: %.300s"
             self._bad_queries.log(
                 logging.WARNING, message, request.client, problem, key="lag", again_after=_QUERY_WARNING_SECONDS
             )
 
-    def _live(self) -> Facts:
+    def _live_facts(self) -> Facts:
         """Query the server, and return the published status with its answer. Only a worker thread may call this."""
         serial, server = self._node.status().serial, self._node.live_status()
         if server.postmaster_alive and server.in_recovery is None:
@@ -86,10 +88,12 @@ class Handlers:
         return Facts(replace(self._node.status(), server=server), time.monotonic(), self._logs)
 
     def health(self, request: HttpRequest, *, live: bool = False) -> Response:
-        """Any health check. The header `Age` is the age of the published status in seconds. `live`: query the server
-        first."""
+        """Answer a health check. With `live`, query PostgreSQL first.
+
+        The `Age` header is the age of the published status in seconds.
+        """
         self._warn_of_query(request)
-        facts = self._live() if live else self._now()
+        facts = self._live_facts() if live else self._current_facts()
         code = health(request.path, request.query, facts)
         if request.method != "GET":
             return BARE[code]
@@ -100,16 +104,16 @@ class Handlers:
 
     def readiness(self, request: HttpRequest, *, live: bool = False) -> Response:
         self._warn_of_query(request)
-        return BARE[readiness(request.query, self._live() if live else self._now())]
+        return BARE[readiness(request.query, self._live_facts() if live else self._current_facts())]
 
     def metrics(self, request: HttpRequest) -> Response:
-        facts = self._now()
+        facts = self._current_facts()
         if facts.silent:
             return text(503, "the HA loop has stopped publishing its status")
         return Response(200, metrics(facts).encode(), "text/plain")
 
     def failsafe_members(self, request: HttpRequest) -> Response:
-        view = self._node.status().cluster  # of use just when the store is away and the view is old
+        view = self._node.status().cluster  # Even an old view is used, because this key matters when the DCS is down.
         if view is None or view.failsafe is None:
             return error_page(502)
         return json_response(200, dict(view.failsafe))
@@ -117,20 +121,20 @@ class Handlers:
     def page(self, request: HttpRequest) -> Response:
         return self._page.answer(request.path)
 
-    # ---------------------------------------------------------------- read from the server or the store
+    # ---------------------------------------------------------------- read from PostgreSQL or the DCS
 
     def patroni(self, request: HttpRequest) -> Response:
         server = self._node.live_status()
         status = self._node.status()
         if server.state is PgState.RUNNING and server.in_recovery is None:
-            # perhaps it refuses connections only for a moment; the loop notices when that changes
+            # PostgreSQL may refuse connections only briefly, and the HA loop notices when that changes.
             status = self._node.wait_for_change(status.serial, 1.0)
             server = self._node.live_status()
         facts = Facts(replace(status, server=server), time.monotonic(), self._logs)
         return json_response(200, facts.document())
 
     def _view(self, request: HttpRequest, *, fresh: bool = False) -> Cluster:
-        """The view that an answer is made of. `fresh`: a valid one from memory will not do."""
+        """Return the cluster state for a response. With `fresh`, read the DCS even if the cached view is valid."""
         status = self._node.status()
         if request.query.get("view") == "last":
             if status.cluster is None:
@@ -163,7 +167,7 @@ class Handlers:
             return error_page(502)
         return json_response(200, dict(cluster.config.data))
 
-    # ---------------------------------------------------------------- changing something
+    # ---------------------------------------------------------------- changes
 
     def change_config(self, request: HttpRequest) -> Response:
         newer = self._node.status().cluster_at < self._changed_at
@@ -177,9 +181,12 @@ class Handlers:
         return text(202, "reload scheduled")
 
     def meant_for_another(self, request: HttpRequest, *, member: bool) -> Response | None:
-        """An address in the store may be wrong, like 127.0.0.1 or that of the machine from which the file was copied:
-        the wrong server would be restarted, or its data replaced, or another cluster paused. `member`: also refuse what
-        was for another member of this cluster."""
+        """Return a refusal if the request names another cluster or, with `member`, another member.
+
+        An address in the DCS can be wrong, for example 127.0.0.1 or the address of the machine from which the
+        configuration file was copied. Without this check, the wrong server could be restarted or reinitialized, or the
+        wrong cluster paused.
+        """
         headers, status = request.headers, self._node.status()
         named = {"scope": headers.get(CLUSTER), "member": headers.get(ADDRESSEE) if member else None}
         return misdirected({k: unquote(v) for k, v in named.items() if v}, status.name, status.scope)
@@ -244,14 +251,14 @@ class Handlers:
             200, {"xlog": xlog, "timeline": answer.timeline, "database_system_identifier": answer.system_identifier}
         )
 
-    # ---------------------------------------------------------------- answered for the sake of those who ask
+    # ---------------------------------------------------------------- accepted only for compatibility
 
     def group_event(self, request: HttpRequest) -> Response:
-        """Events between Citus groups are for a coordinator. This node is none: it accepts and ignores them."""
+        """Accept and ignore an event of a Citus group. Such events concern only a coordinator, which this is not."""
         event = json_object(request, required=True)
         logger.debug("An event of another group concerns no coordinator here: %s", event.get("type"))
         return text(200, "OK")
 
     def sigterm(self, request: HttpRequest) -> Response:
-        """Accepted without effect: signals stop the daemon."""
+        """Accept the request and do nothing. Use a signal to stop the daemon."""
         return text(202, "shutdown scheduled")

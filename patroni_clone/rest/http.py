@@ -1,7 +1,7 @@
-"""HTTP as values: parsing a request head, building and encoding responses. No sockets here.
+"""Parses HTTP requests and encodes responses. This module does no I/O.
 
-Framing is HTTP/1.0 with the end of the connection as the end of the body, as load balancers and exporters know it.
-A client that asks with `Connection: keep-alive` gets a `Content-Length` and may send its next request.
+Responses use HTTP/1.0 framing, in which the end of the connection ends the body, because load balancers and exporters
+expect that. A client that sends `Connection: keep-alive` gets a `Content-Length` and may send another request.
 """
 
 from __future__ import annotations
@@ -30,8 +30,11 @@ MAX_BODY_BYTES = 1 << 20
 JSON, TEXT, ERROR_PAGE = "application/json", "text/html", "text/html;charset=utf-8"
 
 HARMLESS = (("Content-Security-Policy", "default-src 'none'; sandbox"), ("X-Content-Type-Options", "nosniff"))
-"""An answer may repeat what a request or another member said, and a browser must not run that as a part of the page.
-Clients know short texts as text/html."""
+"""Headers that keep a browser from running scripts in a response.
+
+A response may repeat text from the request or from another member, and clients expect plain messages to have the type
+text/html.
+"""
 _PHRASES: Mapping[int, tuple[str, str]] = {int(status): (status.phrase, status.description) for status in HTTPStatus}
 _ERROR_PAGE = """<!DOCTYPE html>
 <html lang="en">
@@ -54,43 +57,45 @@ class HttpRequest(Struct, frozen=True):
     method: str
     path: str
     query: Mapping[str, str] = field(default_factory=dict)
-    """First value of each key; blank values are left out."""
+    """The first value of each parameter. Blank values are omitted."""
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes | None = None
-    """None: the request has no Content-Length."""
+    """None if the request has neither a Content-Length nor a chunked body."""
     client: str = ""
-    """IP address; IPv4 in its own notation also on a dual-stack socket."""
+    """The client's IP address. An IPv4 address has its usual notation, even on a dual-stack socket."""
     certified: bool = False
-    """The client presented a certificate, which the TLS layer validated."""
+    """True if the client has presented a certificate that the TLS layer has validated."""
     line: str = ""
 
     @property
     def segment(self) -> str:
-        """First segment of the path, '' for `/`."""
+        """The first segment of the path, or an empty string for `/`."""
         return self.path[1:].partition("/")[0]
 
     @property
     def keep_alive(self) -> bool:
-        """Only on request: clients of this API expect the end of the connection as the end of the body, also with
-        HTTP/1.1."""
+        """True if the client has asked for keep-alive.
+
+        Otherwise it expects the connection to close, even in HTTP/1.1.
+        """
         return "keep-alive" in self.headers.get("connection", "").lower()
 
 
 class Response(Struct, frozen=True):
-    """An answer. An error page carries no configured headers and ends the connection."""
+    """A response. An error page has none of the configured extra headers, and it closes the connection."""
 
     status: int
     body: bytes = b""
     content_type: str = TEXT
     headers: tuple[tuple[str, str], ...] = ()
     bare: bool = False
-    """Only the status line is sent."""
+    """If True, only the status line is sent."""
     phrase: str | None = None
     """Replaces the standard phrase of the status in an error page."""
 
 
 class Reply(Exception):
-    """Raised to end the handling of a request with a response."""
+    """Raised to stop handling a request and send the given response."""
 
     def __init__(self, response: Response) -> None:
         super().__init__(response.status)
@@ -109,7 +114,7 @@ BARE: Mapping[int, Response] = {status: Response(status, bare=True) for status i
 
 
 def error_page(status: int, explain: str | None = None, phrase: str | None = None) -> Response:
-    """A small HTML page, which says what that of Python's http.server says. `explain`: one sentence for the reader."""
+    """Return an error page with the same content as that of Python's http.server. `explain` is one sentence."""
     short, long = _PHRASES.get(status, ("???", "???"))
     message, explanation = html.escape(phrase or short, quote=False), html.escape(explain or long, quote=False)
     page = _ERROR_PAGE.format(code=status, message=message, explain=explanation)
@@ -117,12 +122,12 @@ def error_page(status: int, explain: str | None = None, phrase: str | None = Non
 
 
 def refuse(status: int, body: str) -> NoReturn:
-    """End the handling with a text."""
+    """Raise a Reply with this status and message."""
     raise Reply(text(status, body))
 
 
 def json_object(request: HttpRequest, *, required: bool) -> dict[str, Any]:
-    """The body as a JSON object; ends the handling with 411 or 400 when it is none. `{}` counts as no body."""
+    """Return the body as a JSON object, or raise a Reply with status 411 or 400. `{}` counts as no body."""
     if request.body is None and required:
         raise Reply(error_page(411))
     if not request.body:
@@ -130,7 +135,8 @@ def json_object(request: HttpRequest, *, required: bool) -> dict[str, Any]:
             raise Reply(error_page(400, "the request has no body, a JSON object is expected"))
         return {}
     try:
-        value = _checked(json.loads(request.body, parse_constant=_no_json))  # bytes: UTF-16 and byte-order marks, too
+        # Given bytes, json.loads also accepts UTF-16 and byte order marks.
+        value = _check_storable(json.loads(request.body, parse_constant=_reject_constant))
     except (ValueError, RecursionError) as error:
         logger.error("Bad request from %s: the body is not valid JSON: %s", request.client, error)
         raise Reply(error_page(400, f"the body is not valid JSON: {error}")) from error
@@ -141,8 +147,8 @@ def json_object(request: HttpRequest, *, required: bool) -> dict[str, Any]:
     return value
 
 
-def _checked(value: Any) -> Any:
-    """The value, if it can be stored and read by all. Raises ValueError."""
+def _check_storable(value: Any) -> Any:
+    """Return the value if it can be stored in the DCS and read by all members. Raises ValueError otherwise."""
     level, depth = [value], 0
     while level:
         containers = [item for item in level if isinstance(item, dict | list)]
@@ -151,14 +157,14 @@ def _checked(value: Any) -> Any:
             raise ValueError(f"it is nested more than {MAX_DEPTH} levels deep")
         for part in (*level, *(key for item in containers if isinstance(item, dict) for key in item)):
             if isinstance(part, str):
-                part.encode()  # half of a surrogate pair is not a character
+                part.encode()  # This raises an error for an unpaired surrogate.
             elif isinstance(part, float) and not math.isfinite(part):
                 raise ValueError("a number is too large. Write it as a string")
         level = [child for item in containers for child in (item.values() if isinstance(item, dict) else item)]
     return value
 
 
-def _no_json(constant: str) -> NoReturn:
+def _reject_constant(constant: str) -> NoReturn:
     raise ValueError(f"{constant} is not a JSON value")
 
 
@@ -166,7 +172,7 @@ def _no_json(constant: str) -> NoReturn:
 
 
 class Head(Struct, frozen=True):
-    """Request line and headers; names in lower case, a repeated header keeps its first value."""
+    """The request line and the headers. Names are in lower case, and a repeated header keeps its first value."""
 
     method: str
     target: str
@@ -176,7 +182,7 @@ class Head(Struct, frozen=True):
 
     @property
     def chunked(self) -> bool:
-        """The body comes in chunks. Ends the handling for other encodings, and if there is a length, too."""
+        """True if the body is chunked. Raises a Reply for other encodings, and if there is also a Content-Length."""
         encoding = self.headers.get("transfer-encoding")
         if encoding is None:
             return False
@@ -188,7 +194,7 @@ class Head(Struct, frozen=True):
 
     @property
     def content_length(self) -> int | None:
-        """Ends the handling when it is no number (400) or beyond the limit (413)."""
+        """The length of the body, or None. Raises a Reply if it is not a number (400) or too large (413)."""
         value = self.headers.get("content-length")
         if value is None:
             return None
@@ -210,13 +216,16 @@ class Head(Struct, frozen=True):
 
 
 def head_end(buffer: bytes | bytearray, start: int = 0) -> tuple[int, int] | None:
-    """Where the head ends and where the body begins; None while the head is incomplete. Bare line feeds count."""
+    """Return the offsets of the end of the head and the start of the body, or None if the head is incomplete.
+
+    A line feed without a carriage return also ends a line.
+    """
     match = _EMPTY_LINE.search(buffer, start)
     return match.span() if match else None
 
 
 def parse_head(raw: bytes) -> Head:
-    """The head without its blank line. Ends the handling with an error page when it is no HTTP/1.x request."""
+    """Parse a head without its final blank line. Raises a Reply with an error page unless it is HTTP/1.x."""
     lines = raw.decode("latin-1").replace("\r\n", "\n").split("\n")
     line = lines[0]
     words = line.split()

@@ -14,7 +14,7 @@ from .settings import RestConfigError, Settings, TlsSettings
 
 logger = logging.getLogger(__name__)
 
-# inherited by every accepted connection, so that a peer that vanished does not keep its socket for hours
+# Accepted connections inherit these options, so the socket of a vanished client does not stay open for hours.
 _KEEPALIVE = (
     (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),
     (socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", 10_000),
@@ -25,16 +25,19 @@ _KEEPALIVE = (
 
 
 RETRY_SECONDS = 5.0
-_RELOAD_SECONDS = 2.0  # for the name server: the loop waits, and has a lock to renew
+_RELOAD_SECONDS = 2.0  # The DNS timeout during a reload. The HA loop waits for it, and must renew the leader lock.
 _names = Names(5.0)
 
 
 def wait_for_name_server(settings: Settings) -> None:
-    """Return when the host of `restapi.listen` can be looked up, and is an address of this machine: name servers and
-    interfaces may start later than the daemon. For what no waiting can mend it returns, too; `bind` reports that."""
+    """Wait until the host in `restapi.listen` resolves to an address of this machine.
+
+    DNS servers and network interfaces may start later than the daemon. For an error that waiting cannot fix, this
+    function returns, and `bind` reports the error.
+    """
     while settings.host:
         try:
-            _bound(settings.host, settings.port).close()
+            _bind_host(settings.host, settings.port).close()
             return
         except (OSError, UnicodeError) as error:
             if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
@@ -50,7 +53,7 @@ def wait_for_name_server(settings: Settings) -> None:
 
 
 def look_up(settings: Settings) -> str:
-    """A numeric address of the host of `restapi.listen`, for a reload. Raises RestConfigError."""
+    """Resolve the host in `restapi.listen` with a timeout, as a reload requires. Raises RestConfigError."""
     try:
         found = _names.lookup(settings.host, _RELOAD_SECONDS) if settings.host else ("",)
     except (OSError, UnicodeError) as error:
@@ -59,9 +62,9 @@ def look_up(settings: Settings) -> str:
 
 
 def bind(settings: Settings) -> socket.socket:
-    """A non-blocking listening socket. Raises RestConfigError, after an ERROR that names the address."""
+    """Return a non-blocking listening socket. On failure, log the address and raise RestConfigError."""
     try:
-        listener = _bound(settings.host, settings.port)
+        listener = _bind_host(settings.host, settings.port)
         try:
             for level, option, value in _KEEPALIVE:
                 if hasattr(socket, option):
@@ -71,29 +74,29 @@ def bind(settings: Settings) -> socket.socket:
         except OSError:
             listener.close()
             raise
-    except (OSError, UnicodeError) as error:  # the latter: no host name can look like this
+    except (OSError, UnicodeError) as error:  # UnicodeError means that the host name is malformed.
         sentence = f"Couldn't start a service on '{settings.address}', please check your `restapi.listen` configuration"
         logger.error(sentence)
         raise RestConfigError(f"{sentence}: {getattr(error, 'strerror', None) or error}") from error
     return listener
 
 
-def _bound(host: str, port: int) -> socket.socket:
+def _bind_host(host: str, port: int) -> socket.socket:
     if not host:
-        # one dual-stack socket serves both families; where IPv6 is off, IPv4 alone
+        # One dual-stack socket serves both families. If IPv6 is disabled, listen on IPv4 only.
         try:
-            return _bound_to(socket.AF_INET6, ("::", port))
+            return _bind_address(socket.AF_INET6, ("::", port))
         except OSError as error:
             try:
-                return _bound_to(socket.AF_INET, ("0.0.0.0", port))
+                return _bind_address(socket.AF_INET, ("0.0.0.0", port))
             except OSError:
                 raise error from None
     found = resolve(host, port, listening=True)
     found.sort(key=lambda item: item[0] != socket.AF_INET)
-    return _bound_to(found[0][0], found[0][4])
+    return _bind_address(found[0][0], found[0][4])
 
 
-def _bound_to(family: int, address: tuple[object, ...]) -> socket.socket:
+def _bind_address(family: int, address: tuple[object, ...]) -> socket.socket:
     result = socket.socket(family, socket.SOCK_STREAM)
     try:
         result.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -107,19 +110,19 @@ def _bound_to(family: int, address: tuple[object, ...]) -> socket.socket:
 
 
 def tls_context(settings: TlsSettings | None) -> ssl.SSLContext | None:
-    """Reads the files anew at every call. Raises RestConfigError naming the setting."""
+    """Read the TLS files and return the server's context. Raises RestConfigError, which names the faulty setting."""
     if settings is None:
         return None
-    step = "restapi.cafile"
+    setting = "restapi.cafile"
     try:
         context = trusting(settings.cafile, ssl.Purpose.CLIENT_AUTH)
-        step = "restapi.certfile, keyfile or keyfile_password"
+        setting = "restapi.certfile, keyfile or keyfile_password"
         load_certificate(context, settings.certfile, settings.keyfile, settings.keyfile_password)
         if settings.ciphers:
-            step = "restapi.ciphers"
+            setting = "restapi.ciphers"
             context.set_ciphers(settings.ciphers)
     except (OSError, ValueError) as error:
-        raise RestConfigError(f"{step} can not be used: {error}") from error
+        raise RestConfigError(f"{setting} can not be used: {error}") from error
     modes = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
     context.verify_mode = modes[settings.verify_client]
     return context

@@ -1,6 +1,7 @@
-"""Requests that change something: what is checked before the loop gets them, and how its answers read.
+"""Operations that an administrator requests: configuration changes, restart, reinitialize, upgrade and switchover.
 
-The texts are Patroni's: programs search for them. The loop decides; here are only the checks that need no decision.
+This module validates each request, passes it to the HA loop, and turns the loop's answer into a response. The HA loop
+makes all decisions. The messages are Patroni's, because programs search for them.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from ..domain.schedule_time import TwoReadings, read_moment
 from ..domain.values import is_true, parse_bool, parse_int, patched
 from ..rules import changes
 from . import fields
-from .explain import judge
+from .explain import explain_view
 from .fields import REMARKS as REMARKS
 from .fields import as_header, check_fields
 from .http import HttpRequest, Reply, Response, error_page, json_object, json_response, refuse, text
@@ -52,25 +53,24 @@ from .http import HttpRequest, Reply, Response, error_page, json_object, json_re
 logger = logging.getLogger(__name__)
 
 RESTART_SECONDS = 86400.0
-"""Longest wait for a restart: a shutdown checkpoint may take hours."""
-PATIENCE_SECONDS = 5.0
-"""How long a request waits for a candidate that is starting or connecting: after a failover all members are."""
-LOOK_SECONDS = 0.2
-"""Pause between two reads of the store while the loop publishes nothing: the old leader's loop is busy stopping
-PostgreSQL."""
+"""The longest wait for a restart. A shutdown checkpoint may take hours."""
+CANDIDATE_WAIT_SECONDS = 5.0
+"""How long a request waits for a candidate that is starting or reconnecting, as all standbys are after a failover."""
+POLL_SECONDS = 0.2
+"""The interval for polling the DCS while the HA loop is busy stopping PostgreSQL and publishes nothing."""
 SETTLE_SECONDS = 1.0
 """A failover key that is still invisible this long after the write counts as cleared."""
 
 
 class Waiter:
-    """Waits for the loop's answers, until the API closes."""
+    """Submits requests to the HA loop and waits for its answers, until the API is closed."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
         self._closing: Future[None] = Future()
 
     def close(self) -> None:
-        """End all waits."""
+        """Wake all threads that are waiting for an answer."""
         if not self._closing.done():
             self._closing.set_result(None)
 
@@ -79,8 +79,11 @@ class Waiter:
         return self._closing.done()
 
     def ask(self, request: Request, seconds: float | None = None) -> Answer:
-        """The loop's answer; ends the handling with 503 when there is none within `seconds` (default: ttl). What the
-        loop has begun by then cannot be taken back, and gets the time that the store may take."""
+        """Submit a request and return the HA loop's answer.
+
+        Raises a Reply with status 503 if there is no answer within `seconds`, which defaults to `ttl`. A request that
+        the loop has already begun cannot be cancelled, so it gets another `retry_timeout` seconds.
+        """
         timing = self.node.status().dynamic.timing
         limit = timing.ttl if seconds is None else seconds
         future = self.node.submit(request)
@@ -98,7 +101,7 @@ class Waiter:
 
 
 def translate(answer: Answer, texts: Mapping[int, str]) -> Response:
-    """The answer as text: the given one for its status, else what the loop said."""
+    """Return a response with the message that `texts` has for the status, or else with the HA loop's own message."""
     if answer.status in texts:
         return text(answer.status, texts[answer.status])
     if isinstance(answer.body, str) and answer.body:
@@ -107,7 +110,7 @@ def translate(answer: Answer, texts: Mapping[int, str]) -> Response:
 
 
 def schedule_time(value: object, action: str) -> datetime:
-    """A point in the future; ends the handling when it is none."""
+    """Parse a time in the future. Raises a Reply if the value is anything else."""
     unreadable = "Unable to parse scheduled timestamp. It should be in an unambiguous format, e.g. ISO 8601"
     try:
         moment = read_moment(value if isinstance(value, str) else "")
@@ -126,8 +129,11 @@ def schedule_time(value: object, action: str) -> datetime:
 
 
 def change_config(request: HttpRequest, waiter: Waiter, before: Mapping[str, Any] | None = None) -> Response:
-    """PATCH merges, PUT replaces. A value that no member could use is refused, as by `patronictl edit-config`.
-    `before`: the configuration, if it is newer than the one in use."""
+    """Change the dynamic configuration. PATCH merges the body into it, and PUT replaces it.
+
+    As in `patronictl edit-config`, a value that no member could use is refused. Pass the configuration as `before` if
+    the DCS has a newer one than the HA loop.
+    """
     content, patch = json_object(request, required=True), request.method == "PATCH"
     before = waiter.node.status().dynamic.data if before is None else before
     result = validate_request(before, content, patch=patch, catalogue=waiter.node.parameters())
@@ -135,7 +141,7 @@ def change_config(request: HttpRequest, waiter: Waiter, before: Mapping[str, Any
         refuse(422, "\n".join(abridged([finding.text for finding in result.refused], "refusals")))
     if not patch and (refusal := changes.lost_standby(before, result.data)):
         refuse(412, refusal)
-    _refuse_harm(waiter.node, before, patched(before, result.data) if patch else result.data)
+    _refuse_harmful_change(waiter.node, before, patched(before, result.data) if patch else result.data)
     answer = waiter.ask(ChangeConfig(result.data, patch, is_true(request.headers.get(PLANNED_HEADER))))
     if answer.status == 200:
         remarks = [finding.text for finding in result.findings]
@@ -145,8 +151,8 @@ def change_config(request: HttpRequest, waiter: Waiter, before: Mapping[str, Any
     return error_page(answer.status, answer.body if isinstance(answer.body, str) and answer.body else None)
 
 
-def _refuse_harm(node: Node, before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
-    """End the handling if the change would leave the cluster without its primary, or without its data."""
+def _refuse_harmful_change(node: Node, before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
+    """Raise a Reply with status 412 if the change would leave the cluster without its primary or its data."""
     status = node.status()
     refusal = changes.own_source(status.cluster, before, after) if status.cluster else ""
     if changes.ends_pause(before, after):
@@ -180,7 +186,7 @@ def restart(request: HttpRequest, node: Node, waiter: Waiter) -> Response:
     logger.info("received restart request: %s", content)
     filters = {key: value for key, value in content.items() if key != "schedule"}
     if parse_bool(filters.get("restart_pending")) is False:
-        del filters["restart_pending"]  # no condition
+        del filters["restart_pending"]  # A false value means that there is no condition.
     if scheduled_at is not None:
         answer = waiter.ask(ScheduleRestart(scheduled_at, filters))
         return translate(answer, {202: "Restart scheduled", 409: "Another restart is already scheduled"})
@@ -231,15 +237,15 @@ def reinitialize(request: HttpRequest, waiter: Waiter) -> Response:
     return translate(waiter.ask(Reinitialize(force, from_leader)), {200: "reinitialize started"})
 
 
-# ------------------------------------------------------------------------------------------------ another major version
+# ------------------------------------------------------------------------------------------------ major upgrade
 
 
 class UpgradeWish(Struct, frozen=True):
-    """What POST /upgrade asks for."""
+    """The parsed body of POST /upgrade."""
 
     action: str
     major: int = 0
-    """180000 for 18."""
+    """The target version in the form of `server_version_num`, such as 180000 for 18."""
     bin_dir: str | None = None
     keep: bool = True
     last: bool = False
@@ -248,7 +254,7 @@ class UpgradeWish(Struct, frozen=True):
 
     @property
     def request(self) -> Request:
-        """For the loop."""
+        """The corresponding request for the HA loop."""
         ending = {"cancel": CancelUpgrade, "back": RevertUpgrade, "finish": FinishUpgrade}
         if self.action in ending:
             return ending[self.action]()
@@ -256,7 +262,7 @@ class UpgradeWish(Struct, frozen=True):
 
 
 def upgrade_wish(request: HttpRequest) -> UpgradeWish:
-    """The request, read; ends the handling when it is none."""
+    """Parse the body of POST /upgrade. Raises a Reply if it is invalid."""
     content = json_object(request, required=True)
     action = content.get("action")
     if action in ("cancel", "back", "finish"):
@@ -271,7 +277,7 @@ def upgrade_wish(request: HttpRequest) -> UpgradeWish:
         refuse(400, "bin_dir should be an absolute path")
     to = parse_int(content.get("to")) if content.get("to") is not None else None
     if action == "check" and bin_dir and "to" not in content:
-        to = 0  # the programs tell it
+        to = 0  # The programs in `bin_dir` determine the version.
     elif to is None or not 10 <= to < 1000:
         refuse(400, "to should be a major version of PostgreSQL, such as 18")
     timeout = parse_int(content.get("timeout", 60), "s")
@@ -295,7 +301,7 @@ def cancel_switchover(waiter: Waiter) -> Response:
 
 
 class Handover:
-    """One POST /switchover or /failover, from its body to its outcome."""
+    """Handles one POST /switchover or /failover. It validates the request, writes the failover key, and waits."""
 
     def __init__(self, request: HttpRequest, node: Node, waiter: Waiter) -> None:
         content = json_object(request, required=True)
@@ -323,10 +329,10 @@ class Handover:
         if self.scheduled_at is None:
             self._check_feasible(cluster, dynamic)
         serial = self._node.status().serial
-        self._write()
+        self._write_failover_key()
         if self.scheduled_at is not None:
             return text(202, "Switchover scheduled")
-        return self._outcome(cluster.leader_name, 2 * max(10, dynamic.timing.loop_wait), serial)
+        return self._wait_for_outcome(cluster.leader_name, 2 * max(10, dynamic.timing.loop_wait), serial)
 
     # ---------------------------------------------------------------- checks, in this order
 
@@ -371,21 +377,23 @@ class Handover:
         self._check_candidates(cluster, dynamic, members)
 
     def _check_candidates(self, cluster: Cluster, dynamic: Dynamic, members: list[Member]) -> None:
-        """Refuse what the leader would refuse, or what would stop it in vain. A candidate that is starting, or has lost
-        its connection to the leader, gets some seconds."""
-        until = time.monotonic() + PATIENCE_SECONDS
+        """Refuse the request if the leader would refuse it, or if the primary would be stopped in vain.
+
+        A candidate that is starting, or has lost its connection to the primary, gets up to `CANDIDATE_WAIT_SECONDS`.
+        """
+        until = time.monotonic() + CANDIDATE_WAIT_SECONDS
         refusal = f"{self.action} is not possible: no good candidates have been found"
         while True:
             answers = self._node.ask_members(members)
             found = None
             if problems := self._problems(members, answers):
-                patient = any(answers[m.name].starting for m in members if m.name in answers)
+                worth_waiting = any(answers[m.name].starting for m in members if m.name in answers)
             else:
-                found = judge(self._node, cluster, dynamic, Failover(self.leader, self.candidate))
+                found = explain_view(self._node, cluster, dynamic, Failover(self.leader, self.candidate))
                 if self._leader_is_gone(cluster) or (not found.refusal and found.able):
                     return
-                patient = any(reason.test == "streaming" for reason in found.refusal)
-            if not patient or time.monotonic() > until or self._waiter.closing:
+                worth_waiting = any(reason.test == "streaming" for reason in found.refusal)
+            if not worth_waiting or time.monotonic() > until or self._waiter.closing:
                 break
             self._node.wait_for_change(self._node.status().serial, 1.0)
         for problem in problems:
@@ -396,8 +404,10 @@ class Handover:
         refuse(412, refusal)
 
     def _leader_is_gone(self, cluster: Cluster) -> bool:
-        """Nobody leads, or a failover is to replace a leader that does not answer: then the candidate decides, and
-        takes over in spite of its lag."""
+        """Return True if there is no leader, or if this is a failover and the leader does not answer.
+
+        The candidate then decides for itself, and is promoted regardless of its lag.
+        """
         leader = cluster.leader_member
         if leader is None or self.action != "failover" or leader.name == self._node.status().name:
             return leader is None
@@ -405,7 +415,7 @@ class Handover:
         return answer is None or answer.error is not None
 
     def _problems(self, members: list[Member], answers: Mapping[str, PeerAnswer]) -> list[str]:
-        """Why each member is not a candidate; empty if one is."""
+        """Return the reason why each member is not a candidate, or an empty list if at least one of them is."""
         problems = []
         for member in members:
             answer = answers.get(member.name)
@@ -420,9 +430,9 @@ class Handover:
             problems.append(f"{member.name} is not a candidate for the {self.action}: {reason}")
         return problems
 
-    # ---------------------------------------------------------------- doing it
+    # ---------------------------------------------------------------- execution
 
-    def _write(self) -> None:
+    def _write_failover_key(self) -> None:
         try:
             answer = self._waiter.ask(WriteFailover(self.leader, self.candidate, self.scheduled_at))
         except Reply:
@@ -430,13 +440,13 @@ class Handover:
         if answer.status != 200:
             refuse(503, "failed to write failover key into DCS")
 
-    def _outcome(self, former: str | None, seconds: float, serial: int) -> Response:
-        """Read the store after each publication, at least every `LOOK_SECONDS`, until the outcome is known."""
+    def _wait_for_outcome(self, former: str | None, seconds: float, serial: int) -> Response:
+        """Wait for the outcome. Read the DCS after each status update, and at least every `POLL_SECONDS`."""
         began = time.monotonic()
         seen, waits = False, ""
         name = self.action.capitalize()
         while (elapsed := time.monotonic() - began) < seconds and not self._waiter.closing:
-            serial = self._node.wait_for_change(serial, min(LOOK_SECONDS, seconds - elapsed)).serial
+            serial = self._node.wait_for_change(serial, min(POLL_SECONDS, seconds - elapsed)).serial
             try:
                 cluster = self._node.fresh_cluster()
             except DcsError as error:
@@ -444,12 +454,12 @@ class Handover:
                 continue
             leader = cluster.leader_name
             if leader and leader != former:
-                return self._done(leader)
+                return self._success(leader)
             stop = None if leader else cluster.status.clean_stop
             waits = f". No leader yet: waiting for {' or '.join(stop.members)} with all WAL" if stop else ""
             if cluster.failover is None or cluster.failover.empty:
                 if former and not leader:
-                    continue  # it has stopped, and somebody will be elected
+                    continue  # The old primary has stopped, and an election will follow.
                 if seen or time.monotonic() - began > SETTLE_SECONDS:
                     return text(503, f"{name} failed")
             else:
@@ -457,7 +467,7 @@ class Handover:
         unknown = f"{name} status unknown after {seconds:.0f} seconds; operation may still be in progress"
         return text(503, unknown + waits)
 
-    def _done(self, leader: str) -> Response:
+    def _success(self, leader: str) -> Response:
         past = "Switched" if self.action == "switchover" else "Failed"
         if self.candidate and leader != self.candidate:
             return text(200, f'{past} over to "{leader}" instead of "{self.candidate}"')
@@ -472,6 +482,6 @@ def _name(content: Mapping[str, Any], key: str) -> str | None:
 
 
 def dynamic_of(cluster: Cluster, node: Node) -> Dynamic:
-    """The dynamic configuration of a view; the one in use if the view has none."""
+    """Return the dynamic configuration in a view of the cluster, or the one in use if the view has no valid one."""
     config = cluster.config
     return Dynamic(config.data) if config and config.valid else node.status().dynamic

@@ -17,7 +17,7 @@ Metric = tuple[str, str, str, object]
 
 
 def metrics(facts: Facts) -> str:
-    """All samples of this node, with a line feed at the end."""
+    """Return all samples of this member, followed by a line feed."""
     status = facts.status
     labels = f'{{scope="{_escaped(status.scope)}",name="{_escaped(status.name)}"}}'
     lines: list[str] = []
@@ -27,7 +27,7 @@ def metrics(facts: Facts) -> str:
             lines.append(f"# Values: {_STATES}")
         lines.append(f"# TYPE patroni_{name} {kind}")
         lines.append(f"patroni_{name}{labels} {int(value) if isinstance(value, bool) else value}")
-    for name, kind, help_text, label, values in _ability(facts):
+    for name, kind, help_text, label, values in _health(facts):
         lines += [f"# HELP patroni_{name} {help_text}", f"# TYPE patroni_{name} {kind}"]
         for key, number in values.items():
             more = f',{label}="{_escaped(key)}"}}' if label else "}"
@@ -101,8 +101,8 @@ def _cluster(facts: Facts) -> Iterator[Metric]:
         yield "upgrade_seconds_without_writes", "gauge", "Seconds without writes in the last upgrade, else 0.", seconds
 
 
-def _ability(facts: Facts) -> Iterator[tuple[str, str, str, str, Mapping[str, float]]]:
-    """Name, kind, help, the label that tells the samples apart, and those. Nothing while nothing is probed."""
+def _health(facts: Facts) -> Iterator[tuple[str, str, str, str, Mapping[str, float]]]:
+    """Yield the name, type, help text, label name and samples of each health metric, if any probe has run."""
     vitals, health = facts.status.vitals, facts.status.health
     if not vitals.tried:
         return

@@ -1,4 +1,4 @@
-"""GET /openapi.json: the table of endpoints as OpenAPI 3.1."""
+"""GET /openapi.json, which describes the table of endpoints in OpenAPI 3.1."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _MALFORMED: Mapping[int, Answer] = {
 
 
 def description(endpoints: Iterable[Endpoint]) -> dict[str, Any]:
-    """The OpenAPI document of these endpoints."""
+    """Return the OpenAPI document for these endpoints."""
     paths: dict[str, dict[str, Any]] = {}
     for endpoint in endpoints:
         paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = _operation(endpoint)
@@ -57,7 +57,7 @@ def _operation(endpoint: Endpoint) -> dict[str, Any]:
 
 
 def _answers(endpoint: Endpoint) -> dict[int, Answer]:
-    """Its own, and those that all of its kind have in common."""
+    """Return the endpoint's own responses together with those that all endpoints of its kind can give."""
     return {
         **_MALFORMED,
         **(_DEFERRED if endpoint.lane else {}),

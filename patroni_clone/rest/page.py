@@ -1,4 +1,4 @@
-"""The web page: its files, read once from the package, and the headers that keep it to itself."""
+"""The files of the web page, and the headers that isolate it from other sites."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _HEADERS = (
 
 
 class Page:
-    """Answers for everything below /ui."""
+    """Serves the paths below /ui from files that it reads once."""
 
     def __init__(self) -> None:
         folder = Path(__file__).with_name("ui")

@@ -1,6 +1,6 @@
-"""The table of endpoints: which handler answers, on which workers, who may use it, and what it says of itself.
+"""The table of endpoints, with the handler, the worker pool, the access rules and the description of each.
 
-Requests are routed by this table, and /openapi.json is made of it.
+This table routes the requests, and /openapi.json is generated from it.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ _HANDOVER = {
 
 
 @cache
-def _described() -> Response:
-    """Made when somebody asks: it takes 0.8 MB of memory."""
+def _openapi_response() -> Response:
+    """Build the OpenAPI document on first use, because it takes 0.8 MB of memory."""
     return json_response(200, description(ENDPOINTS))
 
 
@@ -197,7 +197,7 @@ ENDPOINTS: tuple[Endpoint, ...] = (
         answers={200: Answer("the page", s.TEXT, "text/html"), 404: text("no such file")},
     ),
     Endpoint(
-        "GET", "/openapi.json", lambda _handlers, _request: _described(), "This description",
+        "GET", "/openapi.json", lambda _handlers, _request: _openapi_response(), "This description",
         answers={200: Answer("OpenAPI 3.1", s.OBJECT)},
     ),
 )  # fmt: skip
@@ -205,4 +205,4 @@ ENDPOINTS: tuple[Endpoint, ...] = (
 ROUTES: Mapping[tuple[str, str], Endpoint] = {(e.method, e.segment): e for e in ENDPOINTS}
 
 CHECK = ROUTES["GET", ""]
-"""Answers every GET, HEAD and OPTIONS that nothing else answers: checks are found by a part of the path."""
+"""The endpoint for any other GET, HEAD or OPTIONS request, because health checks match on a part of the path."""

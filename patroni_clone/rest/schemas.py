@@ -1,4 +1,4 @@
-"""What goes in and out of the endpoints, as JSON Schema: the vocabulary of the table in `routes`."""
+"""The JSON Schemas of the requests and responses that the table in `routes` refers to."""
 
 from __future__ import annotations
 

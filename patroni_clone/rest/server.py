@@ -1,7 +1,7 @@
-"""The HTTP server. One thread does the I/O of all connections: a slow or silent client costs one slot, not a thread.
+"""The HTTP server. One thread does all I/O, so a slow or idle client occupies a connection slot but no thread.
 
-A request that is answered from memory is answered on that thread at once, without a hand-over. Whatever may block is
-a `Deferred` and runs on a lane of worker threads; its response comes back to the I/O thread to be sent.
+A request that can be answered from memory is answered directly on that thread. Work that may block is returned as a
+`Deferred` and runs on a worker pool, which passes the response back to the I/O thread.
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ from .http import (
 logger = logging.getLogger(__name__)
 
 REQUEST_SECONDS = 10.0
-"""From the connection (or the response before) to the end of the request, TLS handshake included."""
+"""The time allowed from the start of a connection to the end of its request, including the TLS handshake."""
 RESPONSE_SECONDS = 10.0
-"""To take the whole response."""
+"""The time allowed for the client to read the whole response."""
 IDLE_SECONDS = 15.0
-"""A kept-alive connection without a new request."""
+"""The time allowed for the next request on a keep-alive connection."""
 DRAIN_SECONDS = 2.0
 QUEUE_SECONDS = 10.0
-"""A request that waits longer than this for a worker is refused: its client has probably given up."""
+"""A request that waits longer than this for a worker is refused, because its client has probably given up."""
 MAX_CONNECTIONS = 500
 MAX_SHARING = 250
-"""Limit of clients that wait for one shared response: a hanging server must not use up all connections."""
+"""The limit on clients that wait for one shared response, so that a hung PostgreSQL cannot use up all connections."""
 MAX_PENDING_BODIES = 8 << 20
 ACCEPTS_AT_ONCE = 64
 STEPS_AT_ONCE = 100
@@ -63,10 +63,11 @@ _UNEXPECTED = error_page(500, "unexpected error, see the log of this member")
 
 
 class Deferred(Struct, frozen=True):
-    """Work for a lane that ends in a response.
+    """Work for a worker pool that produces a response.
 
-    `shared` names what many requests ask alike: it is worked on once at a time, and all that came meanwhile share the
-    next response. None gets one whose making had begun before the request was there.
+    Requests with the same `shared` key have the same response. Only one such call runs at a time, and all requests that
+    arrive during it share the result of the next call. A request therefore never gets a response that was begun before
+    it arrived.
     """
 
     lane: WorkerPool
@@ -86,7 +87,7 @@ class State(Enum):
 
 
 class Connection:
-    """One client. `mask`: events registered for, 0 while none."""
+    """One client connection. `mask` holds the epoll events for which it is registered, or 0 for none."""
 
     __slots__ = (
         "buffer", "certified", "chunks", "client", "closed", "deadline", "fd", "head", "keep_alive", "mask", "need",
@@ -116,7 +117,10 @@ class Connection:
 
 
 class HttpServer:
-    """Serves connections of `listener` by `route`. `encoder`, `context` and the listener may be replaced any time."""
+    """Accepts connections on `listener` and answers their requests with `route`.
+
+    `encoder`, `context` and the listener may be replaced at any time.
+    """
 
     def __init__(
         self, listener: socket.socket, route: Route, encoder: Encoder, context: ssl.SSLContext | None = None
@@ -130,7 +134,8 @@ class HttpServer:
         self._wake_lock = threading.Lock()
         self._calls: collections.deque[Callable[[], None]] = collections.deque()
         self._connections: dict[int, Connection] = {}
-        self._next: dict[str, list[Connection]] = {}  # who waits for what is `shared` and being worked on
+        # For each `shared` key whose call is running, the connections that wait for the next call.
+        self._next_batch: dict[str, list[Connection]] = {}
         self._pending_bodies = 0
         self._accepting = True
         self._swept_at = 0.0
@@ -139,19 +144,19 @@ class HttpServer:
         self._poll.register(listener.fileno(), _IN)
         self._thread = Thread(target=self._run, name="api")
 
-    # ---------------------------------------------------------------- for other threads
+    # ---------------------------------------------------------------- called by other threads
 
     def start(self) -> None:
         self._thread.start()
 
     def replace_listener(self, listener: socket.socket | None) -> None:
-        """Stop listening on the present socket and, if one is given, listen on another; connections live on."""
+        """Close the listening socket and use `listener` instead, if one is given. Open connections are kept."""
         done = threading.Event()
         self._call(lambda: self._swap_listener(listener, done))
         done.wait(5)
 
     def close(self) -> None:
-        """Stop accepting, send what is ready, close everything. Takes `CLOSE_SECONDS` at most."""
+        """Stop accepting connections, give pending responses up to `CLOSE_SECONDS`, and close all connections."""
         self._call(self._begin_closing)
         if self._thread.ident is not None:
             self._thread.join(CLOSE_SECONDS + 2)
@@ -168,7 +173,7 @@ class HttpServer:
     def _run(self) -> None:
         while self._closing_at is None or (self._connections and time.monotonic() < self._closing_at):
             try:
-                self._turn()
+                self._poll_once()
             except Exception:
                 logger.exception("The API server continues after an unexpected error")
         for connection in list(self._connections.values()):
@@ -179,7 +184,7 @@ class HttpServer:
             descriptor, self._wake_fd = self._wake_fd, -1
             os.close(descriptor)
 
-    def _turn(self) -> None:
+    def _poll_once(self) -> None:
         busy = self._connections or not self._accepting
         for fd, _events in self._poll.poll(1.0 if busy else None):
             if fd in self._connections:
@@ -195,7 +200,7 @@ class HttpServer:
             self._sweep(now)
 
     def _sweep(self, now: float) -> None:
-        """Close what is overdue, and listen again after a shortage."""
+        """Close the connections that have timed out, and resume accepting after a shortage of resources."""
         self._swept_at = now
         for connection in [c for c in self._connections.values() if now >= c.deadline]:
             self._drop(connection)
@@ -231,28 +236,28 @@ class HttpServer:
                 return
             except OSError as error:
                 if error.errno in _OUT_OF_RESOURCES:
-                    self._shortage(error)
+                    self._handle_shortage(error)
                     return
-                continue  # the client is gone already
+                continue  # The client has already disconnected.
             if len(self._connections) >= MAX_CONNECTIONS:
                 self._evict()
-            self._welcome(sock, address[0])
+            self._add_connection(sock, address[0])
 
-    def _shortage(self, error: OSError) -> None:
+    def _handle_shortage(self, error: OSError) -> None:
         if not self._evict():
             logger.warning("The REST API can not accept connections: %s. Raise the limit of open files", error)
             self._poll.unregister(self._listener.fileno())
             self._accepting = False
 
     def _evict(self) -> bool:
-        """Make room: drop the connection that has been waiting for a request for the longest time."""
+        """Close the oldest connection that has no request in progress. Return False if there is none."""
         for connection in self._connections.values():
             if connection.state in (State.HANDSHAKE, State.READ, State.DRAIN):
                 self._drop(connection)
                 return True
         return False
 
-    def _welcome(self, sock: socket.socket, peer: str) -> None:
+    def _add_connection(self, sock: socket.socket, peer: str) -> None:
         sock.setblocking(False)
         context = self.context
         if context is not None:
@@ -267,18 +272,18 @@ class HttpServer:
         self._advance(connection)
 
     def _advance(self, connection: Connection) -> None:
-        """Do what can be done without blocking; ask to be called again when more can be done."""
+        """Serve a connection until it would block, and then register it for the event that it needs."""
         try:
             for _ in range(STEPS_AT_ONCE):
                 if connection.closed or not self._step(connection):
                     return
-            self._call(lambda: self._advance(connection))  # others first
+            self._call(lambda: self._advance(connection))  # Let other connections go first.
         except BlockingIOError:
-            self._want(connection, _OUT if connection.state is State.WRITE else _IN)
+            self._register(connection, _OUT if connection.state is State.WRITE else _IN)
         except ssl.SSLWantReadError:
-            self._want(connection, _IN)
+            self._register(connection, _IN)
         except ssl.SSLWantWriteError:
-            self._want(connection, _OUT)
+            self._register(connection, _OUT)
         except OSError as error:
             logger.debug("connection of %s was lost: %s", connection.client, error)
             self._drop(connection)
@@ -287,7 +292,7 @@ class HttpServer:
             self._drop(connection)
 
     def _step(self, connection: Connection) -> bool:
-        """One non-blocking operation; false when there is nothing to do until a worker is done."""
+        """Perform one non-blocking operation. Return False if the connection is waiting for a worker."""
         match connection.state:
             case State.READ:
                 self._read(connection)
@@ -302,7 +307,7 @@ class HttpServer:
                 return False
         return True
 
-    def _want(self, connection: Connection, mask: int) -> None:
+    def _register(self, connection: Connection, mask: int) -> None:
         if connection.mask == mask:
             return
         if connection.mask == 0:
@@ -323,7 +328,7 @@ class HttpServer:
             self._poll.unregister(connection.fd)
         if isinstance(connection.sock, ssl.SSLSocket) and connection.state is not State.HANDSHAKE:
             try:
-                connection.sock.unwrap()  # sends close-notify; the peer's is not waited for
+                connection.sock.unwrap()  # This sends close_notify without waiting for the client's.
             except (OSError, ValueError) as error:
                 logger.debug("TLS connection of %s was not closed properly: %s", connection.client, error)
         connection.sock.close()
@@ -353,7 +358,7 @@ class HttpServer:
             self._drop(connection)
 
     def _take_request(self, connection: Connection) -> bool:
-        """Begin to answer once the buffer holds a whole request."""
+        """If the buffer holds a complete request, begin to answer it and return True."""
         head = connection.head or self._take_head(connection)
         if head is None:
             return False
@@ -430,18 +435,18 @@ class HttpServer:
     def _defer(self, connection: Connection, work: Deferred) -> None:
         connection.state = State.WORK
         connection.deadline = float("inf")
-        self._want(connection, 0)  # a reset would be reported again and again
-        waiting = self._next.get(work.shared) if work.shared else None
+        self._register(connection, 0)  # Otherwise epoll would report a connection reset continuously.
+        waiting = self._next_batch.get(work.shared) if work.shared else None
         if waiting is None:
-            self._begin(work, [connection])
+            self._submit(work, [connection])
         elif len(waiting) < MAX_SHARING:
             waiting.append(connection)
         else:
             self._respond(connection, _BUSY)
 
-    def _begin(self, work: Deferred, connections: list[Connection]) -> None:
+    def _submit(self, work: Deferred, connections: list[Connection]) -> None:
         if work.shared:
-            self._next[work.shared] = []
+            self._next_batch[work.shared] = []
         latest_start = time.monotonic() + QUEUE_SECONDS
 
         def job() -> None:
@@ -456,9 +461,9 @@ class HttpServer:
             self._call(lambda: self._finish(work, connections, _BUSY))
 
     def _finish(self, work: Deferred, connections: list[Connection], response: Response) -> None:
-        waiting = self._next.pop(work.shared, None) if work.shared else None
+        waiting = self._next_batch.pop(work.shared, None) if work.shared else None
         if waiting:
-            self._begin(work, waiting)
+            self._submit(work, waiting)
         for connection in connections:
             if not connection.closed:
                 self._respond(connection, response)
@@ -484,7 +489,7 @@ class HttpServer:
             connection.state = State.READ
             connection.deadline = time.monotonic() + IDLE_SECONDS
         elif connection.unread and not isinstance(connection.sock, ssl.SSLSocket):
-            # closing with unread input would reset the connection and could destroy the response on its way
+            # Closing with unread input would reset the connection, and the client could lose the response.
             connection.sock.shutdown(socket.SHUT_WR)
             connection.state = State.DRAIN
             connection.deadline = time.monotonic() + DRAIN_SECONDS

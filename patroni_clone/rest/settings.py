@@ -1,4 +1,4 @@
-"""Section `restapi` of the configuration as typed values. Bad values are reported and read as the default."""
+"""The `restapi` section as typed values. An invalid value is logged and replaced by its default."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ logger = logging.getLogger(__name__)
 BACKLOG = int(schema.LOCAL["restapi.request_queue_size"].default)
 MAX_BACKLOG, MIN_THREADS = 4096, 5
 SERVER = "BaseHTTP/0.6"
-"""As the module http.server calls itself. Importing it would take 1 MB."""
+"""The name by which http.server announces itself. This server uses it for compatibility."""
 
 
 class RestConfigError(Exception):
-    """The REST API cannot be started as configured; the text is for the operator."""
+    """The REST API cannot be started as configured. The message is meant for the operator."""
 
 
 @dataclass(frozen=True)
 class TlsSettings:
-    """Files and options of the TLS listener; `verify_client` is none, optional or required."""
+    """The files and options of the TLS listener. `verify_client` is none, optional or required."""
 
     certfile: str
     keyfile: str | None = None
@@ -39,19 +39,19 @@ class TlsSettings:
 
 @dataclass(frozen=True)
 class Settings:
-    """Section `restapi`, checked."""
+    """The validated `restapi` section."""
 
     host: str
-    """'' means all addresses."""
+    """An empty string means all addresses."""
     port: int
     tls: TlsSettings | None = None
     credentials: bytes | None = field(default=None, repr=False)
-    """Base64 of user:password; None: no password is asked for."""
+    """`user:password` in Base64, or None if no password is required."""
     allowlist: tuple[str, ...] = ()
     allowlist_include_members: bool = False
     extra_headers: Mapping[str, str] = field(default_factory=dict)
     server: str = ""
-    """Value of the header `Server`."""
+    """The value of the `Server` header."""
     commands_without_authentication: bool = False
     backlog: int = BACKLOG
     threads: int = MIN_THREADS
@@ -62,15 +62,16 @@ class Settings:
 
     @property
     def open(self) -> bool:
-        """Whoever reaches the API may change the cluster."""
+        """True if there is no access control, so that any client can change the cluster."""
         certified = self.tls is not None and self.tls.verify_client != "none"
         return not (self.credentials or certified or self.allowlist or self.allowlist_include_members)
 
 
 def advertised_url(restapi: Mapping[str, Any]) -> str:
-    """`api_url` of the member key: `http(s)://HOST:PORT/patroni` from connect_address or listen.
+    """Return the `api_url` for the member key. Raises RestConfigError.
 
-    Raises RestConfigError."""
+    It has the form `http(s)://HOST:PORT/patroni`, with the address from `connect_address` or else from `listen`.
+    """
     key = "connect_address" if restapi.get("connect_address") else "listen"
     host, port = _address(restapi, key)
     scheme = "https" if restapi.get("certfile") else "http"
@@ -78,7 +79,7 @@ def advertised_url(restapi: Mapping[str, Any]) -> str:
 
 
 def read_settings(restapi: Mapping[str, Any]) -> Settings:
-    """Raises RestConfigError when there is no usable `listen`."""
+    """Read the `restapi` section. Raises RestConfigError if `listen` is missing or malformed."""
     host, port = _address(restapi, "listen")
     tls = _tls(restapi)
     return Settings(

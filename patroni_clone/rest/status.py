@@ -1,4 +1,4 @@
-"""The published status at one instant: what it means for health checks, and its JSON document."""
+"""The published status at one instant, as input for the health checks and as a JSON document."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ QUEUED_RECORDS = 2
 
 
 class LogLoad(Protocol):
-    """State of the log's queue (`log.Logs`)."""
+    """The state of the log queue, as `log.Logs` provides it."""
 
     @property
     def queue_size(self) -> int: ...
@@ -40,7 +40,7 @@ class LogLoad(Protocol):
 
 
 class Facts:
-    """`status` as it is to be read at `now` (monotonic seconds). Nothing in it changes afterwards."""
+    """What follows from `status` at the monotonic time `now`. An instance never changes."""
 
     def __init__(self, status: NodeStatus, now: float, logs: LogLoad | None = None) -> None:
         self.status = status
@@ -50,32 +50,36 @@ class Facts:
         self.paused = status.dynamic.pause
         self.standby_cluster = status.dynamic.standby_cluster is not None
         self.lease = status.is_leader(now)
-        self.unheard = self.paused and self._unheard()
-        """Paused, the store has not answered for a while, or is back just now, and nobody else led before: the lock
-        says nothing."""
+        self.unheard = self.paused and self._lock_uninformative()
+        """True if the cluster is paused and the leader lock cannot be used to determine this member's role.
+
+        That is the case if the DCS has been unreachable for a while or has only just come back, and no other member
+        held the lock before.
+        """
         self.silent = not self.paused and now > status.published_at + status.dynamic.timing.ttl
-        """The loop has not published for ttl seconds: its last status may be wrong."""
+        """True if the HA loop has published nothing for `ttl` seconds, so that its last status may be wrong."""
         server = status.server
         self.known = server.state in _ANSWERING and server.in_recovery is not None
-        """Whether the monitoring statement succeeded."""
+        """True if the monitoring query has succeeded."""
         self.state: str = server.state
         if server.state is PgState.RUNNING and server.in_recovery is None:
             self.state = "unknown"
         self.running = self.state == PgState.RUNNING
         self.role = self._role(server)
         self.listing = self.view or (status.cluster if status.failsafe_active else None)
-        """Who is synchronous: without the store that stays as it is."""
+        """The view that names the synchronous standbys. In failsafe mode they cannot change, so an old view is used."""
         synchronous = status.dynamic.synchronous_mode if self.role is Role.REPLICA and self.listing else "off"
         listed = synchronous != "off" and self.listing is not None and self.listing.sync.lists(status.name)
         self.sync_standby = listed and synchronous == "on"
         self.quorum_standby = listed and synchronous == "quorum"
 
-    def _unheard(self) -> bool:
-        last, ran_out = self.status.cluster, self.status.lease_until > 0  # it was neither given up nor lost
-        mine = last is None or last.leader_name in (None, self.status.name)
+    def _lock_uninformative(self) -> bool:
+        last, expired = self.status.cluster, self.status.lease_until > 0  # The lock was neither released nor lost.
+        no_other_leader = last is None or last.leader_name in (None, self.status.name)
         if self.view is None:
-            return mine or ran_out
-        return mine and ran_out and not self.lease  # a lease may end some seconds before the view does
+            return no_other_leader or expired
+        # The lease may expire a few seconds before the view does.
+        return no_other_leader and expired and not self.lease
 
     def _role(self, server: ServerSnapshot) -> Role:
         if not self.known:
@@ -87,8 +91,8 @@ class Facts:
             return Role.STANDBY_LEADER
         return Role.REPLICA
 
-    def holds(self, since: NodeStatus, now: float) -> bool:
-        """Whether these facts still hold for the status `since` at `now`."""
+    def is_current(self, since: NodeStatus, now: float) -> bool:
+        """Return True if these facts are still correct for the status `since` at the time `now`."""
         status = self.status
         return (
             since is status
@@ -99,22 +103,27 @@ class Facts:
 
     @property
     def down(self) -> bool:
-        """The server takes no writes, even if this node holds the lock."""
+        """True if PostgreSQL accepts no writes, even if this member holds the leader lock."""
         server = self.status.server
         return server.role is Role.DEMOTED or (not self.paused and server.state in _DOWN)
 
-    def leads(self, *roles: Role) -> bool:
-        """Whether this node is the leader for load balancers. Where the lock says nothing, the server's own role
-        counts."""
+    def acts_as_leader(self, *roles: Role) -> bool:
+        """Return True if load balancers should treat this member as the leader.
+
+        If the leader lock is uninformative (see `unheard`), PostgreSQL's own role must be one of `roles`.
+        """
         if self.unheard:
             alive = self.known or (self.status.server.postmaster_alive and self.state == "unknown")
             return alive and not self.down and self.role in roles
         return self.lease and not self.down and (self.standby_cluster or self.writable)
 
     @property
-    def serves(self) -> bool:
-        """False: it holds the lock, and cannot write now. One without room reads, and one that crashes now and then
-        works meanwhile: both go on if nobody is better."""
+    def can_serve(self) -> bool:
+        """False if this member is failing and cannot accept writes, although it may hold the leader lock.
+
+        A server without disk space can still serve reads, and one that crashes now and then works in between. Both
+        count as serving unless a better candidate exists.
+        """
         health, outlook = self.status.health, self.status.outlook
         acts = self.status.dynamic.unable_mode == "on" and not self.paused
         useful = health.trouble in (Trouble.NO_ROOM, Trouble.CRASHES)
@@ -122,7 +131,7 @@ class Facts:
 
     @property
     def writable(self) -> bool:
-        """The server has left recovery. A new leader gets the lock some time before that."""
+        """True if PostgreSQL has left recovery. A new primary acquires the leader lock some time before that."""
         server = self.status.server
         return server.role is Role.PRIMARY or (self.known and not server.in_recovery)
 
@@ -136,18 +145,21 @@ class Facts:
 
     @property
     def leader_lsn(self) -> int:
-        """The leader's WAL position, 0 if unknown. The WAL receiver's figure is often newer than the store's. With
-        neither, the last one known: who was behind it still is."""
+        """The leader's WAL position, or 0 if it is unknown.
+
+        The position that the WAL receiver reports is often newer than the one in the DCS. If neither is available, the
+        last known position is used, because a standby that was behind it is still behind.
+        """
         seen, received = self.status.cluster, self.status.server.latest_end_lsn
         return max(seen.status.optime, received) if seen and (self.view or not received) else received
 
     @cached_property
     def body(self) -> bytes:
-        """The JSON document, encoded."""
+        """The encoded JSON document."""
         return json.dumps(self.document()).encode()
 
     def document(self) -> dict[str, Any]:
-        """The status document, with its keys in the public order."""
+        """Return the status document. The order of its keys is part of the interface."""
         status = self.status
         result: dict[str, Any] = {"state": self.state}
         if self.known:
@@ -172,7 +184,7 @@ class Facts:
         if status.failsafe_active:
             result["failsafe_mode_is_active"] = True
         result["dcs_last_seen"] = status.dcs_last_seen
-        return result | self._about_node()
+        return result | self._member_fields()
 
     def _positions(self) -> dict[str, Any]:
         server = self.status.server
@@ -200,7 +212,7 @@ class Facts:
             result["replication"] = [{key: getattr(sender, key) for key in keys} for sender in server.walsenders]
         return result
 
-    def _about_node(self) -> dict[str, Any]:
+    def _member_fields(self) -> dict[str, Any]:
         status = self.status
         result: dict[str, Any] = {}
         if tags := status.tags.published():
@@ -226,10 +238,10 @@ class Facts:
                 result["logger_records_lost"] = self._lost
         if self.silent:
             result["stale"] = True
-        return result | self._ability()
+        return result | self._health()
 
-    def _ability(self) -> dict[str, Any]:
-        """Nothing while nothing is proved. Members choose a new leader by this."""
+    def _health(self) -> dict[str, Any]:
+        """Return the health fields, which other members use in an election. There are none if no probe has run."""
         status, health = self.status, self.status.health
         result: dict[str, Any] = {}
         able = told(health, status.vitals, status.published_at)

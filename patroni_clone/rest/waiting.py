@@ -1,6 +1,7 @@
-"""The REST API of a daemon that still waits for its store. It is alive, and consents to a leader in failsafe mode.
+"""The REST API of a daemon that is still waiting for the DCS. It reports liveness and answers failsafe requests.
 
-Somebody restarts a daemon because its store does not answer. Without an answer of this member the leader would stop.
+An operator may restart a daemon because the DCS is down. If this member did not answer, a primary in failsafe mode
+would be demoted.
 """
 
 from __future__ import annotations
@@ -19,10 +20,14 @@ from .settings import read_settings
 
 
 class WaitingApi:
-    """Listens until `close`. `promise` gives the reason why this member does not follow that leader; None: it does."""
+    """Serves from its creation until `close`.
+
+    `promise` returns None if this member follows the leader that has sent the request, and otherwise the reason why
+    not.
+    """
 
     def __init__(self, config: Mapping[str, Any], promise: Callable[[FailsafePing], str | None]) -> None:
-        """`config` is the effective one. Raises RestConfigError; RuntimeError if there is no thread for it."""
+        """`config` is the effective configuration. Raises RestConfigError, or RuntimeError if no thread can start."""
         settings = read_settings(config["restapi"])
         self._name, self._scope, self._promise = str(config["name"]), str(config["scope"]), promise
         self._access = Access(settings)
@@ -33,17 +38,18 @@ class WaitingApi:
         try:
             self._server.start()
         except RuntimeError:
-            listener.close()  # the REST API needs the address
+            listener.close()  # The full REST API needs this address later.
             raise
 
     def close(self) -> None:
         self._server.close()
 
     def _route(self, request: HttpRequest) -> Response:
-        if request.segment == "health":  # who it is: it may have got the address of another member
+        # Report the name, because this daemon may have got the address of another member.
+        if request.segment == "health":
             return json_response(503, {WAITING: {"name": self._name, "scope": self._scope}})
         if (request.method, request.segment) != ("POST", "failsafe"):
-            # a container platform that restarted a waiting daemon would take its consent away, and stop the leader
+            # Report liveness, or a container platform would restart the daemon, and the primary would lose its consent.
             return BARE[200 if request.segment == "liveness" else 503]
         refusal = self._access.check(request, None, members_allowed=False)
         if refusal is not None:

@@ -1,1 +1,1 @@
-"""The outside: time and threads, the log, names, HTTP, the other members, systemd."""
+"""Access to the operating system and the network: time, threads, files, logging, DNS, HTTP, peers and systemd."""

@@ -1,4 +1,4 @@
-"""The parser of command lines, for all commands but patronictl."""
+"""The command line parser for all programs except patronictl."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ if TYPE_CHECKING:
 
 
 class Parser(argparse.ArgumentParser):
-    """Since Python 3.12 the original ignores that its help cannot be written: on a full disk, and with PYTHONUNBUFFERED
-    set, a command would print nothing and report success."""
+    """An ArgumentParser that raises an error if it cannot write its help.
+
+    From Python 3.12 on, the base class ignores that error. On a full disk and with PYTHONUNBUFFERED set, a command
+    would print nothing and report success.
+    """
 
     def _print_message(self, message: str, file: SupportsWrite[str] | None = None) -> None:
         if message:

@@ -1,7 +1,7 @@
-"""One daemon for one data directory.
+"""Ensures that only one daemon manages a data directory.
 
-A second one, as with a copied configuration file, would take over the first one's server: it would stop a primary,
-because the lock of the cluster belongs to another name.
+A second daemon, started for example with a copied configuration file, would adopt the first daemon's server. It would
+then stop a primary, because the leader lock belongs to another name.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ _CREDENTIALS = struct.Struct("3i")  # struct ucred: pid, uid, gid
 
 
 class Claim:
-    """Holds a data directory until this process ends, however it ends. Nothing is written to any disk.
+    """Reserves a data directory until this process exits, for whatever reason. Nothing is written to disk.
 
-    `holder` is the process that has it already, 0 if its number is unknown. None if it is free, or if that cannot be
-    found out.
+    If another process has reserved the directory, `holder` is its pid, or 0 if the pid is unknown. `holder` is None if
+    the directory was free, or if that cannot be determined.
     """
 
     def __init__(self, data_dir: str) -> None:
@@ -34,22 +34,28 @@ class Claim:
             self._socket.listen()
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
-                self.holder = _listener(address)
+                self.holder = _listener_pid(address)
 
 
 def _identity(data_dir: str) -> str:
-    """The same for each name of a directory, whether it exists yet or not, but not for the same name in two containers:
-    these may share a network, and with it the names of sockets."""
+    """Return a string that identifies a directory under any of its paths, even before it exists.
+
+    The same path in two containers gives different strings, because containers can share a network namespace and
+    therefore the names of abstract sockets.
+    """
     path = os.path.realpath(os.path.expanduser(data_dir))
-    above = os.path.dirname(path)
-    while not os.path.isdir(above):
-        above = os.path.dirname(above)
-    found = os.stat(above)
-    return f"{found.st_dev}:{found.st_ino}:{os.path.relpath(path, above)}"
+    ancestor = os.path.dirname(path)
+    while not os.path.isdir(ancestor):
+        ancestor = os.path.dirname(ancestor)
+    found = os.stat(ancestor)
+    return f"{found.st_dev}:{found.st_ino}:{os.path.relpath(path, ancestor)}"
 
 
-def _listener(address: str) -> int:
-    """The process that listens there. It accepts nobody: once too many have asked, it can no longer be asked."""
+def _listener_pid(address: str) -> int:
+    """Return the pid of the process that listens on the socket, or 0 if it is unknown.
+
+    That process never accepts a connection, so this works only until its backlog is full.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.setblocking(False)
         try:

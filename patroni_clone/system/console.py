@@ -1,4 +1,4 @@
-"""Commands in a terminal or a pipe: a closed pipe, a full disk and Ctrl-C end them with one line or none."""
+"""Runs a command so that a closed pipe, a full disk or Ctrl-C ends it with at most one line of output."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ _OUTPUT_FAILED = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EROF
 
 
 def run(command: Callable[[], int | None]) -> int:
-    """The exit code of the command. SystemExit passes through."""
-    if sys.stdin is None:  # closed, as by `<&-`
+    """Run the command and return its exit code. SystemExit is not caught."""
+    if sys.stdin is None:  # The caller has closed it, for example with `<&-`.
         sys.stdin = open(os.devnull)  # noqa: SIM115
     if sys.stdout is None:
         sys.stdout = open(os.devnull, "w")  # noqa: SIM115
@@ -21,18 +21,18 @@ def run(command: Callable[[], int | None]) -> int:
         try:
             return command() or 0
         finally:
-            sys.stdout.flush()  # Python would do it at its end, and print what goes wrong there
+            sys.stdout.flush()  # Otherwise Python would flush at exit, and print its own error message.
     except KeyboardInterrupt:
-        _give_up("Aborted!")
+        _abandon_output("Aborted!")
         return _INTERRUPTED
     except BrokenPipeError:
-        _give_up()
+        _abandon_output()
         return _PIPE_CLOSED
     except OSError as error:
         if error.errno not in _OUTPUT_FAILED:
             raise
         place = f"{error.filename}: " if error.filename else ""
-        _give_up(f"Error: {place}{error.strerror}")
+        _abandon_output(f"Error: {place}{error.strerror}")
         return 1
 
 
@@ -50,14 +50,14 @@ def encoding_problem(error: UnicodeError) -> str:
     )
 
 
-def _give_up(text: str = "") -> None:
-    """Print a last line, and have nothing written to the broken output again."""
-    nowhere = os.open(os.devnull, os.O_WRONLY)
+def _abandon_output(text: str = "") -> None:
+    """Print a final message, and redirect the broken output to /dev/null."""
+    devnull = os.open(os.devnull, os.O_WRONLY)
     try:
         if text:
             print(text, file=sys.stderr, flush=True)
     except OSError:
-        os.dup2(nowhere, 2)
+        os.dup2(devnull, 2)
     if sys.stdout is sys.__stdout__:
-        os.dup2(nowhere, 1)
-    os.close(nowhere)
+        os.dup2(devnull, 1)
+    os.close(devnull)

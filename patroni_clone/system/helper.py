@@ -1,4 +1,4 @@
-"""How the processes are started that live beside the daemon and need the standard library only."""
+"""The command line for helper processes that run beside the daemon and need only the standard library."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ _RUN = (
 
 
 def command(program: str, *arguments: str) -> list[str]:
-    """Runs a file as `python FILE` does, but uses what was compiled when the package was installed: Python compiles a
-    program again at each start, and keeps 0.4 to 0.8 MB of that."""
+    """Return a command that runs a file like `python FILE`, but from the bytecode compiled at installation.
+
+    Python otherwise compiles a script at each start, and keeps 0.4 to 0.8 MB of memory from that.
+    """
     return [sys.executable, "-I", "-S", "-B", "-c", _RUN, program, *arguments]

@@ -1,4 +1,4 @@
-"""What process 1 of a container has to do: run the daemon in a child, forward signals, reap orphans."""
+"""The duties of process 1 in a container: run the daemon as a child, forward signals and reap orphans."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ _FORWARDED = frozenset(
 
 
 def supervise(command: Sequence[str]) -> int:
-    """Run a command until it ends, and give its exit code (128 + N when signal N ended it).
+    """Run a command and return its exit code, or 128 + N if signal N killed it.
 
-    Signals are blocked and fetched one by one, so there is no handler that could be interrupted or hold a lock.
+    Signals are blocked and then fetched one at a time, so there is no handler that could be interrupted or hold a lock.
     """
     watched = _FORWARDED | {signal.SIGCHLD}
     signal.pthread_sigmask(signal.SIG_BLOCK, watched)
@@ -40,7 +40,7 @@ def supervise(command: Sequence[str]) -> int:
 
 
 def _reap(child: int) -> int | None:
-    """Collect all ended processes; the exit code of `child` if it was among them."""
+    """Reap all processes that have exited. Return the exit code of `child` if it is among them."""
     result = None
     while True:
         try:
@@ -53,12 +53,14 @@ def _reap(child: int) -> int | None:
         if pid == child:
             result = code if code >= 0 else 128 - code
         else:
-            _say(f"Reaped pid={pid}, exit status={code}\n")
+            _write_stderr(f"Reaped pid={pid}, exit status={code}\n")
 
 
-def _say(line: str) -> None:
-    """To standard error; lost if that takes nothing. All processes of the container end with this one, and while it
-    waits for a reader it forwards no signal."""
+def _write_stderr(line: str) -> None:
+    """Write a line to standard error, or drop it if the write would block or fail.
+
+    While this process is blocked it forwards no signals, and if it crashes the whole container stops.
+    """
     standard_error = 2
     poller = select.poll()
     poller.register(standard_error, select.POLLOUT)

@@ -1,4 +1,4 @@
-"""Logging: callers put records into a bounded queue, one thread formats and writes them."""
+"""The daemon's logging. Callers put records into a bounded queue, and one thread formats and writes them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _default(name: str) -> Any:
 
 
 def _number(section: Mapping[str, Any], name: str) -> int:
-    """The configured number, or the default when it is absent or does not fit."""
+    """Return the configured number, or the default if the setting is missing or invalid."""
     key = LOCAL[f"log.{name}"]
     value = section.get(name)
     number = parse_int(value, key.unit) if value is not None and key.is_valid(value) else None
@@ -37,7 +37,7 @@ def _number(section: Mapping[str, Any], name: str) -> int:
 
 
 def _message(record: logging.LogRecord) -> str:
-    """The text; when the arguments do not fit it, both as they are: a bad log call must not end anything."""
+    """Return the message of a record. If the arguments do not match the format, return both instead of raising."""
     try:
         return record.getMessage()
     except (TypeError, ValueError, KeyError):
@@ -45,7 +45,7 @@ def _message(record: logging.LogRecord) -> str:
 
 
 class _Formatter(logging.Formatter):
-    """Plain lines. With `brief`, an exception is one line unless its logger is at DEBUG."""
+    """Formats plain lines. With `brief`, an exception takes one line unless its logger is at level DEBUG."""
 
     def __init__(self, form: str | None, dateformat: str | None, brief: bool) -> None:
         super().__init__(form, dateformat)
@@ -63,11 +63,11 @@ class _Formatter(logging.Formatter):
 if TYPE_CHECKING:
     _StreamHandler = logging.StreamHandler[TextIO]
 else:
-    _StreamHandler = logging.StreamHandler  # takes a type from Python 3.11 on
+    _StreamHandler = logging.StreamHandler  # The class accepts a type argument only from Python 3.11 on.
 
 
 class _Stream(_StreamHandler):
-    """stderr; when nobody reads it any more, lines are lost in silence."""
+    """Writes to standard error, and silently drops lines that cannot be written."""
 
     def handleError(self, record: logging.LogRecord) -> None:
         if not isinstance(sys.exc_info()[1], OSError):
@@ -75,9 +75,11 @@ class _Stream(_StreamHandler):
 
 
 class _QueueHandler(logging.Handler):
-    """What the root logger has: holds back, drops repetitions, hands over to the writer without ever waiting.
+    """The handler of the root logger. It passes records to the writer thread and never blocks.
 
-    Its own lock (held during `emit`) guards all its state.
+    With `hold_back`, a "Lock owner" line is delayed, and dropped if the next line is a "no action" heartbeat. With
+    `deduplicate`, a heartbeat that repeats the previous line is dropped. The lock of the handler, which is held during
+    `emit`, protects all its state.
     """
 
     def __init__(self) -> None:
@@ -96,7 +98,7 @@ class _QueueHandler(logging.Handler):
         if heartbeat and self.hold_back:
             self._held = None
         else:
-            self._pass_on_held()  # whoever speaks now: the lines stay in the order of their times
+            self._pass_on_held()  # The held record goes first, so that the lines stay in chronological order.
         if self.hold_back and record.levelno == logging.INFO and message.startswith(_LOCK_OWNER):
             self._held = record
             return
@@ -121,7 +123,7 @@ class _QueueHandler(logging.Handler):
         if self.direct is not None:
             self.direct.handle(record)
             return
-        record.msg, record.args = message, ()  # formatted now: the arguments may change before it is written
+        record.msg, record.args = message, ()  # Format now, because the arguments may change before the write.
         try:
             self.queue.put_nowait(record)
         except queue.Full:
@@ -133,9 +135,10 @@ class _QueueHandler(logging.Handler):
 
 
 class Logs:
-    """The logging of the process. Until `start`, records are written at once, to stderr, from level DEBUG.
+    """The logging setup of the process.
 
-    `queue_size` and `records_lost` may be read from any thread.
+    Until `start` is called, records are written synchronously. Until the first `reload`, they go to standard error at
+    level DEBUG. Any thread may read `queue_size` and `records_lost`.
     """
 
     def __init__(self, stream: TextIO | None = None) -> None:
@@ -145,7 +148,7 @@ class Logs:
         self._entry = _QueueHandler()
         self._entry.direct = self._target
         self._thread: Thread | None = None
-        self._reported = 0
+        self._reported_lost = 0
         self._levels: set[str] = set()
         root = logging.getLogger()
         root.addHandler(self._entry)
@@ -153,37 +156,37 @@ class Logs:
 
     @property
     def queue_size(self) -> int:
-        """Records not yet written."""
+        """The number of records that have not been written yet."""
         return self._entry.queue.qsize()
 
     @property
     def records_lost(self) -> int:
-        """Records dropped because the queue was full."""
+        """The number of records that were dropped because the queue was full."""
         return self._entry.lost
 
     @property
     def in_file(self) -> bool:
-        """Whether lines go to a file and not to stderr."""
+        """True if the log goes to a file rather than to standard error."""
         return not isinstance(self._target, _Stream)
 
     def start(self) -> None:
-        """From now on the writer thread writes."""
+        """Start the writer thread, and send all further records through the queue."""
         if self._thread is None:
             self._thread = start_thread("log", self._write)
             self._entry.direct = None
 
     def reload(self, section: Mapping[str, Any]) -> None:
-        """Apply the `log` section. What cannot be used is told in the log, and its default is used."""
+        """Apply the `log` section. An invalid setting is reported in the log and replaced by its default."""
         level = self._level(section.get("level"))
         self._set_levels(section.get("loggers"))
         logging.getLogger().setLevel(level)
         self._entry.resize(_number(section, "max_queue_size"))
         self._entry.hold_back = level == logging.INFO
         self._entry.deduplicate = is_true(section.get("deduplicate_heartbeat_logs"))
-        self._retarget(section)
+        self._set_output(section)
 
     def close(self, timeout: float = 5.0) -> bool:
-        """Write what is queued and stop; false when that was not possible in `timeout` seconds (records are lost)."""
+        """Write the queued records and stop the thread. Return False if that times out, so that records are lost."""
         self._entry.release_held()
         if self._thread is not None:
             try:
@@ -198,7 +201,7 @@ class Logs:
         return True
 
     def detach(self) -> None:
-        """Leave the root logger, closing the target."""
+        """Remove the handler from the root logger and close the output."""
         logging.getLogger().removeHandler(self._entry)
         self._target.close()
 
@@ -206,13 +209,13 @@ class Logs:
         target = self._target
         while (record := self._entry.queue.get()) is not _STOP:
             if target is not self._target:
-                with suppress(OSError):  # of what it could not write
+                with suppress(OSError):  # Closing fails if the handler has data that it could not write.
                     target.close()
                 target = self._target
             target.handle(record)
-            if self.records_lost > self._reported:
-                lost, self._reported = self.records_lost - self._reported, self.records_lost
-                target.handle(_notice(f"QueueHandler has lost {lost} log records"))
+            if self.records_lost > self._reported_lost:
+                lost, self._reported_lost = self.records_lost - self._reported_lost, self.records_lost
+                target.handle(_warning_record(f"QueueHandler has lost {lost} log records"))
 
     @staticmethod
     def _level(name: object) -> int:
@@ -232,8 +235,8 @@ class Logs:
         for name, level in wanted.items():
             logging.getLogger(name).setLevel(self._level(level))
 
-    def _retarget(self, section: Mapping[str, Any]) -> None:
-        """Make or keep the handler that writes, and give it its formatter."""
+    def _set_output(self, section: Mapping[str, Any]) -> None:
+        """Switch to another output if the settings require it, and set the formatter."""
         target = self._target
         directory = section.get("dir")
         if directory:
@@ -255,11 +258,12 @@ class Logs:
         old, self._target = self._target, target
         if self._entry.direct is not None:
             self._entry.direct = target
-        if old is not target and self._thread is None:  # else the writer closes it: it may hang in the middle of a line
+        # A running writer thread closes the old output itself, because it may be blocked in the middle of a line.
+        if old is not target and self._thread is None:
             old.close()
 
 
-def _notice(text: str) -> logging.LogRecord:
+def _warning_record(text: str) -> logging.LogRecord:
     return logging.LogRecord(__name__, logging.WARNING, __file__, 0, text, (), None)
 
 
@@ -282,11 +286,15 @@ def _formatter(section: Mapping[str, Any]) -> logging.Formatter:
 
 
 def _json_formatter(form: object, dateformat: Any, static_fields: object) -> logging.Formatter:
-    """One JSON object a line. `form`: a format text, or a list of record fields or {field: name in the output}."""
+    """Return a formatter that writes one JSON object per line.
+
+    `form` is a format string, or a list whose items are record fields or mappings from a field to its name in the
+    output.
+    """
     try:
         library = importlib.import_module("pythonjsonlogger.json")
     except ModuleNotFoundError:
-        library = importlib.import_module("pythonjsonlogger.jsonlogger")  # before version 3
+        library = importlib.import_module("pythonjsonlogger.jsonlogger")  # This is the name before version 3.
     renamed: dict[str, str] = {}
     fields = form or _default("format")
     if isinstance(fields, list):

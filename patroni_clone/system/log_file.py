@@ -12,7 +12,7 @@ FILE = "patroni.log"
 
 
 class LogFile(RotatingFileHandler):
-    """`patroni.log`; a write that fails (disk full) is mentioned once on stderr and stops nothing."""
+    """The rotating `patroni.log`. A failed write, as on a full disk, is reported once on stderr and then ignored."""
 
     def __init__(self, directory: str, size: int, count: int, mode: int | None) -> None:
         self._mode = mode

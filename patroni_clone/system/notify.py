@@ -1,4 +1,4 @@
-"""Datagrams to systemd (sd_notify), without its library."""
+"""Notifications to systemd (sd_notify), sent without systemd's library."""
 
 from __future__ import annotations
 
@@ -12,18 +12,19 @@ logger = logging.getLogger(__name__)
 
 
 class Notifier:
-    """Tells the service manager how the daemon fares; does nothing when there is none.
+    """Reports the daemon's state to the service manager, if there is one.
 
-    Removes `NOTIFY_SOCKET` and the watchdog variables from the environment: the server must never notify.
+    The constructor removes `NOTIFY_SOCKET` and the watchdog variables from the environment, because PostgreSQL must
+    never send notifications for this unit.
     """
 
     def __init__(self, environ: MutableMapping[str, str]) -> None:
         address = environ.pop("NOTIFY_SOCKET", "")
         interval, pid = environ.pop("WATCHDOG_USEC", ""), environ.pop("WATCHDOG_PID", "")
         self._address = "\0" + address[1:] if address.startswith("@") else address
-        mine = not pid or pid == str(os.getpid())
-        self.watchdog_interval = int(interval) / 1e6 if interval.isdigit() and mine and address else 0.0
-        """Seconds within which `alive` is expected, 0: never."""
+        for_this_process = not pid or pid == str(os.getpid())
+        self.watchdog_interval = int(interval) / 1e6 if interval.isdigit() and for_this_process and address else 0.0
+        """systemd expects a call of `alive` within this many seconds. 0 means that it expects none."""
 
     def ready(self) -> None:
         error = self._send("READY=1")
@@ -31,19 +32,22 @@ class Notifier:
             logger.warning("Could not tell systemd that the service is ready: %s", error)
 
     def reloading(self) -> None:
-        """Followed by `ready`. systemd 253 and newer waits for ever without the time stamp. For signal handlers, too:
-        logs nothing."""
+        """Report that a reload has begun. The caller must call `ready` afterwards.
+
+        Without the timestamp, systemd 253 and newer waits forever. This method logs nothing, so a signal handler may
+        call it.
+        """
         self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
 
     def stopping(self) -> None:
         self._send("STOPPING=1")
 
     def extend(self, seconds: float) -> None:
-        """Start or stop takes longer: systemd shall not give up before these seconds have passed."""
+        """Ask systemd to wait at least `seconds` more for the start or the stop."""
         self._send(f"EXTEND_TIMEOUT_USEC={seconds * 1e6:.0f}")
 
     def alive(self) -> None:
-        """For units with WatchdogSec."""
+        """Feed systemd's watchdog if the unit sets WatchdogSec."""
         if self.watchdog_interval:
             self._send("WATCHDOG=1")
 

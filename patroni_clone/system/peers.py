@@ -1,4 +1,4 @@
-"""Asks the other members' REST APIs how they are."""
+"""Requests to the REST APIs of the other members: status, votes, failsafe consent and upgrade checks."""
 
 from __future__ import annotations
 
@@ -26,54 +26,62 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 Call = Callable[[ApiClient, Member, float], T]
-"""Asks one member within so many seconds."""
+"""A function that sends a request to one member, with a timeout in seconds."""
 
 ASK_SECONDS = 2.0
 CONNECT_SECONDS = 1.25
-"""The kernel of a machine that lives takes a connection at once, however busy its daemon is. If a packet was lost, TCP
-sends it again after 1 second. So a dead machine holds up an election for no longer than this."""
+"""The timeout for the TCP connection, which limits how long a host that is down can delay an election.
+
+The kernel of a running host accepts a connection at once, however busy the daemon is. TCP retransmits a lost packet
+after 1 second.
+"""
 NAME_SECONDS = 3.0
 EXAMINE_SECONDS = 300.0
-"""A replica starts an empty server of another major version."""
+"""An upgrade check takes long, because the standby starts an empty server of the new major version."""
 FIRST_THREADS, MAX_THREADS = 2, 16
 MAX_WAITING = 1024
 
 MOMENT_SECONDS = 1.0
-"""For an answer that is welcome and not needed."""
-_LATE = "it has not answered in time"
+"""How long to wait for an optional answer."""
+_NO_ANSWER = "it has not answered in time"
 _REPEAT_SECONDS = 5.0
-"""How long the same failure of a member is not told again. Questions that are repeated all the time (DEBUG) tell it
-once, until the member has answered."""
+"""The same failure of a member is logged as a warning at most this often.
+
+For requests that are repeated continually, the warning is logged only once until the member answers again.
+"""
 
 
 class Peers:
-    """The REST APIs of the other members (port `Peers`).
+    """The client for the other members. Implements `ports.Peers`.
 
-    Requests run on threads of their own. Two always exist, enough for three members: failsafe mode must work also when
-    the machine can start no more threads.
+    Requests run on a worker pool. Two of its threads are permanent, which is enough for three members, because failsafe
+    mode must work even when the system cannot start another thread.
     """
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         self._client = ApiClient(config)
         self._scope: str | None = config.get("scope")
-        self._lane = WorkerPool("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
+        self._pool = WorkerPool("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
         self._failures = LogOnce(logger)
-        self._lane.start()
+        self._pool.start()
 
     def reload(self, config: Mapping[str, Any]) -> None:
-        """New credentials and TLS settings, for the next requests."""
+        """Use new credentials and TLS settings for the following requests."""
         self._client = ApiClient(config)
 
     def close(self) -> None:
-        self._lane.close()
+        self._pool.close()
         self._client.close()
 
     def ask(
         self, members: Sequence[Member], *, enough: Callable[[Mapping[str, PeerAnswer]], bool] | None = None
     ) -> dict[str, PeerAnswer]:
-        """GET /patroni of each in parallel, two seconds, no retry; one answer for each member. As soon as the answers
-        are `enough`, those that are missing are given up (they are errors from the beginning). Who asks for `enough`
-        asks again and again, so that the answers are no news for the log."""
+        """Send GET /patroni to all members in parallel, and return one answer for each.
+
+        The timeout is `ASK_SECONDS`, and there is no retry. A member that has not responded has an answer with an
+        error. The wait ends as soon as `enough` accepts the answers so far. Callers that pass `enough` poll, so their
+        responses are logged only at DEBUG.
+        """
 
         def call(client: ApiClient, member: Member, left: float) -> PeerAnswer:
             return self._ask(client, member, left, logging.INFO if enough is None else logging.DEBUG)
@@ -89,13 +97,13 @@ class Peers:
             try:
                 response = client.request("POST", url, body, max(left, 0.001), connect=CONNECT_SECONDS)
             except ApiUnreachable as error:
-                self._tell_failure(member.name, f"POST {url} ({error})", repeated=True)
+                self._log_failure(member.name, f"POST {url} ({error})", repeated=True)
                 return PeerAnswer(member.name, error=str(error))
             if response.status == 200:
                 return replace(parse_answer(member.name, response.status, response.json()), detached=True)
             if response.status == 503:
                 return PeerAnswer(member.name, error="it has not detached from the former primary yet")
-            self._tell_failure(member.name, f"POST {url} (status {response.status})", repeated=False)
+            self._log_failure(member.name, f"POST {url} (status {response.status})", repeated=False)
             return self._ask(client, member, until - time.monotonic(), logging.INFO)
 
         def enough(answers: Mapping[str, PeerAnswer]) -> bool:
@@ -106,26 +114,32 @@ class Peers:
     def request_consent(
         self, members: Sequence[Member], ping: FailsafePing, *, seconds: float, others: Sequence[Member] = ()
     ) -> dict[str, Consent]:
-        """POST /failsafe to each in parallel, `seconds` for each of two tries; one answer for each member. `others` are
-        asked too, and waited for a moment only."""
+        """Send POST /failsafe to all members in parallel, and return one answer for each.
+
+        Each request is tried twice, with a timeout of `seconds`. It also goes to `others`, but once `members` have
+        answered, the wait for `others` lasts at most `MOMENT_SECONDS`.
+        """
 
         def call(client: ApiClient, member: Member, left: float) -> Consent:
             return _request_consent(client, member, ping, seconds, left, self._scope)
 
-        def heard(answers: Mapping[str, Consent]) -> bool:
-            return all(answers[member.name].error != _LATE for member in members)
+        def all_answered(answers: Mapping[str, Consent]) -> bool:
+            return all(answers[member.name].error != _NO_ANSWER for member in members)
 
         def failed(name: str, why: str) -> Consent:
             return Consent(name, error=why)
 
         limit = 2 * seconds if members else min(2 * seconds, MOMENT_SECONDS)
-        return self._in_parallel((*members, *others), call, failed, limit, heard, MOMENT_SECONDS)
+        return self._in_parallel((*members, *others), call, failed, limit, all_answered, MOMENT_SECONDS)
 
     def examine(
         self, members: Sequence[Member], to: int, bin_dir: str | None
     ) -> Callable[[Callable[[], bool]], dict[str, Examination]]:
-        """POST /upgrade to each in parallel. It takes long, so the threads that always exist stay free, and the end of
-        the daemon does not wait for it."""
+        """Send the upgrade check to all members in parallel, and return a function that waits for the results.
+
+        A check takes long, so each request gets its own thread. The pool stays free, and a shutdown of the daemon does
+        not wait.
+        """
         client, body = self._client, {"action": "check", "to": to // 10000, "bin_dir": bin_dir}
         found = {member.name: unexamined(member.name, "it has not answered in time") for member in members}
         deadline = time.monotonic() + EXAMINE_SECONDS
@@ -150,25 +164,28 @@ class Peers:
                 raise ApiUnreachable("there was no time left")
             response = client.request("GET", url, timeout=seconds, connect=CONNECT_SECONDS)
         except ApiUnreachable as error:
-            self._tell_failure(member.name, f"GET {url} ({error})", repeated=level == logging.DEBUG)
+            self._log_failure(member.name, f"GET {url} ({error})", repeated=level == logging.DEBUG)
             return PeerAnswer(member.name, error=str(error))
         self._failures.forget(member.name)
         logger.log(level, "Got response from %s %s: %s", member.name, url, response.text)
         document = response.json()
-        if stranger := self._stranger(member, document):
-            return PeerAnswer(member.name, error=f"its address now belongs to {stranger}")
+        if other := self._other_responder(member, document):
+            return PeerAnswer(member.name, error=f"its address now belongs to {other}")
         return parse_answer(member.name, response.status, document)
 
-    def _stranger(self, member: Member, document: object) -> str:
-        """Who else answers for a member: containers get the addresses of others that have ended, within seconds. To
-        take the WAL position of another cluster for that of a member would elect the wrong leader, or none."""
+    def _other_responder(self, member: Member, document: object) -> str:
+        """Return a description of the member that answered if it is not `member`, and an empty string otherwise.
+
+        A container can get the address of a stopped one within seconds. If the WAL position of another cluster were
+        taken for that of a member, the election would choose the wrong primary, or none.
+        """
         about = document.get("patroni") if isinstance(document, Mapping) else None
         if self._scope is None or not isinstance(about, Mapping):
             return ""
         name, scope = (str(about.get(key, own)) for key, own in (("name", member.name), ("scope", self._scope)))
         return "" if (name, scope) == (member.name, self._scope) else f"member {name} of cluster {scope}"
 
-    def _tell_failure(self, name: str, what: str, *, repeated: bool) -> None:
+    def _log_failure(self, name: str, what: str, *, repeated: bool) -> None:
         again_after = inf if repeated else _REPEAT_SECONDS
         self._failures.log(logging.WARNING, "Request failed to %s: %s", name, what, topic=name, again_after=again_after)
 
@@ -179,17 +196,21 @@ class Peers:
         failed: Callable[[str, str], T],
         seconds: float,
         enough: Callable[[Mapping[str, T]], bool] | None = None,
-        moment: float = 0.0,
+        grace: float = 0.0,
     ) -> dict[str, T]:
-        """`moment`: how long the others are waited for when the answers are `enough`."""
+        """Run `call` for each member, wait up to `seconds`, and return one result for each member.
+
+        `failed` builds the result for a member that does not answer. Once `enough` accepts the results, the remaining
+        members get another `grace` seconds.
+        """
         answers = {m.name: failed(m.name, "it has published no api_url") for m in members}
         asked = [m for m in members if m.api_url]
         done: queue.SimpleQueue[tuple[str, T]] = queue.SimpleQueue()
         client = self._client
         deadline = time.monotonic() + seconds
         for member in asked:
-            answers[member.name] = failed(member.name, _LATE)
-            self._lane.submit(_job(call, client, member, deadline, done))
+            answers[member.name] = failed(member.name, _NO_ANSWER)
+            self._pool.submit(_job(call, client, member, deadline, done))
         for _ in asked:
             try:
                 name, answer = done.get(timeout=max(0.0, deadline - time.monotonic()))
@@ -197,7 +218,7 @@ class Peers:
                 break
             answers[name] = answer
             if enough is not None and enough(answers):
-                deadline = min(deadline, time.monotonic() + moment)
+                deadline = min(deadline, time.monotonic() + grace)
         return answers
 
 
@@ -244,7 +265,7 @@ def _request_consent(
 
 
 def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
-    """What a member's status document says; `error` when it reports no WAL position."""
+    """Parse a member's status document. The result has an `error` if the document contains no WAL position."""
     if not isinstance(document, Mapping):
         return PeerAnswer(name, error=f"its answer (status {status}) is not a JSON object")
     positions = document.get("xlog", document.get("wal"))
@@ -268,16 +289,16 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
         timeline=_number(document.get("timeline")),
         watchdog_failed=is_true(document.get("watchdog_failed")),
         replaying=is_true(positions.get("replaying")),
-        streaming=None if primary else _streams(document),
+        streaming=None if primary else _is_streaming(document),
         begun=_number(positions.get("timeline_begun")),
         system_identifier=str(document.get("database_system_identifier") or ""),
         replayed=0 if primary else _number(positions.get("replayed_location")),
-        **_ability(document),
+        **_health_fields(document),
     )
 
 
-def _ability(document: Mapping[str, Any]) -> dict[str, Any]:
-    """What the member says about its ability to serve. Patroni says nothing."""
+def _health_fields(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of `PeerAnswer` that describe health and disk space. Patroni does not report them."""
     trouble = document.get("unable") or document.get("doubtful")
     free, size = document.get("free"), document.get("size")
     rooms = {}
@@ -291,8 +312,8 @@ def _ability(document: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _streams(document: Mapping[str, Any]) -> bool | None:
-    """Members before version 3 do not tell."""
+def _is_streaming(document: Mapping[str, Any]) -> bool | None:
+    """Return True if the standby is streaming, or None if it runs a Patroni before 3.0, which does not report this."""
     about = document.get("patroni")
     version = _number(str(about.get("version")).partition(".")[0]) if isinstance(about, Mapping) else 0
     state = document.get("replication_state")
@@ -300,12 +321,12 @@ def _streams(document: Mapping[str, Any]) -> bool | None:
 
 
 def _number(value: object) -> int:
-    """0 for everything that is no number."""
+    """Return the value as an integer, or 0 if it is not a number."""
     return (parse_int(value) or 0) if value is not None else 0
 
 
 def cluster_version(members: Sequence[Member], config: Mapping[str, Any]) -> int:
-    """The version of the first server that tells it, like `server_version_num`; 0: none does."""
+    """Return the `server_version_num` of the first member that reports one, or 0 if none does."""
     client = ApiClient(config)
     try:
         for member in members:
@@ -322,11 +343,11 @@ def cluster_version(members: Sequence[Member], config: Mapping[str, Any]) -> int
 
 
 WAITING = "waiting"
-"""Where a daemon says who it is while it waits for its store. It does not supervise its server yet."""
+"""The field in which a daemon reports its name while it waits for the DCS and does not manage PostgreSQL yet."""
 
 
 def daemon_answers(url: str, config: Mapping[str, Any]) -> bool:
-    """Whether it is the daemon of this very member that answers there, and not a load balancer or a stranger."""
+    """Return True if this member's own daemon answers at the URL, rather than a load balancer or another member."""
     client = ApiClient(config)
     try:
         document = client.request("GET", endpoint_url(url, "health"), timeout=NAME_SECONDS).json()
@@ -340,8 +361,11 @@ def daemon_answers(url: str, config: Mapping[str, Any]) -> bool:
 
 
 def name_taken(member: Member, config: Mapping[str, Any]) -> bool:
-    """Whether somebody answers at the address that a member of the same name has published. Any HTTP answer counts, but
-    that of another member, which has got the address since, as in containers."""
+    """Return True if the name is in use, that is, if a server answers at the address published under this name.
+
+    Any HTTP response counts, unless it comes from a different member that has since got the address, as happens with
+    containers.
+    """
     if not member.api_url:
         return False
     client = ApiClient(config)
@@ -350,8 +374,8 @@ def name_taken(member: Member, config: Mapping[str, Any]) -> bool:
         with suppress(ApiUnreachable):
             document = client.request("GET", endpoint_url(member.api_url, "health"), timeout=NAME_SECONDS).json()
             about = document.get("patroni") or document.get(WAITING) if isinstance(document, Mapping) else None
-            ours = {"name": member.name, "scope": config.get("scope")}
-            if isinstance(about, Mapping) and any(v and about.get(k, v) != v for k, v in ours.items()):
+            expected = {"name": member.name, "scope": config.get("scope")}
+            if isinstance(about, Mapping) and any(v and about.get(k, v) != v for k, v in expected.items()):
                 return False
     except ApiUnreachable as error:
         logger.debug("Nobody answers at %s: %s", member.api_url, error)

@@ -1,4 +1,4 @@
-"""Real time and real threads."""
+"""The real clock and real threads. The simulation has its own implementation of both."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .threads import start_thread
 
 
 class EventAlarm:
-    """An eventfd: setting it takes no lock, so a signal handler may do it at any moment."""
+    """An alarm based on an eventfd. Setting it takes no lock, so a signal handler may do that at any time."""
 
     def __init__(self) -> None:
         self._descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
@@ -37,7 +37,7 @@ class EventAlarm:
 
 
 class SystemRuntime:
-    """`ports.Runtime` on this machine."""
+    """Implements `ports.Runtime` with the operating system."""
 
     def monotonic(self) -> float:
         return time.monotonic()

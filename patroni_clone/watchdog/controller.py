@@ -19,38 +19,44 @@ logger = logging.getLogger(__name__)
 
 
 class Watchdog:
-    """Implements `ports.Watchdog`. Any thread may call it: a server that stops disarms it from its own thread."""
+    """Implements `ports.Watchdog`. Thread-safe, because the thread that stops PostgreSQL also disarms it."""
 
     def __init__(self, section: Mapping[str, Any], timing: Timing, guard: Guard | None = None) -> None:
-        """`guard`: without it no guardian is used. One that an earlier daemon has left is taken over at once."""
+        """Without a `guard`, no guardian is used. A guardian that a previous daemon has left is adopted at once."""
         self._guard = guard
         self._lock = threading.RLock()
         self._settings = self._wanted = Settings.read(section, timing)
         self._section, self._timing = section, timing
         self._postponed: Mapping[str, Any] | None = None
-        """A section that requires a device which could not be opened while this member led. Until it can, this member
-        takes no lock; what it leads with are the settings from before, also after a pause."""
+        """A new `watchdog` section that requires a device which was unusable while this member held the leader lock.
+
+        The member keeps its current lock with the previous settings, even across a pause. It does not acquire the lock
+        again until the device is usable.
+        """
         self._device: Device | None = None
-        self._unusable = False  # automatic: not tried again before the settings change
+        self._unusable = False  # In automatic mode, a failed device is not tried again until the settings change.
         self._armed_timeout = 0
-        self._given = 0  # seconds; less than the armed timeout after a late answer
+        self._current_timeout = 0  # The device's current timeout, which is reduced after a late answer of the DCS.
         self._warning = LogOnce(logger, debug_repeats=False)
         self._since: float | None = None
         self._device_acts_at: float | None = None
         self._health = self._wanted.mode is not Mode.REQUIRED, False
-        """`healthy` and `spares_leader`, as found last."""
-        if guard is not None and guard.adopt() and not self._guardable:
+        """The last computed values of `healthy` and `spares_leader`."""
+        if guard is not None and guard.adopt() and not self._guardian_allowed:
             guard.disarm()
 
     @property
     def running(self) -> bool:
-        """Whether a device or the guardian is armed."""
+        """True if a device or the guardian is armed."""
         with self._lock:
-            return self._device is not None or self._guarded
+            return self._device is not None or self._guardian_armed
 
     @property
     def acts_at(self) -> float | None:
-        """Waits for nothing: it is read while another thread may be busy with the device."""
+        """The monotonic time at which the device or the guardian fires, or None if neither is armed.
+
+        This takes no lock, because another thread may be blocked on the device.
+        """
         device, guardian = self._device_acts_at, self._guard.deadline if self._guard is not None else None
         if device is None or guardian is None:
             return guardian if device is None else device
@@ -58,30 +64,33 @@ class Watchdog:
 
     @property
     def resets_machine(self) -> bool:
-        """Whether a device is armed."""
+        """True if a device is armed."""
         return self._device_acts_at is not None
 
     @property
-    def _guarded(self) -> bool:
+    def _guardian_armed(self) -> bool:
         return self._guard is not None and self._guard.alive
 
     @property
-    def _guardable(self) -> bool:
-        """Whether the guardian may be used as things are set. Where a device is required, it does not count."""
+    def _guardian_allowed(self) -> bool:
+        """True if the settings allow the guardian. It is no substitute for a required device."""
         mode, driver = self._wanted.mode, self._wanted.driver
         return self._guard is not None and mode is not Mode.OFF and (mode is Mode.AUTOMATIC or driver == GUARDIAN)
 
     @property
     def healthy(self) -> bool:
-        return self._looked()[0]
+        return self._check_health()[0]
 
     @property
     def spares_leader(self) -> bool:
-        return self._looked()[1]
+        return self._check_health()[1]
 
-    def _looked(self) -> tuple[bool, bool]:
-        """Waits for nothing, as `acts_at`: whoever stops the server in time publishes these on the way. While another
-        thread is busy with the device or starts the guardian, the last answer counts."""
+    def _check_health(self) -> tuple[bool, bool]:
+        """Return the values of `healthy` and `spares_leader` without blocking.
+
+        The thread that must stop PostgreSQL before the lease ends also publishes these values. While another thread is
+        using the device or starting the guardian, the previous result is therefore returned.
+        """
         if self._lock.acquire(blocking=False):
             try:
                 if self._postponed is not None and not self.running:
@@ -94,15 +103,19 @@ class Watchdog:
         return self._health
 
     def _usable(self, settings: Settings, *, opened: bool = False) -> bool:
-        """Whether this member may lead with these settings, as far as can be told without opening the device."""
+        """Return True if these settings allow this member to be the primary. The device is not opened to find out."""
         if settings.mode is not Mode.REQUIRED:
             return True
         guarded = settings.driver == GUARDIAN
-        there = self._guard is not None if guarded else opened or os.access(settings.device, os.W_OK)
-        return settings.slack >= 0 and there
+        available = self._guard is not None if guarded else opened or os.access(settings.device, os.W_OK)
+        return settings.slack >= 0 and available
 
     def reload(self, section: Mapping[str, Any], timing: Timing) -> None:
-        """New settings: off and a shorter time at once, everything else at the next `keepalive` (or `activate`)."""
+        """Apply new settings.
+
+        Turning the watchdog off and shortening its timeout take effect at once. All other changes take effect at the
+        next `keepalive` or `activate`.
+        """
         with self._lock:
             new, self._timing = Settings.read(section, timing), timing
             if self.running and section != self._section and not self._usable(new):
@@ -123,25 +136,28 @@ class Watchdog:
                 self.disable()
                 self._settings = new
             elif self._since is not None and new.latest < self._settings.latest and self._adjustable:
-                # the next renewal has the store free the lock sooner, and this daemon may end before the answer comes
+                # The next renewal shortens the lease in the DCS, and the daemon may die before the response arrives.
                 self.keepalive(self._since)
 
     @property
     def _adjustable(self) -> bool:
-        """Whether what is armed takes another time."""
+        """True if a device or the guardian is armed and its timeout can be changed."""
         return self.running and (self._device is None or self._device.can_set_timeout)
 
     def prepare(self, wanted: bool) -> None:
-        """Start the guardian's process ahead of `activate`, where no device will be used, or end it unused."""
+        """Start the guardian's process ahead of `activate` if no device will be used, or stop an unneeded process."""
         with self._lock:
             if self._guard is not None:
                 settings = self._wanted
                 device = settings.driver != GUARDIAN and not self._unusable and os.access(settings.device, os.W_OK)
-                usable = self._guardable and settings.slack >= 0 and self._device is None and not device
+                usable = self._guardian_allowed and settings.slack >= 0 and self._device is None and not device
                 self._guard.prepare(wanted and usable)
 
     def activate(self, since: float | None = None) -> bool:
-        """Arm it if configured and possible; cheap to call again. False: it is required, and cannot be used."""
+        """Arm the device or the guardian if possible. Return False if one is required but cannot be used.
+
+        Calling this again is cheap.
+        """
         with self._lock:
             if self._postponed is not None and self._usable(new := Settings.read(self._postponed, self._timing)):
                 self._section, self._wanted, self._postponed = self._postponed, new, None
@@ -155,7 +171,7 @@ class Watchdog:
     def keepalive(self, since: float | None = None) -> None:
         with self._lock:
             self._since = since
-            if self._guarded:
+            if self._guardian_armed:
                 if self._wanted != self._settings:
                     self.activate(since)
                 else:
@@ -165,28 +181,33 @@ class Watchdog:
             try:
                 self._count_from_renewal(self._device)
                 self._device.feed()
-                self._device_acts_at = time.monotonic() + self._given
+                self._device_acts_at = time.monotonic() + self._current_timeout
                 if self._wanted != self._settings:
-                    self._apply()
+                    self._apply_settings()
             except OSError as error:
                 logger.error("The watchdog %s can not be fed: %s", self._settings.device, error)
-                self._give_up()
+                self._abandon_device()
 
     def ready(self, place: str, seconds: float = 0.0) -> bool:
-        """Have what `execute` needs while the disks still answer: the guardian, or a process that waits for the order.
-        '': nothing is needed. Whether it is ready, after `seconds` at most; 0: the guardian may come a moment later."""
+        """Make sure that a process exists that can carry out `execute`, while the disks still respond.
+
+        That process is the guardian, or else a killer process that waits for the order. An empty `place` means that
+        none is needed. Return True if the process is ready within `seconds`. If `seconds` is 0, a guardian that is
+        about to be armed counts as ready.
+        """
         with self._lock:
             if self._guard is None:
                 return True
-            if not place or self._guarded:
+            if not place or self._guardian_armed:
                 self._guard.drop_killer()
                 return True
-            if not seconds and self._device is None and self._guardable and self._wanted.slack >= 0:
+            if not seconds and self._device is None and self._guardian_allowed and self._wanted.slack >= 0:
                 return True
-        return self._guard.ready(place, seconds)  # without the lock: the loop must not wait for a disk that hangs
+        # The lock is not held here, because the HA loop must not wait for a disk that hangs.
+        return self._guard.ready(place, seconds)
 
     def execute(self, place: str) -> None:
-        """Kill the server at once whose working directory the kernel calls `place`, as the guardian does."""
+        """Immediately kill the server whose working directory, as the kernel reports it, is `place`."""
         with self._lock:
             if self._guard is not None:
                 self._guard.execute(place)
@@ -209,15 +230,15 @@ class Watchdog:
                     logger.error("The watchdog %s can not be fed: %s", self._settings.device, error)
             self._close()
 
-    # ---------------------------------------------------------------- with the lock held
+    # ---------------------------------------------------------------- called with `_lock` held
 
     def _arm_guardian(self, since: float | None) -> None:
-        """Start the guardian or move its deadline; a device that is armed makes it needless."""
+        """Start the guardian or move its deadline. Disarm it if a device is armed or the settings do not allow it."""
         if self._guard is None:
             return
         settings = self._settings
-        if self._device is not None or not self._guardable or settings.slack < 0:
-            if settings.slack < 0 and self._guardable:
+        if self._device is not None or not self._guardian_allowed or settings.slack < 0:
+            if settings.slack < 0 and self._guardian_allowed:
                 self._warning.log(
                     logging.WARNING,
                     "The guardian cannot be used: ttl less watchdog.safety_margin is shorter than loop_wait. "
@@ -227,14 +248,14 @@ class Watchdog:
             return
         self._guard.arm((time.monotonic() if since is None else since) + settings.timeout)
 
-    def _apply(self) -> None:
-        """Changed settings while the device runs. Raises OSError."""
+    def _apply_settings(self) -> None:
+        """Apply changed settings to the armed device. Raises OSError."""
         old, self._settings = self._settings, self._wanted
         if (old.device, old.driver) != (self._settings.device, self._settings.driver):
             self._close()
             self.activate(self._since)
         elif self._device is not None and not self._set_up(self._device):
-            self._give_up()
+            self._abandon_device()
 
     def _open(self) -> None:
         settings = self._settings
@@ -276,7 +297,7 @@ class Watchdog:
                 ". The guardian takes its place" if quiet else ", and does not protect against two primaries then",
             )
             if quiet:
-                self._give_up()
+                self._abandon_device()
                 return
         try:
             if self._set_up(device):
@@ -289,10 +310,10 @@ class Watchdog:
                 return
         except OSError as error:
             logger.warning("The watchdog %s cannot be set up: %s", settings.device, error)
-        self._give_up()
+        self._abandon_device()
 
     def _set_up(self, device: Device) -> bool:
-        """Set and verify the timeout; false when the device must not be used with it. Raises OSError."""
+        """Set and verify the timeout. Return False if the device must not be used with it. Raises OSError."""
         settings = self._settings
         loop_wait = settings.timeout - settings.slack
         if settings.slack < 0:
@@ -300,9 +321,9 @@ class Watchdog:
             return False
         if device.can_set_timeout and device.timeout() != settings.timeout:
             device.set_timeout(settings.timeout)
-        self._armed_timeout = self._given = device.timeout()
+        self._armed_timeout = self._current_timeout = device.timeout()
         self._count_from_renewal(device)
-        self._device_acts_at = time.monotonic() + self._given
+        self._device_acts_at = time.monotonic() + self._current_timeout
         if self._armed_timeout < loop_wait:
             logger.error(
                 "The watchdog %s resets after %d seconds, sooner than loop_wait (%d seconds): it cannot be used",
@@ -322,14 +343,14 @@ class Watchdog:
         return True
 
     def _count_from_renewal(self, device: Device) -> None:
-        """Count from the beginning of the renewal, however late its answer came. Raises OSError."""
+        """Make the timeout count from the start of the renewal, however late the DCS has answered. Raises OSError."""
         seconds = seconds_to_give(self._armed_timeout, self._settings.latest, self._since, time.monotonic())
-        if device.can_set_timeout and seconds != self._given:
+        if device.can_set_timeout and seconds != self._current_timeout:
             device.set_timeout(seconds)
-            self._given = seconds
+            self._current_timeout = seconds
 
-    def _give_up(self) -> None:
-        """The device cannot be used: close it. If it is required, the loop then demotes this member."""
+    def _abandon_device(self) -> None:
+        """Close a device that cannot be used. If it is required, the HA loop then demotes this member."""
         self._close()
         self._unusable = self._settings.mode is Mode.AUTOMATIC
 

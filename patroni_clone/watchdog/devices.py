@@ -14,12 +14,14 @@ _OPTION_MAGICCLOSE = 0x100
 
 
 SYSFS = "/sys"
-_MISC_DEVICE = (10, 130)  # /dev/watchdog: another way to /dev/watchdog0
+_MISC_DEVICE = (10, 130)  # The device number of /dev/watchdog, which is an alias of /dev/watchdog0.
 
 
 def nowayout(path: str) -> bool:
-    """Whether nothing can disarm the device once it is open. Read from sysfs, as opening the device arms it. False also
-    if the kernel does not report it."""
+    """Return True if the device cannot be disarmed once it is open, and False if it can or the kernel does not say.
+
+    The flag is read from sysfs, because opening the device would arm it.
+    """
     try:
         number = os.stat(path).st_rdev
         where = os.major(number), os.minor(number)
@@ -40,7 +42,7 @@ _WDIOC_GETTIMEOUT = _ioctl_number(2, 7, _INT.size)
 
 
 class Device(Protocol):
-    """An open device; it resets the machine unless it is fed. All methods raise OSError."""
+    """An open device, which resets the machine unless it is fed. All methods raise OSError."""
 
     @property
     def identity(self) -> str: ...
@@ -50,29 +52,29 @@ class Device(Protocol):
 
     @property
     def can_be_disarmed(self) -> bool:
-        """Whether `close` disarms it."""
+        """True if `close` disarms the device."""
         ...
 
     @property
     def outlives_daemon(self) -> bool:
-        """Whether it stays armed when the daemon is killed: only `close` disarms it, not the end of the process."""
+        """True if the device stays armed when the daemon is killed."""
         ...
 
     def set_timeout(self, seconds: int) -> None: ...
 
     def timeout(self) -> int:
-        """Seconds, as the device has them."""
+        """Return the timeout that the device reports, in seconds."""
         ...
 
     def feed(self) -> None: ...
 
     def close(self) -> None:
-        """Disarm where possible, and close."""
+        """Disarm the device if possible, and close it."""
         ...
 
 
 class _File:
-    """What both kinds share: an open file that is written to."""
+    """The base class of both devices, which are fed and disarmed by writing to a file."""
 
     _flags = os.O_WRONLY | os.O_CLOEXEC
 
@@ -90,7 +92,7 @@ class _File:
 
 
 class LinuxDevice(_File):
-    """`/dev/watchdog`: opening it arms it."""
+    """A Linux watchdog device such as `/dev/watchdog`. Opening the device arms it."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
@@ -117,10 +119,10 @@ class LinuxDevice(_File):
 
 
 class TestingDevice(_File):
-    """A FIFO: what would be done to a device can be read from its other end."""
+    """A FIFO from which a test can read the commands that a real device would receive."""
 
     __test__ = False
-    _flags = os.O_WRONLY | os.O_CLOEXEC | os.O_NONBLOCK  # a FIFO without a reader is an error, not a wait
+    _flags = os.O_WRONLY | os.O_CLOEXEC | os.O_NONBLOCK  # Fail instead of blocking if the FIFO has no reader.
     identity = "Testing watchdog"
     can_set_timeout = True
     can_be_disarmed = True

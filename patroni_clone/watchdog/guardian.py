@@ -1,30 +1,37 @@
-"""The dead man's switch in software: kills the server of one data directory when its lease has run out.
+"""The guardian, a software watchdog that kills the PostgreSQL server of one data directory when the lease expires.
 
-Run as a program, before a promotion, and independent of the daemon from then on:
-`python -I -S guardian.py DATA_DIRECTORY NAME_OF_THE_SERVER_PROGRAM`. It may be started ahead of time, as that takes
-most of the time: it touches nothing before it has read a byte from standard input, and ends when none can come any
-more. Then it sleeps until the deadline that the daemon keeps moving in a small file of the data directory. It needs
-the standard library only, as little as possible of it.
+The daemon starts this file as a program before a promotion: `python -I -S guardian.py DATA_DIRECTORY SERVER_PROGRAM`.
+From then on, the guardian is independent of the daemon. It sleeps until a deadline that the daemon keeps moving
+forward. It imports as little as possible, and only from the standard library.
 
-The disk may hang just when the guardian is needed, as a stuck volume freezes the daemon, too. So once it is armed it
-opens, reads and looks up nothing outside /proc until the server is dead. It finds the server by the working directory
-that the kernel remembers for each process. Nor may the daemon wait for the disk when it moves the deadline, as a write
-to a file in memory does while the kernel writes that file back. So a descriptor that both share, given as the third
-argument, holds the present deadline, laid out like the file. The file tells the next daemon which descriptor that is.
-A daemon of an earlier version moves the deadline in the file; the later one counts.
+Starting Python takes most of the time, so the daemon may start the process in advance. The process does nothing until
+it has read one byte from standard input, and it exits if standard input is closed first.
 
-With the third argument `now` it kills at once, and needs no file: the first one is then the working directory as the
-kernel calls it. With `ordered` it does the same at each byte from standard input, until that ends: no program can be
-started when the disk hangs on which it lies.
+A stuck volume also freezes the daemon, so the disk may hang exactly when the guardian is needed. Once armed, the
+guardian therefore accesses nothing outside of /proc until the server is dead. It recognizes the server's processes by
+the working directory that the kernel records for each of them.
 
-The file: `MAGIC`, the guardian's process id, the deadline in nanoseconds of the monotonic clock (0: disarmed), and from
-`REASON_AT` on why it killed. Whoever holds the lock on the file is its guardian, so a copy of the file means nothing.
-SIGUSR1 ends it, SIGUSR2 lets it look at a deadline that has moved to an earlier time.
+The daemon must not wait for the disk either when it moves the deadline. A write to a mapped file would block while the
+kernel writes that page back. The current deadline is therefore kept in shared memory with the same layout as the
+guardian's file, and the third argument is its descriptor. The file records that descriptor for the next daemon. Daemons
+of earlier releases move the deadline in the file instead; the later of the two deadlines applies.
+
+The third argument can also select one of two modes that need no file. The first argument is then the server's working
+directory as the kernel reports it.
+
+* `now` kills the server at once.
+* `ordered` kills it for each byte read from standard input, until end of file. This process is started in advance,
+  because no program can be started while the disk that holds it hangs.
+
+The file is located in the data directory. It contains `MAGIC`, the guardian's pid, the deadline in nanoseconds of the
+monotonic clock (0 means disarmed), and at `REASON_AT` the reason for a kill. The guardian is the process that holds the
+lock on the file, so a copy of the file has no effect. SIGUSR1 makes the guardian exit. SIGUSR2 makes it read the
+deadline again, which is necessary when the deadline has become earlier.
 """
 
 from __future__ import annotations
 
-import _signal as signal  # what the module signal adds, names for numbers, takes 1 MB
+import _signal as signal  # The module `signal` would add only enums, and they take 1 MB.
 import fcntl
 import mmap
 import os
@@ -36,16 +43,17 @@ import time
 FILE = "patroni.guardian"
 MAGIC = b"guardian"
 HEAD = struct.Struct("8sqq")
-PID, DEADLINE = (8, struct.Struct("q")), (16, struct.Struct("q"))  # native and aligned: read and written at once
-ORDERED = (24, struct.Struct("q"))  # 1: the daemon has moved the deadline to the present, to end a server that hangs
-MEMORY = (32, struct.Struct("q"))  # number of the shared descriptor in the guardian's process; 0: the file is used
+# These fields are native and aligned, so reads and writes are atomic.
+PID, DEADLINE = (8, struct.Struct("q")), (16, struct.Struct("q"))
+ORDERED = (24, struct.Struct("q"))  # 1 if the daemon has set the deadline to now, to kill a server that hangs.
+MEMORY = (32, struct.Struct("q"))  # The guardian's descriptor of the shared memory, or 0 if only the file is used.
 REASON_AT, SIZE = 64, 4096
 ROUNDS = 20
 MAP_LOCKED = 0x2000
 
 
 class Server:
-    """A process, held by its pidfd so that no later process of the same number is ever taken for it."""
+    """A process, referenced by a pidfd so that a later process with the same pid cannot be mistaken for it."""
 
     def __init__(self, pid: int) -> None:
         """Raises OSError."""
@@ -70,8 +78,11 @@ class Server:
 
 
 def belongs(pid: int, data: int | str, program: str) -> bool:
-    """Whether a process is a server (or a part of one) that runs in the directory open as `data`, or called that by the
-    kernel. Compares what the kernel calls the two directories: it knows that without asking the disk."""
+    """Return True if the process belongs to the PostgreSQL server of the directory `data`.
+
+    `data` is an open descriptor, or a path as the kernel reports it. Only such paths are compared, because the kernel
+    provides them without disk access.
+    """
     try:
         place = data if isinstance(data, str) else os.readlink(f"/proc/self/fd/{data}")
         same = os.readlink(f"/proc/{pid}/cwd") == place
@@ -82,7 +93,7 @@ def belongs(pid: int, data: int | str, program: str) -> bool:
 
 
 def in_container(pid: int) -> bool:
-    """Whether a process has numbers of its own. Its directory may be called like ours, and be another one."""
+    """Return True if the process is in a nested pid namespace, where the same path may be a different directory."""
     try:
         descriptor = os.open(f"/proc/{pid}/status", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -97,15 +108,15 @@ def in_container(pid: int) -> bool:
 
 
 def postmasters(data: int | str, program: str) -> list[Server]:
-    """The servers of this directory: mostly one, and each backend that has outlived its postmaster."""
-    everybody = parents()
+    """Return the postmasters of this directory, usually one, and each backend that has outlived its postmaster."""
+    parent_pids = parents()
     found = []
-    for pid, parent in everybody.items():
+    for pid, parent in parent_pids.items():
         if belongs(pid, data, program) and not belongs(parent, data, program):
             try:
                 found.append(Server(pid))
             except OSError:
-                continue  # it has ended
+                continue  # The process has exited.
     return found
 
 
@@ -127,7 +138,7 @@ def postmaster(data: int, program: str) -> Server | None:
 
 
 def parents() -> dict[int, int]:
-    """The parent of every process."""
+    """Return the parent pid of every process."""
     found = {}
     for name in os.listdir("/proc"):
         if name.isdigit():
@@ -151,19 +162,19 @@ def parent_of(pid: int) -> int | None:
 
 
 def descendants(root: int) -> dict[int, int]:
-    """All processes below one, with their parents; each later than its parent."""
-    everybody = parents()
+    """Return all descendants of a process, mapped to their parents. Each comes after its parent."""
+    parent_pids = parents()
     found: dict[int, int] = {}
     generation = {root}
     while generation:
-        below = {pid: parent for pid, parent in everybody.items() if parent in generation and pid not in found}
+        below = {pid: parent for pid, parent in parent_pids.items() if parent in generation and pid not in found}
         found |= below
         generation = set(below)
     return found
 
 
 def send(pid: int, parent: int, number: int) -> bool:
-    """A signal to a process if it still is a child of this one."""
+    """Send a signal to a process if it is still a child of `parent`. Return True if the signal was sent."""
     try:
         child = Server(pid)
     except OSError:
@@ -172,11 +183,11 @@ def send(pid: int, parent: int, number: int) -> bool:
 
 
 def kill_tree(server: Server) -> set[int]:
-    """Kill a postmaster and everything below it; gives their numbers.
+    """Kill a postmaster and all its descendants, and return their pids.
 
-    All are stopped first, parents before children: a process that is stopped starts no more of them, does not end
-    before its children were killed, which would hide them, and cannot collect them, so that none of their numbers can
-    be given to another process meanwhile.
+    All processes first get SIGSTOP, parents before children. A stopped process cannot fork. It cannot exit before its
+    children are killed, which would hide them from the search. It also cannot reap them, so none of their pids can be
+    reused in the meantime.
     """
     server.signal(signal.SIGSTOP)
     stopped: set[int] = set()
@@ -199,7 +210,7 @@ def execute(data: int | str, program: str, known: Server | None = None) -> int:
 def kill_orphans(data: int | str, program: str) -> set[int]:
     """Kill every server process of this directory, including backends without a postmaster, and return their pids."""
     killed: set[int] = set()
-    for _ in range(ROUNDS):  # what starts meanwhile is found in the next round
+    for _ in range(ROUNDS):  # A process that starts in the meantime is found in the next round.
         servers = [server for server in postmasters(data, program) if not server.ended()]
         if not servers:
             break
@@ -207,7 +218,8 @@ def kill_orphans(data: int | str, program: str) -> set[int]:
             if belongs(server.pid, data, program):
                 killed |= kill_tree(server)
         for server in servers:
-            server.ended(0.1)  # one that waits for the disk ends when that answers, and does nothing before
+            # A process that is blocked on the disk exits when the disk responds, and runs no code before that.
+            server.ended(0.1)
     return killed
 
 
@@ -216,7 +228,7 @@ def value(memory: mmap.mmap, field: tuple[int, struct.Struct]) -> int:
 
 
 def due(memory: mmap.mmap, file: mmap.mmap, first: int) -> int:
-    """The deadline in nanoseconds; 0: disarmed. `first` stood in the file at the beginning."""
+    """Return the deadline in nanoseconds, or 0 if disarmed. `first` is the initial deadline in the file."""
     deadline, moved = value(memory, DEADLINE), value(file, DEADLINE)
     return deadline if moved == first or not deadline else moved and max(deadline, moved)
 
@@ -245,15 +257,15 @@ def report(
     if ordered:
         text = f"PostgreSQL in {directory} cannot serve: killed its {count} processes by order of the daemon"
     stamp = time.strftime("%Y-%m-%d %H:%M:%S")
-    told = f"{stamp}: {text}".encode()[: SIZE - REASON_AT - 1] + b"\0"
+    reason = f"{stamp}: {text}".encode()[: SIZE - REASON_AT - 1] + b"\0"
     if memory is not None:
-        memory[REASON_AT : REASON_AT + len(told)] = told
+        memory[REASON_AT : REASON_AT + len(reason)] = reason
     say(f"{stamp} CRITICAL: guardian: {text}\n")
-    os.pwrite(descriptor, told, REASON_AT)
+    os.pwrite(descriptor, reason, REASON_AT)
 
 
 def say(line: str) -> None:
-    """To standard error; lost if that takes nothing: a guardian that waits for a reader would seem to watch."""
+    """Write a line to standard error, or drop it if the write would block. A blocked guardian would seem armed."""
     poller = select.poll()
     poller.register(2, select.POLLOUT)
     try:
@@ -264,7 +276,7 @@ def say(line: str) -> None:
 
 
 def shared(descriptor: int) -> mmap.mmap:
-    """The file in memory: locked there, so that no page has to be read again; where that is not allowed, unlocked."""
+    """Map the file. Lock its page in memory if that is allowed, so that it never has to be read from disk again."""
     try:
         return mmap.mmap(descriptor, SIZE, flags=mmap.MAP_SHARED | MAP_LOCKED)
     except OSError:
@@ -272,7 +284,7 @@ def shared(descriptor: int) -> mmap.mmap:
 
 
 def urgent() -> None:
-    """Ahead of others where the processor is scarce, as far as this account may."""
+    """Raise the scheduling priority of this process as far as the OS user may."""
     try:
         os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     except OSError:
@@ -283,7 +295,7 @@ def urgent() -> None:
 
 
 def tell_daemon() -> None:
-    """That the guardian is armed. A killed one does not hear it; the deadline it has set holds."""
+    """Report to the daemon that the guardian is armed. If the daemon is already dead, its deadline still applies."""
     try:
         os.write(1, b"ready\n")
     except BrokenPipeError:
@@ -291,10 +303,11 @@ def tell_daemon() -> None:
 
 
 def guard(directory: str, program: str, common: int = 0) -> int:
-    wakers = (signal.SIGUSR1, signal.SIGUSR2)
-    signal.pthread_sigmask(signal.SIG_BLOCK, wakers)
+    wake_signals = (signal.SIGUSR1, signal.SIGUSR2)
+    signal.pthread_sigmask(signal.SIG_BLOCK, wake_signals)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE):
-        signal.signal(number, signal.SIG_IGN)  # the daemon disarms it; whoever stops both would stop it too early
+        # Only the daemon may disarm the guardian. A signal sent to both would stop the guardian too early.
+        signal.signal(number, signal.SIG_IGN)
     data = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     descriptor = os.open(FILE, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, dir_fd=data)
     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -318,7 +331,7 @@ def guard(directory: str, program: str, common: int = 0) -> int:
                 ordered = bool(value(memory, ORDERED))
                 report(descriptor, memory, directory, -left / 1e9, count, ordered=ordered)
             return 0
-        woken = signal.sigtimedwait(wakers, left / 1e9)
+        woken = signal.sigtimedwait(wake_signals, left / 1e9)
         if woken is not None and woken.si_signo == signal.SIGUSR1:
             return 0
 

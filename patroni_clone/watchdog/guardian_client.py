@@ -1,4 +1,4 @@
-"""The daemon's side of the guardian: start it, move its deadline, disarm it, and find one that outlived a daemon."""
+"""The daemon's side of the guardian: starts it, moves its deadline, disarms it, and adopts one after a restart."""
 
 from __future__ import annotations
 
@@ -25,14 +25,19 @@ RETRY_SECONDS = 60.0
 
 
 class Guard:
-    """The guardian of a data directory. Deadlines are monotonic seconds. Nothing here raises for what can go wrong with
-    files or processes: it is logged, and there is no guardian then."""
+    """Controls the guardian of one data directory. Deadlines are monotonic times in seconds.
+
+    Errors with files or processes are logged, not raised. There is then no guardian.
+    """
 
     def __init__(
         self, data_dir: str, program: str = "postgres", on_kill: Callable[[str], None] = lambda text: None
     ) -> None:
-        """`program`: file name of the server program. `on_kill` is told when and why a guardian has killed it, as soon
-        as that is noticed; by whichever thread calls."""
+        """`program` is the file name of the PostgreSQL server program.
+
+        `on_kill` receives the time and the reason when a guardian has killed the server. It is called by whichever
+        thread first notices the kill.
+        """
         self._data_dir, self._program, self._on_kill = data_dir, program, on_kill
         self._path = os.path.join(data_dir, guardian.FILE)
         self._kills = LogOnce(logger, debug_repeats=False)
@@ -42,34 +47,37 @@ class Guard:
         self._spare: subprocess.Popen[bytes] | None = None
         self._killer: subprocess.Popen[bytes] | None = None
         self._killer_place = ""
-        self._common: mmap.mmap | None = None  # memory in common with the process that was started last
-        self._ending: list[subprocess.Popen[bytes]] = []
+        self._shared_memory: mmap.mmap | None = None  # The memory shared with the most recently started process.
+        self._unreaped: list[subprocess.Popen[bytes]] = []
         self._retry_at = 0.0
         self._executing = False
         self.deadline: float | None = None
-        """When the armed guardian acts; None: there is none."""
+        """The time at which the guardian fires, or None if no guardian is armed."""
 
     def move_to(self, data_dir: str) -> None:
-        """Watch over another data directory from now on; no guardian is armed."""
+        """Switch to another data directory. No guardian may be armed at this point."""
         self._drop_spare()
         self._data_dir, self._path = data_dir, os.path.join(data_dir, guardian.FILE)
 
     @property
     def alive(self) -> bool:
-        """Whether a guardian is armed. What one that has ended did is logged, once."""
-        self._ending = [process for process in self._ending if process.poll() is None]
+        """True if a guardian is armed. If the guardian has killed the server and exited, this logs the kill once."""
+        self._unreaped = [process for process in self._unreaped if process.poll() is None]
         if self._pidfd is None:
             return False
         poller = select.poll()
         poller.register(self._pidfd, select.POLLIN)
         if not poller.poll(0):
             return True
-        self._report()
+        self._report_kill()
         self._forget()
         return False
 
     def adopt(self) -> bool:
-        """Take over the guardian that an earlier daemon has left, its deadline as it is."""
+        """Adopt the guardian that a previous daemon has left, with its current deadline.
+
+        Return True if there is one.
+        """
         if self.alive:
             return True
         try:
@@ -85,18 +93,20 @@ class Guard:
             os.close(descriptor)
 
     def prepare(self, wanted: bool) -> None:
-        """Start a process ahead of time, or end it if it is no longer wanted. It does nothing before `arm` makes it the
-        guardian, and ends with this daemon."""
+        """Start a spare process ahead of time, or stop it if it is no longer wanted.
+
+        The process does nothing until `arm` makes it the guardian. Until then, it exits together with the daemon.
+        """
         if not wanted:
             self._drop_spare()
         elif self._spare is None and not self.alive and time.monotonic() >= self._retry_at:
-            with contextlib.suppress(OSError):  # `arm` tries again, and tells
+            with contextlib.suppress(OSError):  # `arm` tries again and logs the error.
                 self._spare = self._spawn()
 
     def arm(self, deadline: float) -> bool:
-        """Have a guardian with this deadline; false when that is not possible, or when the server is to end."""
+        """Arm a guardian with this deadline. Return False if that fails, or if `execute` is killing the server."""
         if self._executing:
-            return False  # its disk may hang, and with it whoever starts another guardian
+            return False  # The disk may hang, and starting another guardian would then block.
         if self.alive:
             self.move(deadline)
             return True
@@ -119,7 +129,7 @@ class Guard:
         return True
 
     def move(self, deadline: float) -> None:
-        """A new deadline. One that is earlier than before takes effect at once."""
+        """Set a new deadline. If it is earlier than the old one, wake the guardian so that it takes effect at once."""
         if self._memory is None or self._pidfd is None:
             return
         wanted = max(1, int(deadline * 1e9))
@@ -130,8 +140,10 @@ class Guard:
             self._send(signal.SIGUSR2)
 
     def ready(self, place: str, seconds: float = 0.0) -> bool:
-        """Have a process that waits for the order of `execute`, as none can be started once the disk of the programs
-        hangs. Whether it is ready, after `seconds` at most."""
+        """Start a killer process that waits for `execute`. Return True if it is ready within `seconds`.
+
+        It must be started in advance, because no process can be started once the disk with the programs hangs.
+        """
         killer = self._killer
         if killer is None or killer.poll() is not None or self._killer_place != place:
             self.drop_killer()
@@ -146,17 +158,17 @@ class Guard:
         try:
             poller.register(killer.stdout, select.POLLIN)
         except ValueError:
-            return False  # another thread has just ended it
+            return False  # Another thread has just stopped the process.
         return bool(poller.poll(seconds * 1000))
 
     def drop_killer(self) -> None:
-        """End the process of `ready`, unless it is at work."""
+        """Stop the killer process, unless it is killing the server."""
         if self._killer is not None and not self._executing:
             killer, self._killer = self._killer, None
-            self._end(killer)
+            self._kill_process(killer)
 
-    def _order(self, place: str) -> bool:
-        """Whether the process of `ready` has got the order."""
+    def _send_order(self, place: str) -> bool:
+        """Send the order to the killer process. Return True if it was delivered."""
         killer = self._killer
         if killer is None or killer.stdin is None or killer.poll() is not None or self._killer_place != place:
             return False
@@ -166,29 +178,29 @@ class Guard:
             return False
 
     def execute(self, place: str) -> None:
-        """Have the server killed at once whose working directory the kernel calls `place`. Does not wait for that."""
+        """Order the immediate kill of the server whose working directory is `place`. Does not wait for the kill."""
         self._executing = True
         if self.alive:
             self._write(guardian.ORDERED, 1)
             due = self.deadline
             self.move(time.monotonic())
-            self.deadline = due  # the lease does not end sooner for that
+            self.deadline = due  # The order does not change the end of the lease.
             return
-        if self._order(place):
+        if self._send_order(place):
             return
         try:
-            self._ending.append(self._popen(place, "now"))
+            self._unreaped.append(self._popen(place, "now"))
         except OSError as error:
             logger.error("No process can be started that kills the server in %s: %s", place, error)
 
     def disarm(self) -> None:
-        """End the guardian: it kills no server any more."""
+        """Make the guardian exit without killing the server."""
         self._drop_spare()
         executed, self._executing = self._executing, False
         if self._memory is None:
             return
         if executed:
-            self._forget()  # it ends by itself, and its file with the next one
+            self._forget()  # The guardian exits by itself, and the next guardian replaces its file.
             return
         self._write(guardian.DEADLINE, 0)
         self._send(signal.SIGUSR1)
@@ -197,7 +209,7 @@ class Guard:
         with contextlib.suppress(OSError):
             os.unlink(self._path)
 
-    # ---------------------------------------------------------------- inside
+    # ---------------------------------------------------------------- internals
 
     def _adopt(self, descriptor: int) -> bool:
         head = os.pread(descriptor, guardian.SIZE, 0)
@@ -209,19 +221,19 @@ class Guard:
             self._pidfd = os.pidfd_open(pid)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            self._share(pid, self._read(guardian.MEMORY))
+            self._map_shared_memory(pid, self._read(guardian.MEMORY))
             logger.info("Guardian (pid %d) of %s is taken over", pid, self._data_dir)
             self.deadline = self._read(guardian.DEADLINE) / 1e9
             return True
         except OSError:
-            pass  # no such process
-        self._report()  # nobody holds the lock: it has ended
+            pass  # The process does not exist.
+        self._report_kill()  # No process holds the file lock, so the guardian has exited.
         self._forget()
         os.unlink(self._path)
         return False
 
-    def _share(self, pid: int, number: int) -> None:
-        """Use the memory that the guardian has in common with its daemon. Raises OSError."""
+    def _map_shared_memory(self, pid: int, number: int) -> None:
+        """Map the memory that the guardian shared with the previous daemon. Raises OSError."""
         if number:
             descriptor = os.open(f"/proc/{pid}/fd/{number}", os.O_RDWR | os.O_CLOEXEC)
             try:
@@ -235,10 +247,11 @@ class Guard:
             os.unlink(fresh)
         descriptor = os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
-            if os.stat(self._data_dir).st_mode & 0o040:  # initdb --allow-group-access: the group makes backups
+            if os.stat(self._data_dir).st_mode & 0o040:  # With initdb --allow-group-access, the group makes backups.
                 os.fchmod(descriptor, 0o640)
             content = guardian.HEAD.pack(guardian.MAGIC, 0, int(deadline * 1e9))
-            os.write(descriptor, content.ljust(guardian.SIZE, b"\0"))  # all of it: a hole could not be filled later
+            # Write the full size, because a full disk would not allow a hole to be filled later.
+            os.write(descriptor, content.ljust(guardian.SIZE, b"\0"))
         finally:
             os.close(descriptor)
         os.rename(fresh, self._path)
@@ -246,7 +259,7 @@ class Guard:
         if spare is None or spare.poll() is not None:
             spare = self._spawn()
         self._process = process = spare
-        self._memory = memory = self._common
+        self._memory = memory = self._shared_memory
         assert memory is not None
         guardian.PID[1].pack_into(memory, guardian.PID[0], process.pid)
         guardian.DEADLINE[1].pack_into(memory, guardian.DEADLINE[0], int(deadline * 1e9))
@@ -255,7 +268,7 @@ class Guard:
         with process.stdin as pipe:
             pipe.write(b"\n")
         with process.stdout as pipe:
-            poll = select.poll()  # select() knows no descriptor beyond 1023, and the REST API may have many
+            poll = select.poll()  # select() fails for descriptors above 1023, and the REST API may have many open.
             poll.register(pipe, select.POLLIN)
             answer = os.read(pipe.fileno(), 16) if poll.poll(START_SECONDS * 1000) else b""
         if answer != b"ready\n":
@@ -268,15 +281,15 @@ class Guard:
         descriptor = os.memfd_create("guardian")
         try:
             os.truncate(descriptor, guardian.SIZE)
-            self._common = mmap.mmap(descriptor, guardian.SIZE)
-            return self._popen(self._data_dir, str(descriptor), common=(descriptor,))
+            self._shared_memory = mmap.mmap(descriptor, guardian.SIZE)
+            return self._popen(self._data_dir, str(descriptor), shared=(descriptor,))
         finally:
             os.close(descriptor)
 
-    def _popen(self, place: str, argument: str, common: tuple[int, ...] = ()) -> subprocess.Popen[bytes]:
+    def _popen(self, place: str, argument: str, shared: tuple[int, ...] = ()) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
             helper.command(guardian.__file__, place, self._program, argument),
-            pass_fds=common,
+            pass_fds=shared,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             bufsize=0,
@@ -288,17 +301,17 @@ class Guard:
     def _drop_spare(self) -> None:
         spare, self._spare = self._spare, None
         if spare is not None:
-            self._end(spare)
+            self._kill_process(spare)
 
-    def _end(self, process: subprocess.Popen[bytes]) -> None:
+    def _kill_process(self, process: subprocess.Popen[bytes]) -> None:
         process.kill()
         for pipe in (process.stdin, process.stdout):
             if pipe is not None:
                 pipe.close()
-        self._ending.append(process)
+        self._unreaped.append(process)
 
-    def _report(self) -> None:
-        """Tell why the last one killed, if it did; once, though its file may be looked at again."""
+    def _report_kill(self) -> None:
+        """If the last guardian has killed the server, log its reason. Each kill is reported only once."""
         if self._memory is not None:
             text = self._memory[guardian.REASON_AT :].split(b"\0")[0].decode(errors="replace")
             if text and self._kills.log(logging.CRITICAL, "The guardian has acted. %s", text):
@@ -310,7 +323,7 @@ class Guard:
         if self._pidfd is not None:
             os.close(self._pidfd)
         if self._process is not None:
-            self._ending.append(self._process)  # collected later
+            self._unreaped.append(self._process)  # `alive` reaps it later.
         self._memory = self._pidfd = self._process = self.deadline = None
 
     def _read(self, field: tuple[int, struct.Struct]) -> int:

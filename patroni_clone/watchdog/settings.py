@@ -35,8 +35,12 @@ _MODES = {
 
 
 class Settings(Struct, frozen=True):
-    """Seconds. `timeout`: until the reset after the last feeding; `slack`: how late a cycle may be; `latest`: until the
-    reset after the beginning of a renewal, however late its answer was."""
+    """The settings of the watchdog. All times are in seconds.
+
+    `timeout` is the time from the last feeding to the reset. `slack` is how late a cycle may be without causing a
+    reset. `latest` is the longest time from the start of a lock renewal to the reset, however late the DCS has
+    answered.
+    """
 
     mode: Mode
     device: str
@@ -47,7 +51,7 @@ class Settings(Struct, frozen=True):
 
     @classmethod
     def read(cls, section: Mapping[str, Any], timing: Timing) -> Settings:
-        """From the `watchdog` section. An unknown mode switches the watchdog off, with a warning."""
+        """Read the `watchdog` section. An unknown mode turns the watchdog off, with a warning."""
         word = str(section.get("mode", "automatic")).strip().lower()
         if word not in _MODES:
             logger.warning("watchdog.mode %r is unknown, the watchdog is off. Use off, automatic or required.", word)
@@ -56,8 +60,8 @@ class Settings(Struct, frozen=True):
             logger.warning("watchdog.driver %r is unknown: using the default", driver)
             driver = "default"
         given = parse_int(section.get("safety_margin"))
-        usual = min(5, timing.ttl // 4)
-        latest = timing.ttl - (usual if given in (None, -1) else given)
+        default_margin = min(5, timing.ttl // 4)
+        latest = timing.ttl - (default_margin if given in (None, -1) else given)
         timeout = timing.ttl // 2 if given == -1 else latest
         return cls(
             _MODES.get(word, Mode.OFF),
@@ -70,7 +74,10 @@ class Settings(Struct, frozen=True):
 
 
 def seconds_to_give(timeout: int, latest: int, since: float | None, now: float) -> int:
-    """What a device is set to when it is fed at `now`: `timeout`, but so that it acts no later than `latest` seconds
-    after the renewal was begun at `since` (None: now), as the lease counts from there. Devices take whole seconds, one
-    at least: a delay of less than a second is left to the safety margin."""
+    """Return the timeout to set on a device that is fed at `now`.
+
+    This is normally `timeout`. The lease counts from `since`, the start of the renewal (None means now), so the result
+    is reduced until the device fires at most `latest` seconds after that. Devices accept only whole seconds, and at
+    least one. The safety margin covers a delay of less than a second.
+    """
     return timeout if since is None else max(min(timeout, latest - int(now - since)), 1)

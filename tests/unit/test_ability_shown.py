@@ -18,7 +18,7 @@ from patroni_clone.domain.health import Ability, Health, Outlook, Proof, Room, T
 from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import NodeStatus
 from patroni_clone.rest.checks import health
-from patroni_clone.rest.explain import crashes
+from patroni_clone.rest.explain import describe_crashes
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
 from patroni_clone.rules.health.step_down import described
@@ -125,10 +125,10 @@ def test_a_value_of_a_wrong_kind_is_no_trouble() -> None:
 def test_explain_counts_crashes_also_of_a_server_that_is_up_again() -> None:
     now, found = time.time(), status(health=Health())
     crashed = replace(found, vitals=Vitals(crashes=(now - 5000, now - 100, now - 50)))
-    assert [re.sub(".* has", "", line) for line in crashes(crashed)] == [
+    assert [re.sub(".* has", "", line) for line in describe_crashes(crashed)] == [
         " crashed or not started 2 times within 600 s: see its log"
     ]
-    assert crashes(found) == ()
+    assert describe_crashes(found) == ()
 
 
 def test_doctor_tells_what_a_member_has_gone_through() -> None:

@@ -83,7 +83,7 @@ def test_a_look_up_without_memory_is_not_the_last_one(monkeypatch: pytest.Monkey
         raise MemoryError
 
     monkeypatch.setattr(socket, "getaddrinfo", once)
-    monkeypatch.setattr(addresses, "_BAD_SECONDS", 0.0)
+    monkeypatch.setattr(addresses, "_RETRY_SECONDS", 0.0)
     names = Names()
     with pytest.raises(UnknownAddress):
         names.lookup("ip6-localhost", 5)

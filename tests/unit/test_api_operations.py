@@ -331,7 +331,7 @@ def test_a_switchover_that_would_stop_the_leader_in_vain_is_refused(
     api: Fixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No standby streams: the leader would stop, find nobody with its last WAL, and start again."""
-    monkeypatch.setattr(manual, "PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr(manual, "CANDIDATE_WAIT_SECONDS", 0.1)
     api.node.current = node_status(Role.PRIMARY, lock=True)
     deaf = {name: PeerAnswer(name, position=100 * MB, timeline=1, streaming=False) for name in ("n1", "n2")}
     api.node.peers = deaf
@@ -364,7 +364,7 @@ def test_a_candidate_that_is_not_ready_gets_some_seconds(
     api: Fixture, busy: PeerAnswer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As all are after a failover."""
-    monkeypatch.setattr(manual, "PATIENCE_SECONDS", 60.0)
+    monkeypatch.setattr(manual, "CANDIDATE_WAIT_SECONDS", 60.0)
     api.node.current = node_status(Role.PRIMARY, lock=True)
     api.node.peers = {"n1": busy}
     ask = api.node.ask_members
@@ -443,7 +443,7 @@ def test_outcome(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     if leader != "n0":
-        monkeypatch.setattr(manual, "LOOK_SECONDS", 60.0)  # the publication is what it waits for
+        monkeypatch.setattr(manual, "POLL_SECONDS", 60.0)  # the publication is what it waits for
     api.node.fresh = view()
     pending = view(None, failover=Failover("n0", "n1"))
     Store(api.node, pending, view(leader))

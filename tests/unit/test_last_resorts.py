@@ -19,7 +19,7 @@ def test_the_api_goes_on_after_a_defect_of_its_own(
 ) -> None:
     with running(GivenNode(node_status())) as (api, port):
         server = api._server
-        turn, failures = server._turn, []
+        turn, failures = server._poll_once, []
 
         def fails_once() -> None:
             if not failures:
@@ -27,7 +27,7 @@ def test_the_api_goes_on_after_a_defect_of_its_own(
                 raise MemoryError("can't start new thread")
             turn()
 
-        monkeypatch.setattr(server, "_turn", fails_once)
+        monkeypatch.setattr(server, "_poll_once", fails_once)
         while not failures:
             assert call(port, "GET", "/liveness").status == 200
         assert call(port, "GET", "/liveness").status == 200

@@ -20,9 +20,9 @@ def places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
             file.touch(0o755)
     monkeypatch.setattr(programs, "PLACES", (f"{tmp_path}/debian/*/bin", f"{tmp_path}/pgsql-*/bin"))
     monkeypatch.setenv("PATH", str(tmp_path))
-    programs._found.cache_clear()
+    programs._best_directory.cache_clear()
     yield tmp_path
-    programs._found.cache_clear()
+    programs._best_directory.cache_clear()
 
 
 def test_the_newest_unless_the_data_need_another(places: Path) -> None:

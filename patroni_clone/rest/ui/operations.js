@@ -1,9 +1,9 @@
-// Everything that changes something: asked for, confirmed, sent with the credentials that were entered.
+// Operations that change the cluster. Each one asks for confirmation and is sent with the entered credentials.
 
 import { el, leads } from "./view.js";
 
 const $ = (id) => document.getElementById(id);
-let authorization = null;  // only here, in memory: it is gone with the page
+let authorization = null;  // Kept only in memory, so it is lost when the page is closed.
 let forecasts = 0;
 
 export function signIn(user, password) {
@@ -11,7 +11,7 @@ export function signIn(user, password) {
   authorization = user ? `Basic ${btoa(String.fromCharCode(...raw))}` : null;
 }
 
-// With its whole address: the page's own may hold a user and a password, which a browser refuses to pass on.
+// Use an absolute URL, because the page's URL may contain a user and a password, which fetch() refuses.
 const here = (path) => location.origin + path;
 
 export async function ask(path) {
@@ -20,8 +20,8 @@ export async function ask(path) {
   return answer.json();
 }
 
-// What the browser itself keeps (a login, cookies, certificates) is for a proxy or a TLS that wants it even for reading.
-// Else the browser would ask for the password of the API, and remember it longer than this page.
+// Send the browser's own credentials (login, cookies, certificates) only if a proxy or TLS requires them for reading.
+// Otherwise the browser would prompt for the API's password, and remember it after this page is closed.
 async function credentials() {
   try {
     const { status } = await fetch(here("/patroni"), { credentials: "omit", cache: "no-store", redirect: "manual" });
@@ -31,13 +31,13 @@ async function credentials() {
   }
 }
 
-// Status and sentence of an answer; the sentence of an error page is in its paragraphs.
+// Return the status and the message of a response. An error page has its message in its paragraphs.
 async function send(method, path, body) {
   const headers = authorization ? { Authorization: authorization } : {};
   const options = { method, headers, body: body === undefined ? undefined : JSON.stringify(body) };
   let answer = await fetch(here(path), { ...options, credentials: await credentials() });
   let text = await answer.text();
-  if (answer.status === 403 && text === "client certificate required") {  // for changes only: reading has needed none
+  if (answer.status === 403 && text === "client certificate required") {  // Only changes require one.
     answer = await fetch(here(path), { ...options, credentials: "same-origin" });
     text = await answer.text();
   }
@@ -55,7 +55,7 @@ function tell(good, text, prefix = good ? "Done: " : "Not done: ") {
   outcome.hidden = false;
 }
 
-// A dialog with fields; gives their values, or null when it was cancelled.
+// Show a dialog with fields. Return their values, or null if the user cancels.
 function confirm(title, button, ...content) {
   const dialog = $("dialog");
   $("dialog-title").textContent = title;
@@ -97,14 +97,14 @@ function choice(label, name, options, chosen, change = null) {
 
 const to = (member) => `?member=${encodeURIComponent(member.name)}`;
 
-// What would happen, said by the cluster itself.
+// Show the cluster's own prediction of what the operation would do.
 async function forecast(place, action, leader, candidate) {
   const query = new URLSearchParams({ action, ...(leader ? { leader } : {}), ...(candidate ? { candidate } : {}) });
   const mine = forecasts += 1;
   place.textContent = "Asking what would happen …";
   try {
     const told = await ask(`/explain?${query}`);
-    if (mine !== forecasts) return;  // another member was chosen meanwhile
+    if (mine !== forecasts) return;  // The user has since chosen another member.
     const refused = told.refusal.map((reason) => reason.text).join("; ");
     place.textContent = refused ? `It would be refused: ${refused}` : told.able.length
       ? `Could take over: ${told.able.join(", ")}. ${told.guarantees.texts.join(". ")}.` : "Nobody could take over.";
@@ -184,7 +184,7 @@ async function pause(cluster) {
   if (given) await perform(cluster.pause ? "Resume" : "Pause", "PATCH", "/config", { pause: cluster.pause ? null : true });
 }
 
-// What turns the one object into the other, as PATCH /config takes it: null removes a key.
+// Return the body for PATCH /config that turns one object into the other. A null removes a key.
 export function difference(before, after) {
   const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
   const found = {};
@@ -225,7 +225,7 @@ async function cancelSwitchover() {
   }
 }
 
-// `current` gives the cluster as it was last seen; `after` looks again.
+// `current` returns the last known cluster state, and `after` refreshes it.
 export function connect(current, after) {
   const on = (id, act) => $(id).addEventListener("click", async () => {
     const cluster = current();

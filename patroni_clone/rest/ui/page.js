@@ -1,4 +1,4 @@
-// Looks at the cluster every two seconds while the page is visible, through the member that served the page.
+// Polls the member that served the page for the cluster state, every two seconds while the page is visible.
 
 import { actionsOf, ask, cancelButton, connect } from "./operations.js";
 import { el, healthy, leadership, leads, show, timelines, topology } from "./view.js";
@@ -6,12 +6,12 @@ import { el, healthy, leadership, leads, show, timelines, topology } from "./vie
 const LIVE_SECONDS = 2, SLOW_SECONDS = 5, EVENTS = 50;
 const $ = (id) => document.getElementById(id);
 let cluster = null, statuses = {}, slowAt = 0, looking = false, seenAt = null;
-let own = null;  // why the store's view cannot be had; what is shown is this member's own
+let own = null;  // Why the DCS cannot be read. The page then shows this member's own view.
 let noted = false, asking = false, reached = "";
 
 function note(text) {
   const now = new Date(), list = $("events");
-  // a page that nobody sees does not look: it can say only between which looks something has changed
+  // A hidden page does not poll, so it can only report between which two polls a change has happened.
   const unseen = now - seenAt > 5000 * LIVE_SECONDS ? ` (some time after ${seenAt.toLocaleString()})` : "";
   if (!noted) list.replaceChildren();
   noted = true;
@@ -83,7 +83,7 @@ async function lookSlowly() {
   or(config, (value) => show("configuration", value, JSON.stringify(value, null, 2)), "configuration");
 }
 
-// Nothing else waits for it: a member whose machine is lost gives no answer for seconds.
+// Nothing else waits for this request, because it takes seconds if a member is down.
 async function lookAtMembers() {
   if (asking) return;
   asking = true;
@@ -96,13 +96,13 @@ async function lookAtMembers() {
   draw();
 }
 
-// A text that stays is read aloud; one that changes with every look is not.
+// A screen reader announces a stable message, but not one that changes with every poll.
 function say(text, aloud) {
   $("freshness").setAttribute("aria-live", aloud ? "polite" : "off");
   if ($("freshness").textContent !== text) $("freshness").textContent = text;
 }
 
-// The store's view; without the store what this member saw last, or at least its own status.
+// Read the cluster state from the DCS. If it is down, use this member's last view, or at least its own status.
 async function currentView() {
   try {
     const seen = await ask("/cluster");

@@ -1,4 +1,4 @@
-// Turns what the API tells into elements. Texts are never read as HTML: names and states come from outside.
+// Builds DOM elements from API responses. Strings are never parsed as HTML, because names and states are untrusted.
 
 export function el(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
@@ -11,8 +11,8 @@ export function el(tag, attributes = {}, ...children) {
   return element;
 }
 
-// Changes only what is different. What is the same keeps its focus, a selected text and a click that has begun, and a
-// screen reader does not read it again.
+// Update only the nodes that differ. Unchanged nodes keep the focus, the selection and a click in progress, and a
+// screen reader does not announce them again.
 export function show(id, content, ...nodes) {
   const place = document.getElementById(id);
   const key = JSON.stringify(content);
@@ -119,8 +119,8 @@ function progressOf(progress) {
   return el("div", { class: "progress" }, bar, pairs(shown, "long"));
 }
 
-// The page of that member, unless it runs Patroni, which has none. What a member says of itself is not trusted to be a
-// web address.
+// Link to a member's own page, unless it runs Patroni, which has none. The URL that a member publishes is not trusted
+// to be a web address.
 function link(member, status) {
   if (status && !status.patroni?.release) return null;
   const origin = URL.canParse(member.api_url) ? new URL(member.api_url).origin : "null";
@@ -151,7 +151,7 @@ function card(member, status, actions) {
   link(member, status)));
 }
 
-// The tree of who streams from whom: the leader, and below it everybody who names no other upstream.
+// The replication tree. The leader is the root, and a member that names no other upstream is its child.
 export function topology(members, statuses, actionsOf) {
   const names = new Set(members.map((member) => member.name));
   const leader = members.find(leads)?.name;
@@ -169,7 +169,7 @@ export function topology(members, statuses, actionsOf) {
     return found.length ? el("ul", { class: "tree" }, ...found.map((member) => place(member, below(member.name)))) : null;
   };
   const tree = [below(null)];
-  const left = members.filter((member) => !drawn.has(member.name));  // they follow each other in a circle
+  const left = members.filter((member) => !drawn.has(member.name));  // These replicate from each other in a cycle.
   if (left.length) tree.push(el("ul", { class: "tree" }, ...left.map((member) => place(member, null))));
   return tree.filter(Boolean);
 }
