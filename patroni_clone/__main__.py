@@ -1,4 +1,4 @@
-"""The command `patroni`: arguments and exit codes. Imports only what the arguments ask for."""
+"""The command `patroni`. Each mode is imported only when it runs, because each takes several megabytes."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from .system import console
 from .system.arguments import Parser
 from .system.init import supervise
 
-_NEEDS = {
+_MODE_OPTIONS = {
     "validate_config": ("print", "ignore_listen_port", "other_machine", "strict"),
     "generate_config": ("dsn",),
 }
-"""Modes, and the options that make sense with them alone."""
+"""Maps a mode to the options that are valid only with it."""
 
 
 class _Version(argparse.Action):
@@ -63,27 +63,27 @@ def argument_parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; gives the exit code. Usage errors exit with 2."""
+    """Run the command, and return the exit code. A usage error exits with 2."""
     return console.run(lambda: _run(arguments))
 
 
 def _run(arguments: Sequence[str] | None) -> int:
     parser = argument_parser()
     given = parser.parse_args(arguments)
-    for mode, options in _NEEDS.items():
+    for mode, options in _MODE_OPTIONS.items():
         for option in options:
             if getattr(given, option) and not getattr(given, mode):
                 parser.error(f"--{option.replace('_', '-')} needs --{mode.replace('_', '-')}")
     try:
-        tool = _tool(given)
+        tool = _run_tool(given)
     except UnicodeError as error:
         parser.error(console.encoding_problem(error))
     if tool is not None:
         return tool
-    return _daemon(given.configfile)
+    return _run_daemon(given.configfile)
 
 
-def _daemon(config_file: str | None) -> int:
+def _run_daemon(config_file: str | None) -> int:
     if os.getpid() == 1:
         return supervise([sys.executable, "-m", "patroni_clone", *sys.argv[1:]])
     from .daemon import run
@@ -91,8 +91,8 @@ def _daemon(config_file: str | None) -> int:
     return run(config_file)
 
 
-def _tool(given: argparse.Namespace) -> int | None:
-    """Do what a mode asks for; None when the daemon is to be run."""
+def _run_tool(given: argparse.Namespace) -> int | None:
+    """Run the mode that the options select, and return its exit code. Return None if the daemon should run."""
     if given.validate_config:
         from .configtool.check import validate
 

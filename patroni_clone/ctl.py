@@ -1,4 +1,7 @@
-"""`patronictl`: the commands and their options. What they do is in `cli/`, imported only by the command that runs."""
+"""The commands and options of `patronictl`. Their implementations are in `cli/`.
+
+Each command imports its implementation when it runs, so that `--help` and shell completion stay fast.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ _LONGEST_INTERVAL = 365 * 86400
 
 
 def _check_interval(_context: click.Context, _option: click.Parameter, seconds: float | None) -> float | None:
-    if seconds is not None and not seconds <= _LONGEST_INTERVAL:  # also NaN
+    if seconds is not None and not seconds <= _LONGEST_INTERVAL:  # This also rejects NaN.
         raise click.BadParameter(f"give a number of seconds up to {_LONGEST_INTERVAL}")
     return seconds
 
@@ -73,12 +76,15 @@ if TYPE_CHECKING:
     _TextType = click.ParamType[str]
     _TextChoice = click.Choice[str]
 else:
-    _TextType, _TextChoice = click.ParamType, click.Choice  # only recent versions of click make them generic
+    _TextType, _TextChoice = click.ParamType, click.Choice  # Only recent versions of click make them generic.
 
 
-class Filled(_TextType):
-    """A text that is not empty: `--scheduled "$WHEN"` without the variable must not mean "now", nor
-    `restart "$CLUSTER"` the cluster of the configuration."""
+class NonEmptyString(_TextType):
+    """A string that must not be empty.
+
+    If a shell variable is unset, `--scheduled "$WHEN"` must not mean "now", and `restart "$CLUSTER"` must not mean the
+    cluster in the configuration file.
+    """
 
     name = "text"
 
@@ -88,24 +94,24 @@ class Filled(_TextType):
         return str(value)
 
 
-text_option = partial(click.option, type=Filled())
-argument_cluster = click.argument("cluster_name", type=Filled())
-argument_default_cluster = click.argument("cluster_name", required=False, type=Filled())
+text_option = partial(click.option, type=NonEmptyString())
+argument_cluster = click.argument("cluster_name", type=NonEmptyString())
+argument_default_cluster = click.argument("cluster_name", required=False, type=NonEmptyString())
 argument_shown_cluster = click.argument("cluster_name", required=False)
-"""Of commands that only read: an empty name always meant the cluster of the configuration."""
+"""For read-only commands, where an empty name has always meant the cluster in the configuration file."""
 argument_clusters = click.argument("cluster_names", nargs=-1)
-argument_members = click.argument("member_names", nargs=-1, type=Filled())
+argument_members = click.argument("member_names", nargs=-1, type=NonEmptyString())
 
 
 class RoleChoice(_TextChoice):
-    """The roles; `master`, as old instructions call a primary, is understood."""
+    """A choice of roles that also accepts `master`, the former name for `primary`."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         return super().convert("primary" if value == "master" else value, param, ctx)
 
 
 def option_role(default: str | None = "any") -> Callable[[F], F]:
-    """`-r`: which members a command is for."""
+    """Return the option `-r`, which selects members by role."""
     return click.option("-r", "--role", type=RoleChoice(ROLES), default=default, help="Only members with this role")
 
 
@@ -113,7 +119,7 @@ def _start_logging() -> None:
     names = ("PATRONI_LOG_LEVEL", "PATRONI_LOGLEVEL", "LOGLEVEL")
     wanted = next((os.environ[n] for n in names if os.environ.get(n)), "WARNING").upper()
     level = wanted if isinstance(logging.getLevelName(wanted), int) else "WARNING"
-    logging.raiseExceptions = False  # a closed standard error is no reason for tracebacks
+    logging.raiseExceptions = False  # Print no traceback if standard error is closed.
     logging.basicConfig(level=level, format="%(asctime)s - %(levelname)s - %(message)s")
 
 
@@ -138,7 +144,7 @@ def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, in
     context.obj = (config_file, dcs_url, insecure)
 
 
-# ---------------------------------------------------------------- looking
+# ---------------------------------------------------------------- read-only commands
 
 
 @ctl.command("list", help="List the Patroni members for a given Patroni")
@@ -261,7 +267,7 @@ def doctor(session: Session, /, cluster_name: str | None, group: int | None, out
     sys.exit(run(session, cluster_name, group, output))
 
 
-# ---------------------------------------------------------------- leadership
+# ---------------------------------------------------------------- switchover and failover
 
 
 @ctl.command("switchover", help="Switchover to a replica")
@@ -525,7 +531,7 @@ def remove(session: Session, /, cluster_name: str, group: int | None, output: An
     state.remove(session, cluster_name, group, output)
 
 
-# ---------------------------------------------------------------- this tool
+# ---------------------------------------------------------------- completion and legacy commands
 
 
 @ctl.command("completion", help="Print the completion script of a shell")
@@ -560,10 +566,11 @@ def scaffold(session: Session, /, cluster_name: str, sysid: str) -> None:
 
 
 def main() -> None:
-    """The console script."""
-    gc.set_threshold(100_000)  # most commands end before there is any garbage, but their imports look like it
+    """The entry point of the console script."""
+    # Imports would trigger collections, although most commands end before they create any garbage.
+    gc.set_threshold(100_000)
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="replace")  # a locale may lack letters that names and tags have
+        sys.stdout.reconfigure(errors="replace")  # Names and tags may contain characters that the locale lacks.
     sys.exit(console.run(lambda: ctl(prog_name="patronictl")))
 
 

@@ -7,11 +7,14 @@ property in a module of this package. Paths are relative to `patroni_clone`.
 
 NAMES: dict[str, dict[str, str]] = {
     # ------------------------------------------------------------------------------------ entry points
+    "ctl": {
+        "Filled": "ctl:NonEmptyString",
+    },
     # ------------------------------------------------------------------------------------ cli
     "cli.doctor": {
         "examine": "cli.doctor.command:examine",
-        "document": "cli.doctor.command:document",
-        "text": "cli.doctor.command:text",
+        "document": "cli.doctor.command:as_document",
+        "text": "cli.doctor.command:as_text",
     },
     "cli.doctor.results": {
         "Finding": "cli.doctor.results:CheckResult",
@@ -21,12 +24,44 @@ NAMES: dict[str, dict[str, str]] = {
         "adjustments": "_compat.config:adjustments",
         "problems": "_compat.config:problems",
         "refused": "config.checks.fatal:refusal_reason",
+        "refuse_harm": "cli.check:refuse_unsafe_change",
     },
     "cli.members": {
         "loop_seconds": "cli.session:loop_seconds",
     },
     "cli.doctor.facts": {
         "in_parallel": "system.worker_pool:map_in_parallel",
+        "as_answered": "cli.doctor.facts:with_current_status",
+        "another": "cli.doctor.facts:wrong_member_message",
+    },
+    "cli.endpoints": {
+        "unreachable": "cli.endpoints:unreachable_message",
+    },
+    "cli.edit": {
+        "changed": "cli.edit:apply_changes",
+    },
+    "cli.progress": {
+        "carried_on": "cli.progress:notice_on_interrupt",
+    },
+    "cli.selection": {
+        "to_connect": "cli.selection:connection_candidates",
+    },
+    "cli.explain": {
+        "rehearse": "cli.explain:show_dry_run",
+    },
+    "cli.doctor.hba": {
+        "admitted": "cli.doctor.hba:is_admitted",
+    },
+    "cli.doctor.tls": {
+        "ends_at": "cli.doctor.tls:expiry_time",
+        "of_file": "cli.doctor.tls:file_expiry_time",
+        "of_server": "cli.doctor.tls:server_expiry_time",
+    },
+    "cli.doctor.extensions": {
+        "lacking": "cli.doctor.extensions:find_missing",
+    },
+    "cli.doctor.members": {
+        "room": "cli.doctor.members:disk_space",
     },
     # ------------------------------------------------------------------------------------ config and configtool
     "config.finding": {
@@ -35,6 +70,7 @@ NAMES: dict[str, dict[str, str]] = {
     "config.checks.parameters": {
         "own_parameter_verdicts": "config.checks.parameters:own_parameter_findings",
         "parameter_verdicts": "config.checks.parameters:parameter_findings",
+        "joined": "config.checks.parameters:join_list",
     },
     "config.validation": {
         "Judged": "_compat.config:Judged",
@@ -42,23 +78,45 @@ NAMES: dict[str, dict[str, str]] = {
         "judge_request": "_compat.config:judge_request",
         "judge_edit": "_compat.config:judge_edit",
         "judge_local": "_compat.config:judge_local",
-        "unfilled": "config.checks.local:unfilled",
-        "without_effect": "config.checks.unused:without_effect",
+        "unfilled": "config.checks.local:has_placeholder",
+        "without_effect": "config.checks.unused:unused_keys",
         "is_unknown": "config.checks.unused:is_unknown",
-        "copy_methods": "config.checks.unused:copy_methods",
+        "copy_methods": "config.checks.unused:replica_methods",
         "shown": "config.finding:describe_value",
+        "awaiting_restart": "config.validation:restart_notes",
     },
     "config": {
         "check_local": "_compat.config:check_local",
         "check_dynamic": "config.checks.fatal:check_dynamic",
         "is_unknown": "config.checks.unused:is_unknown",
-        "remarks": "config.usable:remarks",
-        "without_misfits": "config.usable:without_misfits",
+        "remarks": "config.usable:file_warnings",
+        "without_misfits": "config.usable:without_invalid_values",
     },
     "config.usable": {
         "check_local": "_compat.config:check_local",
         "check_dynamic": "config.checks.fatal:check_dynamic",
-        "two_readings": "config.checks.spelling:two_readings",
+        "two_readings": "config.checks.spelling:retyped_message",
+        "without_misfits": "config.usable:without_invalid_values",
+        "remarks": "config.usable:file_warnings",
+    },
+    "config.schema": {
+        "mistyped": "config.schema:is_typo_of",
+        "steps": "config.schema:split_path",
+        "rewritten": "config.schema:map_values",
+        "replaced": "config.schema:with_value",
+    },
+    "config.document": {
+        "decoded": "config.document:decode",
+        "stands_twice": "config.document:duplicate_messages",
+    },
+    "config.sources": {
+        "modernised": "config.sources:with_current_keys",
+    },
+    "config.environment": {
+        "Spelled": "config.environment:Variables",
+    },
+    "configtool.content": {
+        "advertisable": "configtool.content:is_advertisable",
     },
     # ------------------------------------------------------------------------------------ dcs
     # ------------------------------------------------------------------------------------ domain

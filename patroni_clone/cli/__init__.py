@@ -1,4 +1,5 @@
-"""What `patronictl` is made of: configuration lookup, tables, prompts, and the body of each command.
+"""The implementation of `patronictl`: configuration lookup, tables, prompts, and the body of each command.
 
-Texts listed in tests/released/texts.txt are Patroni's: users and programs search for them, so they never change.
+The messages listed in tests/released/texts.txt are Patroni's. They never change, because users and programs search for
+them.
 """

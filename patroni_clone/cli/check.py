@@ -16,20 +16,22 @@ from .session import ApiError, Session, Store
 
 
 def server_catalogue(session: Session, cluster: Cluster) -> Catalogue:
-    """The parameters that the leader's server knows; empty if it cannot be asked."""
+    """Return the parameters that the leader's server supports, or an empty catalogue if it cannot be queried."""
     try:
         answer = session.request(cluster.leader_member, "GET", "parameters") if cluster.leader_member else None
         rows: Any = answer.json() if answer is not None and answer.status == 200 else []
         return {parameter.name: parameter for parameter in convert(rows, list[Parameter])}
     except (ApiError, ValidationError, ValueError):
-        return {}  # a member of an older version, or of Patroni
+        return {}  # The member runs Patroni or an older version.
 
 
-def refuse_harm(
+def refuse_unsafe_change(
     store: Store, cluster: Cluster, before: Mapping[str, Any], after: Mapping[str, Any], *, replaced: bool = False
 ) -> None:
-    """Raises ClickException if the change would leave the cluster without its primary or its data, or with a second
-    primary. `replaced`: `after` was not made of `before`."""
+    """Raise ClickException if a change would cost the cluster its primary or its data, or create a second primary.
+
+    Set `replaced` if `after` is a whole new configuration rather than an edit of `before`.
+    """
     refusal = changes.own_source(cluster, before, after)
     if replaced:
         refusal = refusal or changes.lost_standby(before, after)

@@ -1,4 +1,4 @@
-"""Configuration files that a daemon on this machine uses: found by its process, or by its unit."""
+"""Finds the configuration files of the daemons on this machine, from their processes or their systemd units."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _MODULES = ("patroni", "patroni_clone")
 
 
 def config_of(argv: Sequence[str]) -> str | None:
-    """The configuration file that a command line hands to the daemon; None if it is no daemon, or has none."""
+    """Return the configuration file in a daemon's command line. Return None for another program, or if it has none."""
     for i, word in enumerate(argv[:3]):
         module = word == "-m" and len(argv) > i + 1 and argv[i + 1] in _MODULES
         if module or os.path.basename(word) in _PROGRAMS:
@@ -23,7 +23,7 @@ def config_of(argv: Sequence[str]) -> str | None:
 
 
 def processes(directory: str = "/proc") -> Iterator[tuple[int, str]]:
-    """Process id and configuration file of the daemons that run on this machine, as far as this user may see them."""
+    """Yield the process ID and the configuration file of each daemon on this machine that this user can see."""
     for process in Path(directory).glob("[0-9]*"):
         try:
             argv = (process / "cmdline").read_bytes().decode("utf-8", "replace").split("\0")[:-1]
@@ -31,28 +31,28 @@ def processes(directory: str = "/proc") -> Iterator[tuple[int, str]]:
             if path and not os.path.isabs(path):
                 path = os.path.join(os.readlink(process / "cwd"), path)
         except OSError:
-            continue  # gone meanwhile, or somebody else's
+            continue  # The process has exited, or belongs to another user.
         if path:
             yield int(process.name), os.path.normpath(path)
 
 
 def running(directory: str = "/proc") -> list[str]:
-    """The files of these daemons that this user may read."""
+    """Return the configuration files of the running daemons that this user can read."""
     return [path for path in of_processes(directory) if os.access(path, os.R_OK)]
 
 
 def of_processes(directory: str = "/proc") -> list[str]:
-    """The files of these daemons, whether this user may read them or not."""
+    """Return the configuration files of the running daemons, readable or not."""
     return sorted({path for _, path in processes(directory)})
 
 
 def of_units(directories: Sequence[str] = UNIT_DIRECTORIES) -> list[str]:
-    """The readable files that units of the name patroni*.service start a daemon with."""
+    """Return the readable configuration files that the units patroni*.service name."""
     return [path for path in named_by_units(directories) if os.access(path, os.R_OK)]
 
 
 def named_by_units(directories: Sequence[str] = UNIT_DIRECTORIES) -> list[str]:
-    """The files that these units name, readable or not. A template counts for each instance that is enabled."""
+    """Return the files that these units name, readable or not. A template unit counts once per enabled instance."""
     patterns = ("patroni*.service", "*.wants/patroni*@?*.service")
     units = (unit for directory in directories for pattern in patterns for unit in Path(directory).glob(pattern))
     return sorted({path for unit in units for path in _in_unit(unit)})

@@ -1,4 +1,4 @@
-"""The store named on the command line: `-d SCHEME://HOST:PORT/NAMESPACE`, every part optional."""
+"""Parses the option `-d SCHEME://HOST:PORT/NAMESPACE`, which names the DCS. Every part is optional."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from ..config.keys.stores import KNOWN
 _WITH_PORT = {name: store.port for name, store in KNOWN.items() if store.port is not None}
 DEFAULT_PORTS: Mapping[str, int] = {**_WITH_PORT, "exhibitor": 8181}
 SECTIONS = tuple({**KNOWN, **DEFAULT_PORTS})
-"""The sections that name a store."""
-_GUESSED: Mapping[int, str] = {DEFAULT_PORTS[scheme]: scheme for scheme in reversed(list(DEFAULT_PORTS))}
-"""The scheme of a URL that has only a port: of two stores with one port, the first."""
+"""The configuration sections that name a DCS."""
+_SCHEME_BY_PORT: Mapping[int, str] = {DEFAULT_PORTS[scheme]: scheme for scheme in reversed(list(DEFAULT_PORTS))}
+"""The scheme of a URL that has a port but no scheme. If two DCS types share a port, the first one wins."""
 _URL = re.compile(
     r"^(?:(?P<scheme>[^:/\[\]]+)://)?(?P<host>\[[^\[\]/]*\]|[^:/\[\]]*)(?::(?P<port>\d{0,9}))?(?P<namespace>/(?!/).*)?$"
 )
 
 
 def parse_dcs_url(url: str) -> dict[str, Any]:
-    """The section of the configuration (and possibly `namespace`) that the URL stands for.
+    """Return the configuration section, and possibly the `namespace`, that a URL describes.
 
-    Raises ClickException when it cannot be read, names an unknown scheme, or more than one host.
+    Raises ClickException if the URL is malformed, has an unknown scheme, or names several hosts.
     """
     text = url.strip()
     match = _URL.match(text)
@@ -35,7 +35,7 @@ def parse_dcs_url(url: str) -> dict[str, Any]:
         )
     host, namespace = match["host"] or "localhost", (match["namespace"] or "").rstrip("/")
     port = int(match["port"]) if match["port"] else None
-    scheme = match["scheme"] or _GUESSED.get(port or 0, "etcd")
+    scheme = match["scheme"] or _SCHEME_BY_PORT.get(port or 0, "etcd")
     if scheme not in DEFAULT_PORTS:
         raise click.ClickException(f"Unknown dcs scheme: {scheme}")
     port = port or DEFAULT_PORTS[scheme]
@@ -50,8 +50,10 @@ def parse_dcs_url(url: str) -> dict[str, Any]:
 
 
 def with_dcs_url(config: Mapping[str, Any], url: str) -> dict[str, Any]:
-    """The configuration with its store replaced by the one the URL names. `etcd3:///other` names only the kind and the
-    namespace: then the servers are those of the configuration."""
+    """Return the configuration with its DCS replaced by the one in the URL.
+
+    A URL without a host, such as `etcd3:///other`, keeps the configured servers of that DCS.
+    """
     given = parse_dcs_url(url)
     scheme, separator, rest = url.strip().partition("://")
     if separator and rest[:1] in ("", "/") and config.get(scheme):

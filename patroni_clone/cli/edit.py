@@ -1,6 +1,7 @@
-"""`show-config` and `edit-config`: changes from options, files or an editor, shown as a diff, written if unraced.
+"""`show-config` and `edit-config`.
 
-The texts are Patroni's: programs search for them.
+A change comes from options, files or an editor. It is shown as a diff, and written unless another client has changed
+the configuration meanwhile. The messages are Patroni's, because programs search for them.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ from typing import Any
 import click
 from msgspec import Struct
 
-from ..config.document import ConfigError, NotAMapping, parse_document, parse_value, stands_twice
+from ..config.document import ConfigError, NotAMapping, duplicate_messages, parse_document, parse_value
 from ..config.validation import validate_dynamic, validate_edit
 from ..domain.cluster import Cluster, ClusterConfig
 from ..domain.parameter import Catalogue
 from ..domain.timing import NOTHING_SET
 from ..domain.values import patched
-from .check import refuse_harm, server_catalogue
+from .check import refuse_unsafe_change, server_catalogue
 from .session import Session, Store
 from .table import dump_yaml
 
@@ -35,7 +36,7 @@ _PARAMETERS = ("postgresql", "parameters")
 
 
 class Changes(Struct, frozen=True):
-    """What the options of `edit-config` ask for; with none of them an editor is opened."""
+    """The changes that the options of `edit-config` request. If there are none, an editor is opened."""
 
     replace: str | None = None
     apply: str | None = None
@@ -52,25 +53,28 @@ class Changes(Struct, frozen=True):
 
 
 def show(session: Session, name: str | None, group: int | None) -> None:
-    """Print the dynamic configuration, nothing if there is none."""
+    """Print the dynamic configuration, or nothing if there is none."""
     config = session.own_store(name, group).read().config
     if config is not None:
         click.echo(dump_yaml(dict(config.data)))
 
 
 def edit(session: Session, name: str | None, group: int | None, changes: Changes, *, force: bool, quiet: bool) -> None:
-    """Change the dynamic configuration in the store, unless another client changed it at the same time."""
+    """Change the dynamic configuration in the DCS, unless another client changes it at the same time."""
     store = session.own_store(name, group)
     cluster = store.read()
     config = cluster.config
     if config is None:
         raise click.ClickException(f"The config key does not exist in the cluster {store.name}")
-    wanted = changed(config.data, changes) if changes.any else _edited(dump_yaml(dict(config.data)), store.name)
+    if changes.any:
+        wanted = apply_changes(config.data, changes)
+    else:
+        wanted = _run_editor(dump_yaml(dict(config.data)), store.name)
     try:
         _change(store, cluster, config, wanted, changes, force=force, quiet=quiet)
     except click.ClickException:
         if not changes.any:
-            click.echo(f"What you have written is in {_draft(dump_yaml(wanted), store.name)}", err=True)
+            click.echo(f"What you have written is in {_save_draft(dump_yaml(wanted), store.name)}", err=True)
         raise
 
 
@@ -84,7 +88,7 @@ def _change(
     force: bool,
     quiet: bool,
 ) -> None:
-    """Show, judge and write it."""
+    """Show, validate and write a change."""
     before = dump_yaml(dict(config.data))
     _check_storable(wanted)
     wanted = wanted or dict(NOTHING_SET)
@@ -96,8 +100,8 @@ def _change(
     # A finding that cannot be forced may concern a password, which the diff must not show.
     if not quiet and all(finding.forcible for finding in validate_dynamic(wanted).findings):
         show_diff(before, after)
-    wanted = _judge(config.data, wanted, force, server_catalogue(store.session, cluster))
-    refuse_harm(store, cluster, config.data, wanted, replaced=bool(changes.replace))
+    wanted = _validate(config.data, wanted, force, server_catalogue(store.session, cluster))
+    refuse_unsafe_change(store, cluster, config.data, wanted, replaced=bool(changes.replace))
     if not force:
         if changes.from_stdin:
             click.echo("Use --force option to apply changes")
@@ -110,9 +114,13 @@ def _change(
     click.echo("Configuration changed")
 
 
-def _judge(before: Mapping[str, Any], wanted: Mapping[str, Any], force: bool, catalogue: Catalogue) -> dict[str, Any]:
-    """What is to be stored. Judges the change as `PATCH /config` does; what is refused there, `force` writes, unless it
-    would stop every member. Raises ClickException."""
+def _validate(
+    before: Mapping[str, Any], wanted: Mapping[str, Any], force: bool, catalogue: Catalogue
+) -> dict[str, Any]:
+    """Validate a change as `PATCH /config` does, and return the configuration to store. Raises ClickException.
+
+    `force` writes a refused value anyway, if it is `forcible` and the members would not refuse the whole configuration.
+    """
     result = validate_edit(before, wanted, catalogue)
     errors = []
     for finding in result.findings:
@@ -123,14 +131,14 @@ def _judge(before: Mapping[str, Any], wanted: Mapping[str, Any], force: bool, ca
     if errors:
         final = any(finding.whole or not finding.forcible for finding in errors)
         remedy = "" if final else " Use --force option to write it nevertheless."
-        told = "; ".join(finding.text for finding in errors)
-        end = "" if told.endswith("?") else "."
-        raise click.ClickException(f"{told}{end}{remedy} Nothing was changed")
+        reasons = "; ".join(finding.text for finding in errors)
+        end = "" if reasons.endswith("?") else "."
+        raise click.ClickException(f"{reasons}{end}{remedy} Nothing was changed")
     return result.data
 
 
 def _check_storable(config: Mapping[str, Any]) -> None:
-    """YAML knows values that JSON does not: dates, sets, not-a-number. Raises ClickException."""
+    """Raise ClickException for a value that YAML supports but JSON does not, such as a date, a set or NaN."""
     try:
         json.dumps(config, allow_nan=False)
     except (TypeError, ValueError) as error:
@@ -139,11 +147,11 @@ def _check_storable(config: Mapping[str, Any]) -> None:
         ) from error
 
 
-# ---------------------------------------------------------------- the wanted configuration
+# ---------------------------------------------------------------- the requested configuration
 
 
-def _file(path: str, *, merged: bool = False) -> dict[str, Any]:
-    """A YAML (or JSON) mapping. Raises ClickException naming the file and the place.
+def _read_file(path: str, *, merged: bool = False) -> dict[str, Any]:
+    """Read a YAML or JSON mapping. Raises ClickException with the file name and the position.
 
     A file that is `merged` into the configuration may be `{}`, which changes nothing.
     """
@@ -163,24 +171,26 @@ def _file(path: str, *, merged: bool = False) -> dict[str, Any]:
     if not document.data and not (merged and content.strip() == b"{}"):
         raise click.ClickException(f"{name} must hold `key: value` lines. Nothing was changed")
     if document.duplicates:
-        raise click.ClickException(f"{name}: {'; '.join(stands_twice(document))}. Remove one. Nothing was changed")
+        raise click.ClickException(
+            f"{name}: {'; '.join(duplicate_messages(document))}. Remove one. Nothing was changed"
+        )
     return document.data
 
 
-def changed(config: Mapping[str, Any], changes: Changes) -> dict[str, Any]:
-    """The configuration after replacing, merging and setting, in this order. Raises ClickException."""
-    result = _file(changes.replace) if changes.replace else dict(config)
+def apply_changes(config: Mapping[str, Any], changes: Changes) -> dict[str, Any]:
+    """Return the configuration after `--replace`, `--apply` and `--set`, in this order. Raises ClickException."""
+    result = _read_file(changes.replace) if changes.replace else dict(config)
     if changes.apply:
-        result = patched(result, _file(changes.apply, merged=True))
+        result = patched(result, _read_file(changes.apply, merged=True))
     settings = [*changes.settings, *(f"{'.'.join(_PARAMETERS)}.{p}" for p in changes.parameters)]
     for setting in settings:
-        path, value = _setting(setting)
-        result = _with(result, path, value)
+        path, value = _parse_setting(setting)
+        result = _with_value(result, path, value)
     return result
 
 
-def _setting(text: str) -> tuple[tuple[str, ...], Any]:
-    """`key.sub.name=value` as path and value; below postgresql.parameters names may contain dots."""
+def _parse_setting(text: str) -> tuple[tuple[str, ...], Any]:
+    """Parse `key.sub.name=value` into a path and a value. Under postgresql.parameters, a name may contain dots."""
     key, separator, value = text.partition("=")
     parts = tuple(key.strip().split("."))
     if not separator or "" in parts:
@@ -192,7 +202,7 @@ def _setting(text: str) -> tuple[tuple[str, ...], Any]:
         meant = parse_value(value, f"bootstrap.dcs.{'.'.join(parts)}")
     except ValueError as error:
         if parameter:
-            return parts, value  # a text as PostgreSQL has it, such as "$user", public
+            return parts, value  # The value is in PostgreSQL's syntax, such as "$user", public.
         raise click.ClickException(f"Invalid parameter setting {text}: the value is not YAML") from error
     unquoted = value.strip()[:1] not in ("'", '"', "[")
     if parameter and unquoted and meant is not None and not isinstance(meant, bool) and str(meant) != value:
@@ -200,13 +210,13 @@ def _setting(text: str) -> tuple[tuple[str, ...], Any]:
     return parts, meant
 
 
-def _with(config: Mapping[str, Any], path: tuple[str, ...], value: Any) -> dict[str, Any]:
-    """The mapping with the value at the path; None removes it and the parents that become empty."""
+def _with_value(config: Mapping[str, Any], path: tuple[str, ...], value: Any) -> dict[str, Any]:
+    """Return a copy with the value set at the path. None removes the key, and any parents that become empty."""
     head, *rest = path
     result = dict(config)
     if rest:
         below = config.get(head)
-        value = _with(below if isinstance(below, Mapping) else {}, tuple(rest), value) or None
+        value = _with_value(below if isinstance(below, Mapping) else {}, tuple(rest), value) or None
     if value is None:
         result.pop(head, None)
     else:
@@ -231,18 +241,18 @@ def _editor() -> list[str]:
     raise click.ClickException("EDITOR environment variable is not set. editor or vi are not available")
 
 
-def _draft(text: str, cluster: str) -> str:
-    """The path of a new file with the text, which only this user can read."""
+def _save_draft(text: str, cluster: str) -> str:
+    """Write the text to a new file that only this user can read, and return its path."""
     descriptor, path = tempfile.mkstemp(prefix=f"{cluster.replace('/', '_')}-config-", suffix=".yaml")
     with open(descriptor, "w", encoding="utf-8") as file:
         file.write(text)
     return path
 
 
-def _edited(text: str, cluster: str) -> dict[str, Any]:
-    """What the user makes of the text in an editor. A file that can not be used is kept, and named in the error."""
+def _run_editor(text: str, cluster: str) -> dict[str, Any]:
+    """Let the user edit the text, and parse the result. An unusable file is kept, and the error names it."""
     command = _editor()
-    path = _draft(text, cluster)
+    path = _save_draft(text, cluster)
     try:
         code = subprocess.run([*command, path], check=False).returncode
     except OSError as error:
@@ -251,7 +261,7 @@ def _edited(text: str, cluster: str) -> dict[str, Any]:
     if code:
         os.unlink(path)
         raise click.ClickException(f"Editor exited with return code {code}")
-    wanted = _file(path)
+    wanted = _read_file(path)
     os.unlink(path)
     return wanted
 
@@ -260,16 +270,16 @@ def _edited(text: str, cluster: str) -> dict[str, Any]:
 
 
 def show_diff(before: str, after: str) -> None:
-    """Print the difference of two texts; on a terminal in colour, through a pager."""
+    """Print the difference between two texts. On a terminal, it is coloured and shown in a pager."""
     lines = list(difflib.unified_diff(before.splitlines(keepends=True), after.splitlines(keepends=True), n=3))
     if not sys.stdout.isatty():
         click.echo("".join(lines), nl=False)
         return
-    text = "".join(_coloured(line) for line in lines)
+    text = "".join(_colour_line(line) for line in lines)
     subprocess.run(_pager(), input=text.encode(), check=False)
 
 
-def _coloured(line: str) -> str:
+def _colour_line(line: str) -> str:
     colour = {"+": "green", "-": "red", "@": "cyan"}.get(line[0])
     bold = line.startswith(("---", "+++"))
     body = line.rstrip("\n")

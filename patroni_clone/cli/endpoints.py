@@ -1,4 +1,4 @@
-"""Which store the configuration names, in words for an error message; never with credentials."""
+"""Describes the configured DCS in an error message, without its credentials."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from typing import Any
 from ..dcs import section_of
 
 
-def _listed(value: object) -> str:
+def _format_addresses(value: object) -> str:
     items = value if isinstance(value, list) else str(value).split(",")
     return ", ".join(str(item).strip().rpartition("@")[2] for item in items if str(item).strip())
 
 
-def unreachable(config: Mapping[str, Any], error: Exception) -> str:
-    """The sentence for a store that gave no answer: why, what to check, where it was looked for."""
+def unreachable_message(config: Mapping[str, Any], error: Exception) -> str:
+    """Return the message for an unreachable DCS: the cause, what to check, and the addresses that were tried."""
     name = section_of(config)
     given = next(
         (config[name][k] for k in ("url", "hosts", "host", "srv", "partner_addrs") if config[name].get(k)), None
     )
-    places = _listed(given) if given else "its default address"
+    places = _format_addresses(given) if given else "its default address"
     reason = str(error).rstrip(".")
-    if "must carry gRPC" in reason:  # the reason already says what to check
+    if "must carry gRPC" in reason:  # This reason already includes the advice.
         return f"{reason}. Section {name!r} of the configuration, or -d, names {places}"
     end = "" if reason.endswith(("?", "!")) else "."
     return (

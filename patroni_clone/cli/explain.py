@@ -1,4 +1,4 @@
-"""`explain`, and what `switchover` and `failover` show with --dry-run: a member's view, asked over its REST API."""
+"""`explain`, and `--dry-run` of `switchover` and `failover`. They print a member's view, fetched from its REST API."""
 
 from __future__ import annotations
 
@@ -14,23 +14,25 @@ from .session import ApiError, Session, Store, StoreUnreachable
 
 
 def show(session: Session, name: str | None, group: int | None, member: str | None, output: str) -> None:
-    """Print the explanation of `member`, by default of the leader, else of the first member that answers. When the
-    store does not answer, that of the member whose configuration this is."""
+    """Print the explanation of `member`. The default is the leader, or else the first member that responds.
+
+    If the DCS is unreachable, the member whose configuration file patronictl uses is asked.
+    """
     try:
         store = session.own_store(name, group)
-        _no_member(session, name)
-        document = _ask(store, store.read(), member, {})
+        _reject_member_name(session, name)
+        document = _fetch_explanation(store, store.read(), member, {})
     except StoreUnreachable as error:
         own = _own_member(session)
         if own is None or name not in (None, session.scope) or member not in (None, own.name):
             raise
         click.echo(f"{error.message}\nThis is what {own.name} knows:", err=True)
-        document = _answered(session, [own], {})
+        document = _first_explanation(session, [own], {})
     click.echo(json.dumps(document, indent=2) if output == "json" else document["text"])
 
 
-def _no_member(session: Session, name: str | None) -> None:
-    """Explain a common mistake: the name of a member in place of that of its cluster."""
+def _reject_member_name(session: Session, name: str | None) -> None:
+    """Raise ClickException for a common mistake, which is to give a member's name as the cluster name."""
     if name in (None, session.scope) or session.scope is None:
         return
     if session.own_store(None, None).read().member(name):
@@ -39,7 +41,7 @@ def _no_member(session: Session, name: str | None) -> None:
 
 
 def _own_member(session: Session) -> Member | None:
-    """The member whose configuration file is used, if it is one."""
+    """Return the member whose configuration file is in use, or None if the file is not a member's."""
     from ..rest.settings import RestConfigError, advertised_url
 
     restapi = session.config.get("restapi")
@@ -51,8 +53,8 @@ def _own_member(session: Session) -> Member | None:
         return None
 
 
-def rehearse(store: Store, action: str, leader: str | None, candidate: str | None) -> bool:
-    """Print the election as it would go; gives whether there would be a new leader."""
+def show_dry_run(store: Store, action: str, leader: str | None, candidate: str | None) -> bool:
+    """Print the expected course of the election, and return True if there would be a new leader."""
     cluster = store.read()
     query = {"action": action}
     if action == "switchover":
@@ -65,7 +67,7 @@ def rehearse(store: Store, action: str, leader: str | None, candidate: str | Non
         if cluster.member(candidate) is None:
             raise click.ClickException(f"Member {candidate} does not exist in cluster {store.name}")
         query["candidate"] = candidate
-    document = _ask(store, cluster, None, query)
+    document = _fetch_explanation(store, cluster, None, query)
     click.echo(document["text"])
     return bool(document.get("able")) and not document.get("refusal")
 
@@ -81,12 +83,12 @@ def _members(store: Store, cluster: Cluster, wanted: str | None) -> list[Member]
     return sorted(cluster.members, key=lambda m: m.name != cluster.leader_name)
 
 
-def _ask(store: Store, cluster: Cluster, wanted: str | None, query: dict[str, str]) -> dict[str, Any]:
-    """The document of the first member that gives one. Raises ClickException when none does."""
-    return _answered(store.session, _members(store, cluster, wanted), query)
+def _fetch_explanation(store: Store, cluster: Cluster, wanted: str | None, query: dict[str, str]) -> dict[str, Any]:
+    """Return the explanation of the first member that provides one. Raises ClickException if none does."""
+    return _first_explanation(store.session, _members(store, cluster, wanted), query)
 
 
-def _answered(session: Session, members: list[Member], query: dict[str, str]) -> dict[str, Any]:
+def _first_explanation(session: Session, members: list[Member], query: dict[str, str]) -> dict[str, Any]:
     path = "/explain" + (f"?{urlencode(query)}" if query else "")
     problems: list[str] = []
     unable: list[str] = []
@@ -96,9 +98,9 @@ def _answered(session: Session, members: list[Member], query: dict[str, str]) ->
         except ApiError as error:
             problems.append(str(error))
             continue
-        document = _document(answer.text)
+        document = _parse_document(answer.text)
         if answer.status == 404 or (document is not None and "patroni" in document):
-            unable.append(member.name)  # to a path that it does not know, Patroni answers as to /
+            unable.append(member.name)  # Patroni answers an unknown path as it answers /.
             continue
         if answer.status != 200:
             problems.append(f"{member.name}: {answer.status}, {answer.text}")
@@ -113,7 +115,7 @@ def _answered(session: Session, members: list[Member], query: dict[str, str]) ->
     raise click.ClickException("No member explains: " + ("; ".join(problems) or "there are none"))
 
 
-def _document(content: str) -> dict[str, Any] | None:
+def _parse_document(content: str) -> dict[str, Any] | None:
     try:
         document = json.loads(content)
     except ValueError:

@@ -1,6 +1,6 @@
-"""`switchover` and `failover`: what is asked, the request to a member, and the store as the last resort.
+"""`switchover` and `failover`: prompt for the details, and send the request to a member or, as a last resort, the DCS.
 
-The texts are Patroni's: programs search for them.
+The messages are Patroni's, because programs search for them.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain.cluster import Cluster
-from .explain import rehearse
+from .explain import show_dry_run
 from .members import dynamic, render_groups, timestamp, trouble
 from .selection import check_group, confirm, example_time, parse_schedule
 from .session import REQUEST_SECONDS, ApiError, Session, Store
@@ -54,18 +54,20 @@ def run(
     scheduled: str | None = None,
     dry_run: bool = False,
 ) -> None:
-    """Move leadership; everything that is not given is asked for unless `force`. `dry_run`: only show what would be,
-    with exit code 1 when it would not come about."""
+    """Perform a switchover or a failover. Unless `force` is set, the user is asked for every missing value.
+
+    `dry_run` only shows the expected outcome, and exits with 1 if the leader would not change.
+    """
     whole_citus = group is None and session.citus_group is not None
     store = session.own_store(name, group) if dry_run else session.store(name, group)
     if dry_run:
         cluster = store.read()
-        when = _schedule(cluster, scheduled, force=True)
+        when = _choose_time(cluster, scheduled, force=True)
         if when:
             click.echo(f"The leader will decide at {when.isoformat()}. If it had to decide now:")
         if action == "failover":
-            _warn_of_trouble(cluster, candidate)
-        sys.exit(0 if rehearse(store, action, leader, candidate) else 1)
+            _warn_if_unhealthy(cluster, candidate)
+        sys.exit(0 if show_dry_run(store, action, leader, candidate) else 1)
     click.echo("Current cluster topology")
     if whole_citus:
         click.echo(render_groups(store.name, store.read_groups()))
@@ -74,20 +76,20 @@ def run(
     if not whole_citus:
         click.echo(store.table(cluster))
     if action == "switchover":
-        leader = _leader(store, cluster, leader, force)
-    plan = _Plan(action, leader, _candidate(store, cluster, action, candidate, force))
+        leader = _choose_leader(store, cluster, leader, force)
+    plan = _Plan(action, leader, _choose_candidate(store, cluster, action, candidate, force))
     if action == "switchover":
-        plan = replace(plan, scheduled_at=_schedule(cluster, scheduled, force))
+        plan = replace(plan, scheduled_at=_choose_time(cluster, scheduled, force))
     else:
-        _warn_of_trouble(cluster, plan.candidate)
+        _warn_if_unhealthy(cluster, plan.candidate)
         if not force:
             _confirm_asynchronous(cluster, plan)
     _confirm(store, cluster, plan, force)
-    if _request(store, cluster, plan):
+    if _send_request(store, cluster, plan):
         store.show_outcome()
 
 
-def _leader(store: Store, cluster: Cluster, given: str | None, force: bool) -> str:
+def _choose_leader(store: Store, cluster: Cluster, given: str | None, force: bool) -> str:
     current = cluster.leader_name
     if current is None:
         raise click.ClickException("This cluster has no leader")
@@ -99,7 +101,7 @@ def _leader(store: Store, cluster: Cluster, given: str | None, force: bool) -> s
     return given
 
 
-def _candidate(store: Store, cluster: Cluster, action: Action, given: str | None, force: bool) -> str | None:
+def _choose_candidate(store: Store, cluster: Cluster, action: Action, given: str | None, force: bool) -> str | None:
     current = cluster.leader_name
     names = sorted(m.name for m in cluster.members if m.name != current and not m.tags.nofailover)
     if not names:
@@ -115,7 +117,7 @@ def _candidate(store: Store, cluster: Cluster, action: Action, given: str | None
     return given
 
 
-def _schedule(cluster: Cluster, given: str | None, force: bool) -> datetime | None:
+def _choose_time(cluster: Cluster, given: str | None, force: bool) -> datetime | None:
     if given is None and not force:
         given = click.prompt(f"When should the switchover take place (e.g. {example_time()} ) ", default="now")
     when = parse_schedule(given or "now")
@@ -124,8 +126,8 @@ def _schedule(cluster: Cluster, given: str | None, force: bool) -> datetime | No
     return when
 
 
-def _warn_of_trouble(cluster: Cluster, candidate: str | None) -> None:
-    """A failover goes to the named member whatever its state; a switchover to one that cannot lead is refused."""
+def _warn_if_unhealthy(cluster: Cluster, candidate: str | None) -> None:
+    """Warn if the candidate is unhealthy. Unlike a switchover, a failover promotes it regardless."""
     member = cluster.member(candidate)
     if member is not None and member.trouble:
         click.echo(f"Warning: {trouble(cluster, member)}. After this failover nobody may be able to write", err=True)
@@ -148,13 +150,16 @@ def _confirm(store: Store, cluster: Cluster, plan: _Plan, force: bool) -> None:
         confirm(question, f"Aborting {plan.action}", force)
 
 
-def _request(store: Store, cluster: Cluster, plan: _Plan) -> bool:
-    """Ask the leader (or the candidate of a leaderless cluster), else write the request; whether it was accepted."""
+def _send_request(store: Store, cluster: Cluster, plan: _Plan) -> bool:
+    """Send the request to the leader, or to the candidate if there is no leader. Return True if it was accepted.
+
+    If that member does not respond, the request is written to the DCS.
+    """
     member = cluster.leader_member or cluster.member(plan.candidate)
     try:
         if member is None:
             raise ApiError("no member can be asked")
-        seconds = _longest_answer(cluster)
+        seconds = _request_timeout(cluster)
         answer = store.session.request(member, "POST", f"/{plan.action}", plan.body, seconds)
         if answer.status == 501 and plan.action == "switchover" and _NOT_SUPPORTED in answer.text:
             answer = store.session.request(member, "POST", "/failover", plan.body, seconds)
@@ -162,7 +167,7 @@ def _request(store: Store, cluster: Cluster, plan: _Plan) -> bool:
         logger.warning("%s", error)
         logger.warning("Failing over to DCS")
         click.echo(f"{timestamp()} Could not {plan.action} using Patroni api, falling back to DCS")
-        _write(store, plan)
+        _write_to_dcs(store, plan)
         return True
     if answer.status in (200, 202):
         click.echo(f"{timestamp()} {answer.text}")
@@ -174,13 +179,13 @@ def _request(store: Store, cluster: Cluster, plan: _Plan) -> bool:
     return False
 
 
-def _longest_answer(cluster: Cluster) -> float:
-    """Seconds after which a member has answered: it looks 2 * max(10, loop_wait) times for the new leader."""
+def _request_timeout(cluster: Cluster) -> float:
+    """Return the timeout of the request. The member polls for the new leader 2 * max(10, loop_wait) times."""
     timing = dynamic(cluster).timing
     return 2.0 * max(10, timing.loop_wait) * (1 + timing.retry_timeout) + REQUEST_SECONDS
 
 
-def _write(store: Store, plan: _Plan) -> None:
+def _write_to_dcs(store: Store, plan: _Plan) -> None:
     leader = plan.leader if plan.action == "switchover" else None
     if not store.dcs.manual_failover(leader, plan.candidate or None, plan.scheduled_at):
         raise click.ClickException(f"{plan.action.title()} failed: neither a member nor the store took the request")

@@ -1,4 +1,4 @@
-"""`configure` and `scaffold`: commands of former releases that old instructions still call."""
+"""`configure` and `scaffold`, two commands of early Patroni releases that old instructions still use."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .table import dump_yaml
 
 
 def configure(session: Session, *, path: str | None, dcs_url: str | None, namespace: str | None) -> None:
-    """Write a configuration file that names the store; what is not given is asked for. A file is never overwritten."""
+    """Write a configuration file that names the DCS, prompting for missing values. An existing file is kept."""
     path = path or session.config_file or str(click.prompt("Configuration file", default=user_file()))
     dcs_url = dcs_url or session.dcs_url
     dcs_url = dcs_url or str(click.prompt("DCS connect url", default="etcd://localhost:2379"))
@@ -37,7 +37,7 @@ def configure(session: Session, *, path: str | None, dcs_url: str | None, namesp
 
 
 def scaffold(session: Session, name: str, system_identifier: str) -> None:
-    """Create the key `initialize`, a member key and the leader key; the last two live for ttl seconds."""
+    """Create the `initialize` key, a member key and the leader lock. The last two expire after `ttl` seconds."""
     store = session.store(name)
     if store.read().initialize is not None:
         raise click.ClickException("This cluster is already initialized")

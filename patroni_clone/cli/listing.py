@@ -1,4 +1,4 @@
-"""`list`, `topology` and `history`, once or again and again."""
+"""`list`, `topology` and `history`, and the watch mode that repeats a command."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ def show_members(
     watch: bool = False,
     every: float | None = None,
 ) -> None:
-    """The member tables of the clusters, by default of the configured one."""
+    """Print the member tables of the named clusters, by default of the configured one."""
     clusters = list(names) or ([session.scope] if session.scope else [])
     if not clusters:
         looked = session.where_looked()
         logger.warning("Listing members: No cluster names were provided%s", looked)
         if looked:
-            raise SystemExit(1)  # there is no configuration at all
+            raise SystemExit(1)  # No configuration was found at all.
         return
 
     def show() -> None:
@@ -59,13 +59,15 @@ def show_members(
 
 
 def watch_interval(watch: bool, every: float | None) -> float | None:
-    """Seconds between two rounds as -W and -w ask for; None: one round only."""
+    """Return the interval in seconds that -W or -w requests, or None for a single run."""
     return every or (WATCH_SECONDS if watch else None)
 
 
 def repeat(show: Callable[[], None], seconds: float | None, *, clear: bool = True) -> None:
-    """Once, or until Ctrl-C on a screen that is cleared each time. Errors end it in the first round; later ones are
-    printed and retried."""
+    """Call `show` once or, if `seconds` is set, at that interval until Ctrl-C, clearing the screen each time.
+
+    An error in the first call ends the command. Later errors are printed, and the next call retries.
+    """
     if seconds is None:
         show()
         return
@@ -85,6 +87,6 @@ def repeat(show: Callable[[], None], seconds: float | None, *, clear: bool = Tru
 
 
 def show_history(session: Session, name: str | None, group: int | None, output: Format) -> None:
-    """The timelines that ended, and why."""
+    """Print the timelines that have ended, with the reasons."""
     store = session.own_store(name, group)
     click.echo(render_history(store.read(), output))

@@ -1,6 +1,6 @@
-"""`restart`, `reload`, `reinit` and `flush`: requests to the members, one after the other.
+"""`restart`, `reload`, `reinit` and `flush`, which send requests to one member after another.
 
-The texts are Patroni's: programs search for them.
+The messages are Patroni's, because programs search for them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import click
 from ..domain.cluster import Cluster, Failover, Member
 from ..system.httpclient import Response
 from .members import dynamic, scheduled_restart, timestamp
-from .progress import Progress, carried_on
+from .progress import Progress, notice_on_interrupt
 from .selection import check_version, choose_members, confirm, confirm_members, example_time, parse_schedule
 from .session import RESTART_SECONDS, ApiError, Session, Store, loop_seconds
 
@@ -25,11 +25,11 @@ logger = logging.getLogger(__name__)
 
 _CREATING = "creating replica"
 _POLL_SECONDS = 2.0
-_PATIENCE = 2
-"""How long a server may run on after a request to reinitialize it, in times of what the answer may take."""
+_STOP_TIMEOUT_FACTOR = 2
+"""How long a server may keep running after a request to reinitialize it, as a multiple of the request's timeout."""
 
 
-def _ask(
+def _send_request(
     store: Store,
     member: Member,
     what: str,
@@ -38,7 +38,7 @@ def _ask(
     done: dict[int, str],
     seconds: float | None = None,
 ) -> Response | None:
-    """Send (method, path) to the member and print its outcome: the text for its status, else that `what` failed."""
+    """Send `request`, a method and a path, to a member. Print the message in `done` for its status, or a failure."""
     try:
         answer = store.session.request(member, *request, body, seconds)
     except ApiError as error:
@@ -68,7 +68,7 @@ def restart(
     timeout: str | None,
     force: bool,
 ) -> None:
-    """Restart PostgreSQL on the members, now or at a time."""
+    """Restart PostgreSQL on the members, immediately or at a scheduled time."""
     store = session.own_store(name, group)
     cluster = store.read()
     chosen = choose_members(store, cluster, members, role, force=force)
@@ -114,7 +114,7 @@ def _confirm_restart(members: Sequence[Member], when: datetime | None, pending: 
 
 
 def _restart_one(store: Store, member: Member, body: dict[str, Any], replace: bool) -> None:
-    """`replace`: a restart that is scheduled already gives way, but only to one that the member accepts."""
+    """Request one restart. With `replace`, an existing schedule is deleted, but only for an otherwise valid request."""
     name = member.name
     done = {
         200: f"Success: restart on member {name}",
@@ -122,18 +122,18 @@ def _restart_one(store: Store, member: Member, body: dict[str, Any], replace: bo
         409: f"Failed: another restart is already scheduled on member {name}",
     }
     first = {**done, 409: ""} if replace else done
-    answer = _ask(store, member, "restart", ("POST", "/restart"), body, first, RESTART_SECONDS)
+    answer = _send_request(store, member, "restart", ("POST", "/restart"), body, first, RESTART_SECONDS)
     if replace and answer is not None and answer.status == 409:
         flushed = {200: "", 404: ""}
-        _ask(store, member, "flush scheduled restart", ("DELETE", "/restart"), None, flushed, RESTART_SECONDS)
-        _ask(store, member, "restart", ("POST", "/restart"), body, done, RESTART_SECONDS)
+        _send_request(store, member, "flush scheduled restart", ("DELETE", "/restart"), None, flushed, RESTART_SECONDS)
+        _send_request(store, member, "restart", ("POST", "/restart"), body, done, RESTART_SECONDS)
 
 
 # ---------------------------------------------------------------- reload
 
 
 def reload(session: Session, name: str, members: Sequence[str], group: int | None, *, role: str, force: bool) -> None:
-    """Make the members read their configuration again."""
+    """Make the members reload their configuration."""
     store = session.own_store(name, group)
     cluster = store.read()
     chosen = choose_members(store, cluster, members, role, force=force)
@@ -144,7 +144,7 @@ def reload(session: Session, name: str, members: Sequence[str], group: int | Non
             200: f"No changes to apply on member {member.name}",
             202: f"Reload request received for member {member.name} and will be processed within {wait} seconds",
         }
-        _ask(store, member, "reload", ("POST", "/reload"), None, done)
+        _send_request(store, member, "reload", ("POST", "/reload"), None, done)
 
 
 # ---------------------------------------------------------------- reinit
@@ -160,7 +160,7 @@ def reinit(
     from_leader: bool,
     wait: bool,
 ) -> None:
-    """Build the data directories of replicas anew."""
+    """Rebuild the data directories of replicas."""
     store = session.own_store(name, group)
     cluster = store.read()
     role = "any" if dynamic(cluster).standby_cluster is not None and cluster.leader_name in members else "replica"
@@ -168,21 +168,21 @@ def reinit(
     if not chosen:
         return
     confirm_members("reinitialize", chosen, force)
-    seconds = loop_seconds(cluster)  # what is running on a member is cancelled first
-    started = {m.name: _started(status) for m in chosen if wait and (status := _status(store, m))}
+    seconds = loop_seconds(cluster)  # The member first has to cancel any action in progress.
+    started = {m.name: _start_time(status) for m in chosen if wait and (status := _fetch_status(store, m))}
     begun = [m for m in chosen if _reinit_one(store, m, force, from_leader, seconds)]
     if wait and begun:
-        with carried_on("The members go on to reinitialize: see patronictl list"):
-            _wait_for_clones(store, begun, started, _PATIENCE * seconds)
+        with notice_on_interrupt("The members go on to reinitialize: see patronictl list"):
+            _wait_for_clones(store, begun, started, _STOP_TIMEOUT_FACTOR * seconds)
 
 
 def _reinit_one(store: Store, member: Member, force: bool, from_leader: bool, seconds: float) -> bool:
-    """Whether the clone has begun."""
+    """Ask one member to reinitialize, and return True if it has started to."""
 
     def ask(forced: bool) -> Response | None:
         body = {"force": forced, "from_leader": from_leader}
         done = {200: f"Success: reinitialize for member {member.name}"}
-        return _ask(store, member, "reinitialize", ("POST", "/reinitialize"), body, done, seconds)
+        return _send_request(store, member, "reinitialize", ("POST", "/reinitialize"), body, done, seconds)
 
     answer = ask(force)
     if answer and answer.status != 200 and answer.text.endswith(" already in progress") and not force:
@@ -192,27 +192,28 @@ def _reinit_one(store: Store, member: Member, force: bool, from_leader: bool, se
     return answer is not None and answer.status == 200
 
 
-def _wait_for_clones(store: Store, members: Sequence[Member], started: dict[str, object], patience: float) -> None:
-    """Poll until the servers run with their new data. A member that does not answer, or not in JSON, is asked again.
+def _wait_for_clones(store: Store, members: Sequence[Member], started: dict[str, object], timeout: float) -> None:
+    """Poll the members until their servers run on the new data. A member without a valid response is polled again.
 
-    `started`: when the servers with the former data were started. Such a server may run on for a while: a synchronous
-    standby is released first, and removing much data takes time, too. One that still runs after `patience` seconds
-    stays as it is."""
+    `started` holds the start times of the old servers. An old server may keep running for a while, because a
+    synchronous standby must first leave the synchronous set, and removing much data takes time. If it still runs after
+    `timeout` seconds, the operation has failed and the server is left alone.
+    """
     click.echo(f"Waiting for reinitialize to complete on: {', '.join(m.name for m in members)}")
     left = {m.name: m for m in members}
     seen: set[str] = set()
-    progress, until = Progress(), time.monotonic() + patience
+    progress, until = Progress(), time.monotonic() + timeout
     while left:
         time.sleep(_POLL_SECONDS)
         news = []
         for name, member in list(left.items()):
-            status = _status(store, member)
+            status = _fetch_status(store, member)
             if status is None:
                 continue
-            state, before = status["state"], started.setdefault(name, _started(status))
+            state, before = status["state"], started.setdefault(name, _start_time(status))
             if state == _CREATING:
                 seen.add(name)
-            elif state == "running" and (name in seen or _started(status) != before):
+            elif state == "running" and (name in seen or _start_time(status) != before):
                 click.echo(f"Reinitialize is completed on: {name}")
                 del left[name]
                 continue
@@ -221,17 +222,17 @@ def _wait_for_clones(store: Store, members: Sequence[Member], started: dict[str,
                 click.echo(f"Failed: reinitialize for member {name}, {what}: see the log of its daemon")
                 del left[name]
                 continue
-            news.append(f"{name}: {state}{_how_far(status)}")
+            news.append(f"{name}: {state}{_progress(status)}")
         progress.show(", ".join(news))
 
 
-def _started(status: Mapping[str, Any]) -> object:
-    """When the member's server was started; None if it does not run."""
+def _start_time(status: Mapping[str, Any]) -> object:
+    """Return the start time of a member's server, or None if it is not running."""
     return status.get("postmaster_start_time")
 
 
-def _status(store: Store, member: Member) -> Mapping[str, Any] | None:
-    """The member's status document with its `state`; None: it gave none."""
+def _fetch_status(store: Store, member: Member) -> Mapping[str, Any] | None:
+    """Return a member's status document, or None if the member sent none that has a `state`."""
     try:
         status = store.session.request(member, "GET", "/patroni").json()
     except ApiError:
@@ -239,8 +240,8 @@ def _status(store: Store, member: Member) -> Mapping[str, Any] | None:
     return status if isinstance(status, dict) and "state" in status else None
 
 
-def _how_far(status: Mapping[str, Any]) -> str:
-    """` (copying 42%)`, as far as the member tells."""
+def _progress(status: Mapping[str, Any]) -> str:
+    """Return the progress that a member reports, such as ` (copying 42%)`."""
     progress = status.get("progress")
     if not isinstance(progress, Mapping) or not progress.get("phase"):
         return ""
@@ -262,13 +263,15 @@ def flush_restart(
     for member in chosen:
         if scheduled_restart(member):
             done = {200: f"Success: flush scheduled restart for member {member.name}"}
-            _ask(store, member, "flush scheduled restart", ("DELETE", "/restart"), None, done, loop_seconds(cluster))
+            _send_request(
+                store, member, "flush scheduled restart", ("DELETE", "/restart"), None, done, loop_seconds(cluster)
+            )
         else:
             click.echo(f"No scheduled restart for member {member.name}")
 
 
 def flush_switchover(session: Session, name: str, group: int | None) -> None:
-    """Cancel the scheduled switchover, by any member that answers, else in the store."""
+    """Cancel the scheduled switchover through any member that responds, or else directly in the DCS."""
     store = session.own_store(name, group)
     cluster = store.read()
     planned = cluster.failover
@@ -289,10 +292,10 @@ def flush_switchover(session: Session, name: str, group: int | None) -> None:
             click.echo("Failed: no switchover is scheduled")
             return
         click.echo(f"Failed: member={member.name}, status_code={answer.status}, ({answer.text})")
-    _clear(store, planned)
+    _cancel_in_dcs(store, planned)
 
 
-def _clear(store: Store, planned: Failover) -> None:
+def _cancel_in_dcs(store: Store, planned: Failover) -> None:
     logger.warning("Failing over to DCS")
     click.echo(f"{timestamp()} Could not find any accessible member of cluster {store.name}")
     if not store.dcs.manual_failover(None, None, revision=planned.revision):
@@ -302,5 +305,5 @@ def _clear(store: Store, planned: Failover) -> None:
 
 
 def leader_first(cluster: Cluster) -> list[Member]:
-    """The members with a REST API, the leader first."""
+    """Return the members that have a REST API, the leader first."""
     return sorted((m for m in cluster.members if m.api_url), key=lambda m: m.name != cluster.leader_name)

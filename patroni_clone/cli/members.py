@@ -1,4 +1,4 @@
-"""The member table of a cluster: its columns (`COLUMNS`), the replication tree, the lines below the table."""
+"""The member table of a cluster: its columns, the replication tree, and the lines below the table."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _MEGABYTE = 1048576
 
 
 class Entry(Struct, frozen=True):
-    """What a cell is made of: a member, its cluster, and the format of the table."""
+    """The input from which the cells of one row are computed."""
 
     scope: str
     cluster: Cluster
@@ -29,38 +29,38 @@ class Entry(Struct, frozen=True):
     output: Format
     group: int | None = None
     with_port: bool = False
-    """Whether hosts are shown with their ports."""
+    """Hosts are shown with their ports."""
     level: int = 0
-    """Depth in the replication tree of `topology`."""
+    """The depth in the replication tree of `topology`."""
 
     @property
     def drawn(self) -> bool:
-        """The table is for people: long values are cut, and extras that programs do not expect are shown."""
+        """True for a human-readable table, which hides long values and shows extras that programs do not expect."""
         return self.output in ("pretty", "topology")
 
 
 class Column(Struct, frozen=True):
-    """One column of the member table: all that the table knows about it."""
+    """The definition of one column of the member table."""
 
     name: str
-    """Heading, and key in JSON and YAML."""
+    """The heading, which is also the key in JSON and YAML."""
     value: Callable[[Entry], Any]
-    """The cell; None and '' are empty."""
+    """Computes the cell. None and '' give an empty cell."""
     heading: str = ""
-    """Heading in drawn tables, if it is another one. Headings may repeat."""
+    """The heading in human-readable tables, if it differs from `name`. Headings need not be unique."""
     number: bool = False
-    """Aligned to the right."""
+    """The column is right-aligned."""
     optional: bool = False
-    """Shown only if a member has a value, or with `--extended`."""
+    """The column is shown only if a member has a value for it, or with `--extended`."""
 
 
 def dynamic(cluster: Cluster) -> Dynamic:
-    """The dynamic configuration of the cluster, the defaults if it has none."""
+    """Return the dynamic configuration of the cluster, or the defaults if it has none."""
     return Dynamic(cluster.config.data if cluster.config else {})
 
 
 def is_paused(cluster: Cluster) -> bool:
-    """Whether the cluster is paused. A store that has lost its keys does not know it, but the members do."""
+    """Return True if the cluster is paused. If the DCS has lost the configuration, the member keys still show it."""
     config = cluster.config
     if config is not None and config.valid and config.data:
         return dynamic(cluster).pause
@@ -68,7 +68,7 @@ def is_paused(cluster: Cluster) -> bool:
 
 
 def role_of(cluster: Cluster, member: Member) -> str:
-    """The role as the table shows it."""
+    """Return the role that the table shows for a member."""
     settings = dynamic(cluster)
     if member.name == cluster.leader_name:
         return "Leader" if settings.standby_cluster is None else "Standby Leader"
@@ -78,7 +78,7 @@ def role_of(cluster: Cluster, member: Member) -> str:
 
 
 def _progress(member: Member) -> str:
-    """How far a copy or a rewind has come: ` (copying 42%)`."""
+    """Return the progress of a clone or a rewind, such as ` (copying 42%)`."""
     progress = member.data.get("progress")
     if not isinstance(progress, Mapping) or not progress.get("phase"):
         return ""
@@ -88,18 +88,18 @@ def _progress(member: Member) -> str:
 
 
 def state_of(cluster: Cluster, member: Member) -> str:
-    """State of the member's server; for a standby (a standby leader, too) how it replicates, if it tells."""
+    """Return the state of a member's server. For a standby or standby leader, prefer its replication state."""
     if member.name == cluster.leader_name and dynamic(cluster).standby_cluster is None:
         return member.state
     return member.replication_state or member.state
 
 
 def _positions(entry: Entry) -> tuple[int | None, int | None]:
-    """How far the standby has received and replayed WAL."""
+    """Return the WAL positions that a standby has received and replayed."""
     member = entry.member
     received, replayed = member.receive_lsn, member.replay_lsn
     if received is None and replayed is None:
-        # members before 4.1 publish one position for both
+        # Members before 4.1 publish only one position.
         if state_of(entry.cluster, member) == "streaming":
             return member.lsn, None
         return None, member.lsn
@@ -113,14 +113,14 @@ def _lsn(entry: Entry, position: int | None) -> str:
 
 
 def _lag(entry: Entry, position: int | None) -> int | None:
-    """Megabytes behind the leader."""
+    """Return the lag behind the leader in megabytes."""
     if entry.member.name == entry.cluster.leader_name or position is None:
         return None
     return round(max(0, entry.cluster.status.optime - position) / _MEGABYTE)
 
 
-def _with_ports(members: Sequence[Member]) -> bool:
-    """Whether hosts alone would not tell the members apart, or hide that a port is unusual."""
+def _needs_ports(members: Sequence[Member]) -> bool:
+    """Return True if the hosts alone would not distinguish the members, or if a port is not the default."""
     known = [m.conn_kwargs for m in members if m.conn_kwargs.get("host")]
     hosts = [str(c["host"]) for c in known]
     return len(set(hosts)) < len(hosts) or any(str(c.get("port", 5432)) != "5432" for c in known)
@@ -142,7 +142,7 @@ def _state(entry: Entry) -> str:
     return state_of(entry.cluster, entry.member) + (_progress(entry.member) if entry.drawn else "")
 
 
-def _reason(entry: Entry) -> str:
+def _pending_restart_reason(entry: Entry) -> str:
     changes = entry.member.data.get("pending_restart_reason")
     lines = []
     for name, change in changes.items() if isinstance(changes, Mapping) else ():
@@ -153,7 +153,7 @@ def _reason(entry: Entry) -> str:
 
 
 def scheduled_restart(member: Member) -> Mapping[str, Any] | None:
-    """The restart that is scheduled on the member, as it published it."""
+    """Return the scheduled restart that a member has published, if any."""
     value = member.data.get("scheduled_restart")
     return value if isinstance(value, Mapping) and value.get("schedule") else None
 
@@ -167,7 +167,7 @@ def _restart_time(member: Member) -> str:
 
 
 def pending_upgrade(member: Member) -> str:
-    """`15.18->15.19`: the server's version, and the installed one, which it gets with its next restart; '' if equal."""
+    """Return the running and the installed version, as in `15.18->15.19`, or an empty string if they are equal."""
     versions = [parse_int(member.data.get(key)) for key in ("server_version", "installed_version")]
     return "->".join(format_version(version) for version in versions if version) if all(versions) else ""
 
@@ -194,16 +194,16 @@ COLUMNS = (
     Column("Replay LSN", lambda e: _lsn(e, _positions(e)[1]), number=True),
     Column("Replay Lag", lambda e: _lag(e, _positions(e)[1]), heading="Lag", number=True),
     Column("Pending restart", lambda e: "*" if e.member.data.get("pending_restart") else "", optional=True),
-    Column("Pending restart reason", _reason, optional=True),
+    Column("Pending restart reason", _pending_restart_reason, optional=True),
     Column("Scheduled restart", lambda e: _restart_time(e.member), optional=True),
     Column("Tags", _tags, optional=True),
     Column("Pending upgrade", lambda e: pending_upgrade(e.member), optional=True),
 )
-"""The columns of `patronictl list`, in their order, for all formats."""
+"""The columns of `patronictl list`, in order. They apply to all formats."""
 
 
 def _tree(cluster: Cluster) -> list[tuple[int, Member]]:
-    """Members with their level: each below the one it streams from, the leader on level 0."""
+    """Return the members with their depth. The leader has depth 0, and each member follows its upstream member."""
     leader = cluster.leader_member
     if leader is None:
         return [(1, m) for m in cluster.members]
@@ -236,7 +236,7 @@ def _tree(cluster: Cluster) -> list[tuple[int, Member]]:
 
 
 def title(name: str, cluster: Cluster, group: int | None = None) -> str:
-    """`Cluster: NAME (SYSID)`."""
+    """Return the table's title, `Cluster: NAME (SYSID)`."""
     if cluster.initialize is None:
         state = "uninitialized"
     else:
@@ -245,7 +245,7 @@ def title(name: str, cluster: Cluster, group: int | None = None) -> str:
 
 
 def footers(cluster: Cluster) -> list[str]:
-    """What holds for the cluster as a whole: maintenance mode, a scheduled switchover."""
+    """Return the lines about the whole cluster: maintenance mode and a scheduled switchover."""
     lines = [" Maintenance mode: on"] if is_paused(cluster) else []
     planned = cluster.failover
     if planned and planned.scheduled_at:
@@ -255,22 +255,27 @@ def footers(cluster: Cluster) -> list[str]:
 
 
 def remarks(cluster: Cluster) -> list[str]:
-    """What more there is to know: an upgrade, members that cannot write or lead. Scripts find the row of a member by
-    its name, so `list` prints these lines to standard error."""
+    """Return notes about an upgrade, a demotion, unhealthy members and settings that were not applied.
+
+    `list` prints them to standard error, because scripts find a member's row by searching for its name.
+    """
     troubles = [f" {trouble(cluster, member)}" for member in cluster.members if member.trouble]
     unapplied = [f" {member.name}: {text}" for member in cluster.members for text in member.remarks]
-    return [*_upgrade(cluster), *_demotion(cluster), *troubles, *unapplied]
+    return [*_upgrade_lines(cluster), *_demotion_lines(cluster), *troubles, *unapplied]
 
 
-def _demotion(cluster: Cluster) -> Iterator[str]:
+def _demotion_lines(cluster: Cluster) -> Iterator[str]:
     """Report commits of a demoted cluster that the remote server lacks."""
     demotion = cluster.status.demotion
     if demotion is not None and demotion.warning and dynamic(cluster).standby_cluster is not None:
         yield f" {demotion.warning}"
 
 
-def _upgrade(cluster: Cluster) -> Iterator[str]:
-    """`Upgrade 15 -> 18: follow, 2 of 3 members, no writes from 02:13:05 to 02:13:21`, until all members have it."""
+def _upgrade_lines(cluster: Cluster) -> Iterator[str]:
+    """Describe a major upgrade until all members have the new version, and name the members that keep the old data.
+
+    Example: `Upgrade 15 -> 18: follow, 2 of 3 members, no writes from 02:13:05 to 02:13:21`.
+    """
     key, behind = cluster.upgrade, [m for m in cluster.members if m.upgrade]
     if key is not None and key.holders and key.phase in ("follow", "done"):
         where = ", ".join(key.holders)
@@ -281,26 +286,26 @@ def _upgrade(cluster: Cluster) -> Iterator[str]:
     if key.committed:
         parts.append(f"{len(cluster.members) - len(behind)} of {len(cluster.members)} members")
     if key.stopped and key.phase in ("stop", "convert", "follow"):
-        until = f" to {_clock(key.opened)}" if key.opened else ""
-        parts.append(f"no writes {'from' if until else 'since'} {_clock(key.stopped)}{until}")
+        until = f" to {_time_of_day(key.opened)}" if key.opened else ""
+        parts.append(f"no writes {'from' if until else 'since'} {_time_of_day(key.stopped)}{until}")
     yield ", ".join(parts)
     if key.committed and key.reserve:
         yield f" {key.reserve} keeps the data of {key.from_version}, until `patronictl upgrade --finish`"
 
 
-def _clock(moment: float) -> str:
+def _time_of_day(moment: float) -> str:
     return f"{datetime.fromtimestamp(moment):%H:%M:%S}"
 
 
 def trouble(cluster: Cluster, member: Member) -> str:
-    """`n1 cannot write: data disk full for 42 s; n2 takes over in 18 s`."""
-    told, now = member.trouble, time.time()
-    since, unable_at = parse_int(told.get("since")), parse_int(told.get("unable_at"))
+    """Describe an unhealthy member, as in `n1 cannot write: data disk full for 42 s; n2 takes over in 18 s`."""
+    fault, now = member.trouble, time.time()
+    since, unable_at = parse_int(fault.get("since")), parse_int(fault.get("unable_at"))
     lasting = f" for {max(0, now - since):.0f} s" if since else ""
     leads = member.name == cluster.leader_name
-    verb = "may be unable to" if "late" in told else "cannot"
-    text = f"{member.name} {verb} {'write' if leads else 'lead'}: {told.get('why', 'unknown')}{lasting}"
-    outlook = told.get("outlook") if leads else None
+    verb = "may be unable to" if "late" in fault else "cannot"
+    text = f"{member.name} {verb} {'write' if leads else 'lead'}: {fault.get('why', 'unknown')}{lasting}"
+    outlook = fault.get("outlook") if leads else None
     if not isinstance(outlook, str):
         return text
     left = f" in {unable_at - now:.0f} s" if unable_at and unable_at > now and outlook.endswith("takes over") else ""
@@ -310,21 +315,21 @@ def trouble(cluster: Cluster, member: Member) -> str:
 def render(
     name: str, cluster: Cluster, output: Format = "pretty", *, extended: bool = False, group: int | None = None
 ) -> str:
-    """The member table in the format asked for, without `remarks`; YAML ends with an empty line."""
+    """Return the member table in the requested format, without `remarks`. YAML output ends with an empty line."""
     columns, rows = _table(name, [(group, cluster)], output, extended)
     if output not in ("pretty", "topology"):
-        return _machine(output, columns, rows)
-    return "\n".join([_drawn(columns, rows, ("Cluster", "Group"), title(name, cluster, group)), *footers(cluster)])
+        return _serialize(output, columns, rows)
+    return "\n".join([_draw(columns, rows, ("Cluster", "Group"), title(name, cluster, group)), *footers(cluster)])
 
 
 def render_groups(
     name: str, groups: Mapping[int, Cluster], output: Format = "pretty", *, extended: bool = False
 ) -> str:
-    """The same for all groups of a Citus cluster in one table."""
+    """Return one member table for all groups of a Citus cluster."""
     columns, rows = _table(name, sorted(groups.items()), output, extended)
     if output not in ("pretty", "topology"):
-        return _machine(output, columns, rows)
-    lines = [_drawn(columns, rows, ("Cluster",), f"Citus cluster: {name}")]
+        return _serialize(output, columns, rows)
+    lines = [_draw(columns, rows, ("Cluster",), f"Citus cluster: {name}")]
     for group, cluster in sorted(groups.items()):
         below = footers(cluster)
         lines += [f"Citus group: {group}", *below] if below else []
@@ -334,8 +339,8 @@ def render_groups(
 def _table(
     name: str, clusters: Sequence[tuple[int | None, Cluster]], output: Format, extended: bool
 ) -> tuple[list[Column], list[dict[str, Any]]]:
-    """Columns and rows of the clusters with their Citus groups (None: no Citus)."""
-    with_port = _with_ports([member for _, cluster in clusters for member in cluster.members])
+    """Return the columns and rows for the clusters. Each comes with its Citus group, which is None without Citus."""
+    with_port = _needs_ports([member for _, cluster in clusters for member in cluster.members])
     rows = []
     for group, cluster in clusters:
         placed = _tree(cluster) if output == "topology" else [(0, m) for m in cluster.members]
@@ -348,14 +353,14 @@ def _table(
     return columns, rows
 
 
-def _drawn(columns: Sequence[Column], rows: Sequence[table.Row], hidden: Sequence[str], heading: str) -> str:
+def _draw(columns: Sequence[Column], rows: Sequence[table.Row], hidden: Sequence[str], heading: str) -> str:
     shown = [c for c in columns if c.name not in hidden]
     headings = {c.name: c.heading for c in shown if c.heading}
     right = [c.name for c in shown if c.number]
     return table.draw([c.name for c in shown], rows, headings=headings, title=heading, right=right)
 
 
-def _machine(output: Format, columns: Sequence[Column], rows: Sequence[table.Row]) -> str:
+def _serialize(output: Format, columns: Sequence[Column], rows: Sequence[table.Row]) -> str:
     names = [c.name for c in columns]
     if output == "tsv":
         return table.tab_separated(names, rows)
@@ -366,7 +371,7 @@ _HISTORY = ("TL", "LSN", "Reason", "Timestamp", "New Leader")
 
 
 def render_history(cluster: Cluster, output: Format) -> str:
-    """The timelines that ended, in the format asked for; YAML ends with an empty line."""
+    """Return the timeline history in the requested format. YAML output ends with an empty line."""
     stored = cluster.history.rows if cluster.history else ()
     rows = [dict(zip(_HISTORY, (*fields, *[""] * 5), strict=False)) for fields in stored]
     if output == "tsv":
@@ -379,6 +384,6 @@ def render_history(cluster: Cluster, output: Format) -> str:
 
 
 def timestamp(fraction: bool = True) -> str:
-    """Local time for the log of an operation: `2026-11-20 15:53:55.53605`, five digits, or without fraction."""
+    """Return the local time as in `2026-11-20 15:53:55.53605`, with five fractional digits or none."""
     now = datetime.now()
     return now.strftime("%Y-%m-%d %H:%M:%S.%f")[:-1] if fraction else now.strftime("%Y-%m-%d %H:%M:%S")

@@ -1,4 +1,4 @@
-"""Progress of a long operation, on standard error if that is a terminal."""
+"""Reports the progress of a long operation on standard error, if that is a terminal."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ EVERY_SECONDS = 10.0
 
 
 @contextmanager
-def carried_on(what: str) -> Iterator[None]:
-    """While a command waits for what members do by themselves: Ctrl-C ends the command only, and says so."""
+def notice_on_interrupt(what: str) -> Iterator[None]:
+    """Print `what` on Ctrl-C, to tell the user that the members continue although the command ends."""
     try:
         yield
     except KeyboardInterrupt:
@@ -23,14 +23,14 @@ def carried_on(what: str) -> Iterator[None]:
 
 
 class Progress:
-    """Reports at intervals what is in progress, and since when."""
+    """Reports at intervals what is in progress, and how long it has taken."""
 
     def __init__(self) -> None:
-        self._began = self._told = time.monotonic()
+        self._began = self._last_printed = time.monotonic()
 
     def show(self, text: str) -> None:
-        """One line when the last one is `EVERY_SECONDS` old and standard error is a terminal."""
+        """Print a line if standard error is a terminal and the previous line is at least `EVERY_SECONDS` old."""
         now = time.monotonic()
-        if text and now - self._told >= EVERY_SECONDS and sys.stderr.isatty():
-            self._told = now
+        if text and now - self._last_printed >= EVERY_SECONDS and sys.stderr.isatty():
+            self._last_printed = now
             click.echo(f"{text} ({now - self._began:.0f} s)", err=True)

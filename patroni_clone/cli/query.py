@@ -1,4 +1,4 @@
-"""`query`: run SQL on a member, and show what it gives or why it did not."""
+"""`query`: runs SQL on a member, and prints the result or the error."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from msgspec import Struct
 from ..domain.cluster import Cluster, Member
 from .listing import repeat, watch_interval
 from .members import timestamp
-from .selection import to_connect
+from .selection import connection_candidates
 from .session import Session, Store
 from .table import as_json, as_yaml, draw
 
@@ -24,7 +24,10 @@ CONNECT_SECONDS = 5
 
 
 class Target(Struct, frozen=True):
-    """Where a query goes: a member, or the first one of a role (both None: the leader), and how to log in."""
+    """The server to query, and the login.
+
+    The server is `member`, or the first member with `role`, or else the leader.
+    """
 
     role: str | None = None
     member: str | None = None
@@ -40,21 +43,21 @@ class Target(Struct, frozen=True):
 
     @property
     def in_recovery(self) -> bool | None:
-        """What `pg_is_in_recovery()` must say; None: either."""
+        """The required result of `pg_is_in_recovery()`, or None if either will do."""
         if self.member or self.role in (None, "any", "leader"):
             return None
         return self.role != "primary"
 
 
 class Rows(Struct, frozen=True):
-    """Result of a statement; `columns` None: the statement returns no rows by its nature."""
+    """The result of a statement. `columns` is None if the statement is of a kind that returns no rows."""
 
     columns: Sequence[str] | None
     rows: Sequence[Sequence[Any]] = ()
 
 
-class _Failed(Exception):
-    """The text is printed in place of the result."""
+class _QueryFailed(Exception):
+    """The query has failed. The message is printed instead of the result."""
 
 
 def run(
@@ -70,15 +73,15 @@ def run(
     watch: bool,
     every: float | None,
 ) -> None:
-    """Run the statements and print the rows of the last one, again and again if asked to."""
+    """Run the statements and print the rows of the last one. In watch mode, repeat that."""
     if target.role and target.member:
         raise click.ClickException("--role and --member are mutually exclusive options")
     if file and command:
         raise click.ClickException("--file and --command are mutually exclusive options")
     if not file and not command:
         raise click.ClickException("You need to specify either --command or --file")
-    sql = _text_of(file.read()) if file else str(command)
-    if "\0" in sql:  # libpq would run the text before it, which may lack its WHERE clause
+    sql = _decode(file.read()) if file else str(command)
+    if "\0" in sql:  # libpq would run the text before the NUL, which may lack its WHERE clause.
         raise click.ClickException("The SQL contains a NUL character. Save the file in UTF-8")
     if "\0" in (target.password or ""):
         raise click.ClickException("The password contains a NUL character. Type it again")
@@ -86,8 +89,8 @@ def run(
 
     def show() -> None:
         try:
-            shown = render(_result(store, target, sql), output, delimiter)
-        except _Failed as error:
+            shown = render(_run_query(store, target, sql), output, delimiter)
+        except _QueryFailed as error:
             shown = f"{timestamp(fraction=False)}\t{error}"
         if shown:
             click.echo(shown)
@@ -95,8 +98,11 @@ def run(
     repeat(show, watch_interval(watch, every), clear=False)
 
 
-def _text_of(content: bytes) -> str:
-    """The text of a file, also as Windows saves it, or in the encoding of the locale. Raises ClickException."""
+def _decode(content: bytes) -> str:
+    """Decode a file that is in UTF-8, in UTF-16 as Windows saves it, or in the locale's encoding.
+
+    Raises ClickException.
+    """
     try:
         return content.decode(detect_encoding(content)).removeprefix("\ufeff")
     except UnicodeDecodeError as error:
@@ -105,18 +111,18 @@ def _text_of(content: bytes) -> str:
         raise click.ClickException(f"The file is not in UTF-8: {error.reason} at byte {error.start + 1}") from error
 
 
-def _result(store: Store, target: Target, sql: str) -> Rows:
+def _run_query(store: Store, target: Target, sql: str) -> Rows:
     cluster = store.read()
     failure = target.unavailable
     for member in _members(cluster, target):
         try:
-            with _connected(member, target) as connection:
+            with _connect(member, target) as connection:
                 return _execute(connection, sql)
-        except _Elsewhere:
+        except _WrongRole:
             continue
         except ConnectionError as error:
             failure = str(error)
-    raise _Failed(failure)
+    raise _QueryFailed(failure)
 
 
 def _members(cluster: Cluster, target: Target) -> list[Member]:
@@ -124,17 +130,17 @@ def _members(cluster: Cluster, target: Target) -> list[Member]:
         found = cluster.member(target.member)
         members = [found] if found else []
     else:
-        members = to_connect(cluster, target.role or "leader")
+        members = connection_candidates(cluster, target.role or "leader")
     return [m for m in members if m.conn_kwargs.get("host")]
 
 
-class _Elsewhere(Exception):
-    """The server has another role than requested."""
+class _WrongRole(Exception):
+    """The server does not have the requested role."""
 
 
 @contextmanager
-def _connected(member: Member, target: Target) -> Iterator[Any]:
-    """A session on the member. Raises ConnectionError with the reason, _Elsewhere."""
+def _connect(member: Member, target: Target) -> Iterator[Any]:
+    """Yield a connection to the member. Raises ConnectionError with the reason, or _WrongRole."""
     import psycopg2
 
     given = {"user": target.username, "password": target.password, "dbname": target.dbname}
@@ -149,21 +155,23 @@ def _connected(member: Member, target: Target) -> Iterator[Any]:
     try:
         connection = psycopg2.connect(**parameters)
     except psycopg2.Error as error:
-        raise ConnectionError(_reason(error)) from error
+        raise ConnectionError(_format_error(error)) from error
     try:
         connection.autocommit = True
         if target.in_recovery is not None:
             [row] = _execute(connection, "SELECT pg_catalog.pg_is_in_recovery()").rows
             if row[0] != target.in_recovery:
-                raise _Elsewhere
+                raise _WrongRole
         yield connection
     finally:
         connection.close()
 
 
-def _reason(error: Any) -> str:
-    """The error for a row: its SQLSTATE, else what libpq said on one line. Scripts look for the beginning, as the exit
-    code is 0."""
+def _format_error(error: Any) -> str:
+    """Format an error as its SQLSTATE, or else as libpq's message on one line.
+
+    Scripts search for the prefix, because the exit code is 0.
+    """
     text = error.pgcode or " ".join(str(error).split())
     more = " (give the login with -U USER --password)" if "no password supplied" in text else ""
     return f"ERROR, SQLSTATE: {text}{more}"
@@ -173,9 +181,8 @@ def _execute(connection: Any, sql: str) -> Rows:
     import psycopg2
     from psycopg2 import extensions, extras
 
-    extensions.set_wait_callback(
-        extras.wait_select
-    )  # else libpq would keep Ctrl-C waiting for the end of the statement
+    # Without a wait callback, libpq would ignore Ctrl-C until the statement ends.
+    extensions.set_wait_callback(extras.wait_select)
     try:
         with connection.cursor() as cursor:
             cursor.execute(sql)
@@ -183,11 +190,11 @@ def _execute(connection: Any, sql: str) -> Rows:
                 return Rows(None)
             return Rows([column.name for column in cursor.description], cursor.fetchall())
     except psycopg2.Error as error:
-        raise _Failed(_reason(error)) from error
+        raise _QueryFailed(_format_error(error)) from error
     except UnicodeError:
         raise
     except (ValueError, OverflowError, RecursionError) as error:
-        raise _Failed(f"ERROR, a value in the result cannot be shown: {error}. Cast it to text") from error
+        raise _QueryFailed(f"ERROR, a value in the result cannot be shown: {error}. Cast it to text") from error
     finally:
         extensions.set_wait_callback(None)
 
@@ -196,22 +203,22 @@ def _execute(connection: Any, sql: str) -> Rows:
 
 
 def render(result: Rows, output: str, delimiter: str = "\t") -> str:
-    """The rows in the format; empty when the statement gives none by its nature."""
+    """Format the rows. The result is empty if the statement is of a kind that returns no rows."""
     if result.columns is None or (not result.columns and output == "pretty"):
         return ""
     if output == "tsv":
         lines = [result.columns, *([_text(value) for value in row] for row in result.rows)]
         return "\n".join(delimiter.join(line) for line in lines)
-    columns = _told_apart(result.columns)
+    columns = _unique_names(result.columns)
     if output == "pretty":
         rows = [dict(zip(columns, map(_text, row), strict=True)) for row in result.rows]
         return draw(columns, rows, headings=dict(zip(columns, result.columns, strict=True)))
-    rows = [dict(zip(columns, map(_plain, row), strict=True)) for row in result.rows]
+    rows = [dict(zip(columns, map(_json_value, row), strict=True)) for row in result.rows]
     return as_json(columns, rows, keep=columns) if output == "json" else as_yaml(columns, rows, keep=columns)
 
 
-def _told_apart(names: Sequence[str]) -> list[str]:
-    """The names, the second of a kind as `name_2`: an object has each key once."""
+def _unique_names(names: Sequence[str]) -> list[str]:
+    """Make column names unique, as JSON keys must be. The second `name` becomes `name_2`."""
     result: list[str] = []
     for name in names:
         number, unique = 1, name
@@ -228,10 +235,10 @@ def _text(value: object) -> str:
     return "\\x" + bytes(value).hex() if isinstance(value, (bytes, memoryview)) else str(value)
 
 
-def _plain(value: object) -> Any:
-    """The value if JSON has it, else its text."""
+def _json_value(value: object) -> Any:
+    """Return the value if JSON can represent it, and otherwise its string form."""
     if value is None or isinstance(value, (bool, int, str)) or (isinstance(value, float) and math.isfinite(value)):
         return value
     if isinstance(value, Mapping):
-        return {str(key): _plain(item) for key, item in value.items()}
-    return [_plain(item) for item in value] if isinstance(value, (list, tuple)) else _text(value)
+        return {str(key): _json_value(item) for key, item in value.items()}
+    return [_json_value(item) for item in value] if isinstance(value, (list, tuple)) else _text(value)

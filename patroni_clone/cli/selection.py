@@ -1,7 +1,4 @@
-"""Selection of members, and confirmation by the user.
-
-The texts are Patroni's: programs search for them.
-"""
+"""Selects members, and asks the user for confirmation. The messages are Patroni's, because programs search for them."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from .session import Store
 
 
 def with_role(cluster: Cluster, role: str) -> list[Member]:
-    """The members that have the role, in the store's order."""
+    """Return the members that have the role, in the order of the DCS."""
     leader = cluster.leader_name
     if role == "any":
         return list(cluster.members)
@@ -25,13 +22,13 @@ def with_role(cluster: Cluster, role: str) -> list[Member]:
     return [m for m in cluster.members if m.name == leader and m.role not in excluded]
 
 
-def to_connect(cluster: Cluster, role: str) -> list[Member]:
-    """The members that have the role, in the order in which to connect to one of them: the leader first."""
+def connection_candidates(cluster: Cluster, role: str) -> list[Member]:
+    """Return the members that have the role in the order in which to try them, which puts the leader first."""
     return sorted(with_role(cluster, role), key=lambda member: member.name != cluster.leader_name)
 
 
 def confirm(question: str, refusal: str, force: bool) -> None:
-    """Ask for confirmation. Raises ClickException with the text `refusal` after a no."""
+    """Ask for confirmation unless `force` is set. If the user declines, raise ClickException with `refusal`."""
     if not force and not click.confirm(question):
         raise click.ClickException(refusal)
 
@@ -39,9 +36,10 @@ def confirm(question: str, refusal: str, force: bool) -> None:
 def choose_members(
     store: Store, cluster: Cluster, names: Sequence[str], role: str, *, force: bool, ask: bool = False
 ) -> list[Member]:
-    """The members named on the command line that have the role; all of them if none is named.
+    """Print the member table, and return the named members that have the role.
 
-    Prints the member table. With `ask` a member is asked for instead of taking all (reinit).
+    If no member is named, all that have the role are returned. With `ask`, which `reinit` uses, the user is asked for
+    one instead.
     """
     candidates = with_role(cluster, role)
     if not candidates and not names:
@@ -59,7 +57,7 @@ def choose_members(
         if answer not in {m.name for m in candidates}:
             raise click.ClickException(f"{answer} is not a member of cluster")
     chosen = [m for m in candidates if m.name in names]
-    left = [_why_not(store, cluster, name, role) for name in names if name not in {m.name for m in chosen}]
+    left = [_why_excluded(store, cluster, name, role) for name in names if name not in {m.name for m in chosen}]
     if not chosen:
         shown = role if ask else f"'{role}'"
         raise click.ClickException(f"No {shown} among provided members: {'; '.join(left)}")
@@ -68,7 +66,7 @@ def choose_members(
     return chosen
 
 
-def _why_not(store: Store, cluster: Cluster, name: str, role: str) -> str:
+def _why_excluded(store: Store, cluster: Cluster, name: str, role: str) -> str:
     if cluster.member(name) is not None:
         return f"{name} is no {role}"
     known = ", ".join(m.name for m in cluster.members)
@@ -76,18 +74,18 @@ def _why_not(store: Store, cluster: Cluster, name: str, role: str) -> str:
 
 
 def confirm_members(action: str, members: Sequence[Member], force: bool) -> None:
-    """Ask for confirmation of `action` (a verb) on the members."""
+    """Ask for confirmation of an action on the members. `action` is a verb."""
     shown = ", ".join(m.name for m in members)
     confirm(f"Are you sure you want to {action} members {shown}?", f"Aborted {action}", force)
 
 
 def example_time() -> str:
-    """One hour from now, to the minute, local time."""
+    """Return the local time one hour from now, to the minute."""
     return (datetime.now() + timedelta(hours=1)).strftime("%Y-%m-%dT%H:%M")
 
 
 def parse_schedule(text: str) -> datetime | None:
-    """When to act, with zone (that of this machine if none is given); None for at once. Raises ClickException."""
+    """Parse a scheduled time, by default in this machine's time zone. Return None for "now". Raises ClickException."""
     if text.strip().lower() in ("", "now"):
         return None
     from dateutil import tz
@@ -105,7 +103,7 @@ def parse_schedule(text: str) -> datetime | None:
 
 
 def check_version(text: str) -> str:
-    """A PostgreSQL version to compare with, as typed. Raises ClickException."""
+    """Return a PostgreSQL version unchanged if it has the form X.Y or X.Y.Z. Otherwise raise ClickException."""
     parts = text.split(".")
     if not all(p.isascii() and p.isdigit() for p in parts):
         raise click.ClickException(f"Invalid PostgreSQL version: {text}")
@@ -115,7 +113,7 @@ def check_version(text: str) -> str:
 
 
 def check_group(group: int | None, citus_group: int | None, force: bool) -> int | None:
-    """The Citus group to act on: asked for when this is a Citus cluster and none is given."""
+    """Return the Citus group to act on. In a Citus cluster, the user is asked for it if none is given."""
     if group is not None or citus_group is None:
         return group
     if force:

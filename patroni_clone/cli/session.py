@@ -1,4 +1,4 @@
-"""The context of one `patronictl` run: configuration, stores, and REST APIs of the members."""
+"""The context of one `patronictl` run: its configuration, its DCS connections, and the REST APIs of the members."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ..config.checks.fatal import refusal_reason
 from ..config.schema import FOREIGN_SECTIONS, STORES
 from ..dcs import Dcs, DcsConfigError, DcsError, TooLarge, create_dcs
 from ..domain.cluster import Cluster, Member
-from .endpoints import unreachable
+from .endpoints import unreachable_message
 from .members import dynamic, remarks, render
 from .settings import Found, load
 
@@ -26,30 +26,33 @@ if TYPE_CHECKING:  # The HTTP client takes several megabytes, and commands that 
 logger = logging.getLogger(__name__)
 
 REQUEST_SECONDS = 10.0
-"""Time for a REST request that a member answers at once."""
+"""The timeout of a REST request that a member answers immediately."""
 
 RESTART_SECONDS = 3600.0
-"""Time for a restart: PostgreSQL may write a long checkpoint first, and read much WAL afterwards."""
+"""The timeout of a restart. PostgreSQL may write a long checkpoint first, and replay much WAL afterwards."""
 
 
 def loop_seconds(cluster: Cluster) -> float:
-    """Time for a request that the loop of a member answers: ttl, and what the store may take. A command that gives up
-    earlier reports a failure, and the member carries the request out all the same."""
+    """Return the timeout of a request that a member's HA loop must answer.
+
+    It covers `ttl` and one DCS call. A command that gave up earlier would report a failure although the member still
+    carries out the request.
+    """
     timing = dynamic(cluster).timing
     return timing.ttl + timing.retry_timeout + REQUEST_SECONDS
 
 
 class ApiError(Exception):
-    """A member's REST API gave no answer."""
+    """A member's REST API did not respond."""
 
 
 class StoreUnreachable(click.ClickException):
-    """The store gave no answer."""
+    """The DCS did not respond."""
 
 
 @dataclass
 class Session:
-    """The global options and what follows from them; nothing is read before it is needed."""
+    """The global options, and the configuration and connections that follow from them. Each is loaded on first use."""
 
     config_file: str | None = None
     dcs_url: str | None = None
@@ -66,19 +69,19 @@ class Session:
 
     @property
     def scope(self) -> str | None:
-        """The cluster that the configuration is about."""
+        """The name of the cluster in the configuration."""
         scope = self.config.get("scope")
         return None if scope is None or scope == "" else str(scope)
 
     @property
     def citus_group(self) -> int | None:
-        """The Citus group that the configuration is about; None when this is no Citus cluster."""
+        """The Citus group in the configuration, or None if this is not a Citus cluster."""
         section = self.config.get("citus")
         group = section.get("group") if isinstance(section, Mapping) else None
         return group if isinstance(group, int) and not isinstance(group, bool) else None
 
     def store(self, name: str | None, group: int | None = None) -> Store:
-        """The store of the cluster, by default the configured one, connected; the same object for the same cluster."""
+        """Return the DCS connection for a cluster, by default the configured one. Connections are reused."""
         name = name or self.scope
         if not name:
             raise click.ClickException(
@@ -91,7 +94,7 @@ class Session:
         return known
 
     def own_store(self, name: str | None, group: int | None) -> Store:
-        """The same; when no group is named, that of the configuration: its other groups are other clusters."""
+        """Like `store`, but default to the configured Citus group, because the other groups are separate clusters."""
         return self.store(name, self.citus_group if group is None else group)
 
     def _connect(self, name: str, group: int | None) -> Dcs:
@@ -99,7 +102,7 @@ class Session:
         try:
             dcs = create_dcs(config, ctl=True)
         except DcsConfigError as error:
-            raise click.ClickException(str(error) + self._not_supported() + self.where_looked()) from error
+            raise click.ClickException(str(error) + self._unsupported_dcs_note() + self.where_looked()) from error
         try:
             with self.store_errors():
                 dcs.start()
@@ -108,7 +111,7 @@ class Session:
             raise
         return dcs
 
-    def _not_supported(self) -> str:
+    def _unsupported_dcs_note(self) -> str:
         """Return a line about the unsupported DCS that the configuration names, if it names no other."""
         named = ", ".join(name for name in FOREIGN_SECTIONS if name in self.config)
         if not named or any(name in self.config for name in STORES):
@@ -116,7 +119,7 @@ class Session:
         return f"\nNot supported by this version: {named}. The configuration names {named}: use one of the others"
 
     def where_looked(self) -> str:
-        """The places that were tried, when no configuration was found and no store is named; begins on a new line."""
+        """Return the locations that were searched, starting on a new line, if no configuration or DCS was found."""
         if not self.found.tried or self.dcs_url is not None:
             return ""
         places = "".join(f"\n  {place}" for place in self.found.tried)
@@ -124,7 +127,7 @@ class Session:
 
     @contextmanager
     def store_errors(self) -> Iterator[None]:
-        """Ends the command with one sentence when the store does not answer or refuses these settings."""
+        """End the command with a short message if the DCS is unreachable or refuses these settings."""
         try:
             yield
         except DcsConfigError as error:
@@ -132,7 +135,7 @@ class Session:
         except TooLarge as error:
             raise click.ClickException(error.refusal) from error
         except DcsError as error:
-            raise StoreUnreachable(unreachable(self.config, error)) from error
+            raise StoreUnreachable(unreachable_message(self.config, error)) from error
 
     @cached_property
     def _api(self) -> ApiClient:
@@ -157,19 +160,22 @@ class Session:
         anonymous: bool = False,
         extra_headers: Mapping[str, str] | None = None,
     ) -> Response:
-        """The answer of the member's REST API, whatever its status, within `seconds` (REQUEST_SECONDS). Raises ApiError
-        when there is none. `anonymous`: without the credentials and the certificate of the configuration."""
+        """Send a request to a member's REST API, and return the response, whatever its status.
+
+        Raises ApiError if no response arrives within `seconds`, by default `REQUEST_SECONDS`. An `anonymous` request is
+        sent without the configured credentials and client certificate.
+        """
         from ..system.httpclient import ApiUnreachable, endpoint_url
 
         if not member.api_url:
             raise ApiError(f"member {member.name} has not published the URL of its REST API")
-        headers = None if method == "GET" else {**(self._addressee(member) or {}), **(extra_headers or {})}
+        headers = None if method == "GET" else {**(self._recipient_headers(member) or {}), **(extra_headers or {})}
         url = endpoint_url(member.api_url, path)
         client = self._anonymous_api if anonymous else self._api
         sent = ""
         try:
             if seconds is not None and seconds > REQUEST_SECONDS:
-                # a dead machine, or a daemon that hangs, must not be waited for as long
+                # Probe first, so that a dead machine or a hung daemon does not cost the long timeout.
                 client.request("GET", endpoint_url(member.api_url, "liveness"), timeout=REQUEST_SECONDS)
                 sent = "" if method == "GET" else f". {member.name} may carry it out all the same"
             answer = client.request(
@@ -185,22 +191,22 @@ class Session:
                 click.echo(f"\nThe request was sent{sent}", err=True)
             raise
 
-    def _addressee(self, member: Member) -> dict[str, str]:
-        """Headers that say for whom a command is: an address in the store may be wrong."""
+    def _recipient_headers(self, member: Member) -> dict[str, str]:
+        """Return the headers that name the intended recipient, because an address in the DCS may be wrong."""
         from ..system.httpclient import ADDRESSEE, CLUSTER
 
         names = {store.name for store in self._stores.values()}
         return {ADDRESSEE: quote(member.name), **({CLUSTER: quote(names.pop())} if len(names) == 1 else {})}
 
     def close(self) -> None:
-        """Free the connections to the stores."""
+        """Close the DCS connections."""
         for store in self._stores.values():
             store.dcs.close()
 
 
 @dataclass(frozen=True)
 class Store:
-    """One cluster in the store."""
+    """The connection to one cluster in the DCS."""
 
     name: str
     group: int | None
@@ -209,36 +215,36 @@ class Store:
     _told: set[str] = field(default_factory=set, compare=False)
 
     def read(self) -> Cluster:
-        """A fresh view. Raises ClickException when the store does not answer."""
+        """Read the cluster's current state. Raises ClickException if the DCS is unreachable."""
         with self.session.store_errors():
             cluster = self.dcs.get_cluster()
         if cluster.initialize is None and not cluster.members:
-            self._tell_once(" is empty: check the name of the cluster, and `namespace` in the configuration")
+            self._warn_once(" is empty: check the name of the cluster, and `namespace` in the configuration")
         for problem in cluster.problems:
-            self._tell_once(problem)
+            self._warn_once(problem)
         refusal = refusal_reason(cluster.config.data) if cluster.config and cluster.config.valid else None
         if refusal:
-            self._tell_once(f"config: {refusal}: no member uses it. Correct it with: patronictl edit-config")
+            self._warn_once(f"config: {refusal}: no member uses it. Correct it with: patronictl edit-config")
         return cluster
 
-    def _tell_once(self, problem: str) -> None:
+    def _warn_once(self, problem: str) -> None:
         if problem not in self._told:
             self._told.add(problem)
             logger.warning("%s%s", self.dcs.base, problem)
 
     def read_groups(self) -> dict[int, Cluster]:
-        """A fresh view of every group of a Citus cluster. Raises ClickException when the store does not answer."""
+        """Read the state of every group of a Citus cluster. Raises ClickException if the DCS is unreachable."""
         with self.session.store_errors():
             groups = self.dcs.citus_groups()
         return {group: self.session.store(self.name, group).read() for group in groups}
 
     def show_outcome(self) -> None:
-        """Print the member table after an operation. That it cannot be read is no failure of the operation."""
+        """Print the member table after an operation. If the DCS is unreachable, the operation still counts as done."""
         try:
             click.echo(self.table(self.read()))
         except StoreUnreachable as error:
             logger.warning("The members cannot be shown: %s", error.message)
 
     def table(self, cluster: Cluster) -> str:
-        """The member table for people."""
+        """Return the human-readable member table."""
         return "\n".join([render(self.name, cluster, group=self.group), *remarks(cluster)])

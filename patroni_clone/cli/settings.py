@@ -1,5 +1,8 @@
-"""Where `patronictl` finds its configuration: what was named, the user's file, the environment, /etc/patroni, and what
-a daemon on this machine uses."""
+"""Finds the configuration of `patronictl`.
+
+It comes from the file that `-c` names, the user's own file, the environment, /etc/patroni, or the file of a daemon on
+this machine.
+"""
 
 from __future__ import annotations
 
@@ -21,32 +24,32 @@ SYSTEM_FILES = (
     "/etc/patroni/config.yml",
     "/etc/patroni.yml",
 )
-"""Looked at in this order when neither the user's file nor the environment names a store."""
+"""The files that are tried, in this order, if the user has no file and the environment names no DCS."""
 
 _STORE_VARIABLES = tuple(f"PATRONI_{name.upper()}_" for name in SECTIONS)
 
 
 class Found(Struct, frozen=True):
-    """A configuration; `tried` lists the places that were looked at when no file was found."""
+    """A configuration. If no file was found, `tried` lists the locations that were searched."""
 
     config: Mapping[str, Any]
     tried: tuple[str, ...] = ()
 
 
 def user_file() -> str:
-    """The file of this user: `~/.config/patroni/patronictl.yaml`, or where this system keeps such files."""
+    """Return the path of the user's own file, which on Linux is `~/.config/patroni/patronictl.yaml`."""
     return os.path.join(click.get_app_dir("patroni"), "patronictl.yaml")
 
 
 def _environment_suffices(environ: Mapping[str, str]) -> bool:
-    """Whether the variables hold a whole configuration or at least name a store."""
+    """Return True if the variables hold a whole configuration, or at least name a DCS."""
     return any(
         value and (k == "PATRONI_CONFIGURATION" or k.startswith(_STORE_VARIABLES)) for k, value in environ.items()
     )
 
 
-def _why_not(file: str) -> str:
-    """What keeps this user from reading a file."""
+def _why_unreadable(file: str) -> str:
+    """Return why this user cannot read a file."""
     return f"{file}: {'no read rights' if os.path.exists(file) else 'does not exist'}"
 
 
@@ -63,11 +66,10 @@ def find(
     system_files: Sequence[str] = SYSTEM_FILES,
     daemons_files: Callable[[], Sequence[tuple[str, Sequence[str]]]] = _daemons_files,
 ) -> Found:
-    """The configuration without regard to -d and -k; `PATRONI_*` variables win over a file, and are taken away.
+    """Find the configuration, ignoring -d and -k. `PATRONI_*` variables override a file and are removed from `environ`.
 
-    The file of a daemon counts when there is one only: whose cluster is meant must not be guessed.
-
-    Raises ClickException when the named path, or the content of a file, cannot be used.
+    A daemon's file is used only if there is exactly one, because patronictl must not guess which cluster is meant.
+    Raises ClickException if the given path or the content of a file is unusable.
     """
     if path:
         if not os.access(path, os.R_OK):
@@ -82,7 +84,7 @@ def find(
             return Found(_load(place, environ))
     tried = [
         "-c/--config-file, PATRONICTL_CONFIG_FILE: not given",
-        *map(_why_not, places),
+        *map(_why_unreadable, places),
         "PATRONI_CONFIGURATION and the other PATRONI_* variables: no store named",
     ]
     for whose, files in () if suffices else daemons_files():
@@ -90,7 +92,7 @@ def find(
         if len(readable) == 1:
             return Found(_load(readable[0], environ))
         several = f"several, name one with -c: {', '.join(readable)}" if readable else ""
-        tried.append(f"{whose}: {several or ', '.join(map(_why_not, files)) or 'none'}")
+        tried.append(f"{whose}: {several or ', '.join(map(_why_unreadable, files)) or 'none'}")
     return Found(_load(None, environ), tuple(tried))
 
 
@@ -105,7 +107,7 @@ def _load(path: str | None, environ: MutableMapping[str, str]) -> Mapping[str, A
 
 
 def load(path: str | None, dcs_url: str | None, insecure: bool) -> Found:
-    """The configuration that the global options ask for."""
+    """Return the configuration that the global options select."""
     found = find(path, os.environ) if dcs_url is None else find(path, os.environ, daemons_files=lambda: ())
     config = dict(found.config)
     if dcs_url is not None:

@@ -1,6 +1,6 @@
-"""`demote-cluster` and `promote-cluster`: make a whole cluster the standby of another one, and end that.
+"""`demote-cluster` turns a cluster into a standby cluster, and `promote-cluster` reverses that.
 
-The texts are Patroni's: programs search for them.
+The messages are Patroni's, because programs search for them.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ import click
 from ..domain.cluster import Cluster, Member
 from ..domain.demotion import PLANNED_HEADER, Demotion
 from ..domain.values import format_lsn
-from .check import refuse_harm
+from .check import refuse_unsafe_change
 from .members import dynamic, timestamp
-from .progress import carried_on
+from .progress import notice_on_interrupt
 from .selection import confirm
 from .session import ApiError, Session, Store, StoreUnreachable, loop_seconds
 
@@ -25,21 +25,21 @@ logger = logging.getLogger(__name__)
 Action = Literal["demote", "promote"]
 
 _POLL_SECONDS = 1.0
-_CATCH_UP_SECONDS = 5.0  # a standby reconnects, or looks into the archive, this often by default
+_CATCH_UP_SECONDS = 5.0  # By default, a standby reconnects or checks the archive at this interval.
 _WAL_ARCHIVERS = ("pg_receivewal", "pg_receivexlog", "pg_basebackup", "barman_receive_wal")
 _NOUN = {"demote": "demotion", "promote": "promotion"}
 _ROLE = {"demote": "standby_leader", "promote": "primary"}
 
 
 def demote(session: Session, name: str | None, *, force: bool, **remote: Any) -> None:
-    """Add the section `standby_cluster` and wait until the leader follows `remote` (its given keys)."""
+    """Add the section `standby_cluster` with the values in `remote`, and wait until the leader follows that server."""
     if not any(remote.get(key) for key in ("host", "port", "restore_command")):
         raise click.ClickException("At least --host, --port or --restore-command should be specified")
     _change(session, name, "demote", {key: value for key, value in remote.items() if value}, force)
 
 
 def promote(session: Session, name: str | None, *, force: bool) -> None:
-    """Remove the section `standby_cluster` and wait until the leader is a primary."""
+    """Remove the section `standby_cluster`, and wait until the leader is a primary."""
     _change(session, name, "promote", None, force)
 
 
@@ -51,10 +51,10 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
         raise click.ClickException(f"Cluster has no leader, {_NOUN[action]} is not possible")
     if (dynamic(cluster).standby_cluster is None) == (section is None):
         raise click.ClickException("Cluster is already in the required state")
-    refuse_harm(store, cluster, {}, {"standby_cluster": section})
+    refuse_unsafe_change(store, cluster, {}, {"standby_cluster": section})
     click.echo("Current cluster topology")
     click.echo(store.table(cluster))
-    missing = _missing_wal(session, cluster, leader, action)
+    missing = _missing_wal_warning(session, cluster, leader, action)
     if missing:
         click.echo(f"Warning: {missing}", err=True)
     question = f"Are you sure you want to {action} {store.name} cluster?"
@@ -70,23 +70,24 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
     if answer.status != 200:
         text = f"{failed}/config PATCH status code={answer.status}, ({answer.text})"
         raise click.ClickException(failed + text)
-    with carried_on(f"The {_NOUN[action]} goes on: see patronictl list"):
-        cluster = _wait(store, action, leader.name)
+    with notice_on_interrupt(f"The {_NOUN[action]} goes on: see patronictl list"):
+        cluster = _wait_for_roles(store, action, leader.name)
         if section is not None:
             _verify_demotion(store, cluster, section)
     click.echo(f"{timestamp(fraction=False)} cluster is successfully {action}d")
     store.show_outcome()
 
 
-def _missing_wal(session: Session, cluster: Cluster, leader: Member, action: Action) -> str:
-    """Why commits may be missing in the cluster that takes writes from now on; '' if WAL flows between the two."""
+def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, action: Action) -> str:
+    """Return a warning if the future primary cluster may lack commits, or an empty string if WAL flows between the
+    two."""
     source = (dynamic(cluster).standby_cluster or {}).get("host")
     if action == "promote" and not source:
         return ""
     try:
         answer = session.request(leader, "GET", "/patroni").json()
     except ApiError:
-        return ""  # the request that follows says so
+        return ""  # The next request will report the error.
     status = answer if isinstance(answer, dict) else {}
     if action == "promote":
         if status.get("replication_state") == "streaming":
@@ -108,8 +109,8 @@ def _missing_wal(session: Session, cluster: Cluster, leader: Member, action: Act
     )
 
 
-def _read(store: Store) -> Cluster:
-    """Read the cluster state, and retry while the DCS is down: the daemons carry on with the request meanwhile."""
+def _read_with_retry(store: Store) -> Cluster:
+    """Read the cluster's state, retrying while the DCS is down. The daemons continue with the request meanwhile."""
     while True:
         try:
             return store.read()
@@ -119,7 +120,7 @@ def _read(store: Store) -> Cluster:
 
 
 def _verify_demotion(store: Store, cluster: Cluster, section: dict[str, Any]) -> None:
-    """Fail unless the remote server has every commit of the stopped primary. Warn if there is no server to ask."""
+    """Fail unless the remote server has every commit of the stopped primary. Warn if it cannot be queried."""
     demotion = cluster.status.demotion
     if demotion is None:
         # Patroni and earlier releases neither record nor preserve the position of the shutdown.
@@ -131,7 +132,9 @@ def _verify_demotion(store: Store, cluster: Cluster, section: dict[str, Any]) ->
         )
         return
     if not (section.get("host") or section.get("port")):
-        click.echo(f"Warning: The remote server has no address and cannot be asked. {_by_hand(demotion)}", err=True)
+        click.echo(
+            f"Warning: The remote server has no address and cannot be asked. {_manual_check_advice(demotion)}", err=True
+        )
         return
     demotion = _wait_for_remote(store, demotion, 2 * dynamic(cluster).timing.loop_wait + _CATCH_UP_SECONDS)
     demoted = f"Cluster {store.name} is demoted and takes no writes"
@@ -145,7 +148,7 @@ def _verify_demotion(store: Store, cluster: Cluster, section: dict[str, Any]) ->
     if not demotion.received:
         raise click.ClickException(
             f"{demoted}, but the remote server could not be asked whether it has all commits; the log of the standby "
-            f"leader says why. {_by_hand(demotion)}. {undo}"
+            f"leader says why. {_manual_check_advice(demotion)}. {undo}"
         )
     if demotion.missing:
         raise click.ClickException(
@@ -155,7 +158,7 @@ def _verify_demotion(store: Store, cluster: Cluster, section: dict[str, Any]) ->
         )
 
 
-def _by_hand(demotion: Demotion) -> str:
+def _manual_check_advice(demotion: Demotion) -> str:
     """Return the advice for a comparison that the daemon could not make."""
     return (
         "Before you promote the other cluster, make sure that pg_last_wal_replay_lsn() on its standby leader has "
@@ -170,7 +173,7 @@ def _wait_for_remote(store: Store, demotion: Demotion, seconds: float) -> Demoti
         if time.monotonic() >= deadline:
             break
         time.sleep(_POLL_SECONDS / 4)
-        before, demotion = demotion, _read(store).status.demotion or demotion
+        before, demotion = demotion, _read_with_retry(store).status.demotion or demotion
         if demotion.received > before.received:
             deadline = time.monotonic() + seconds
             if demotion.missing and demotion.phase == "stopped":
@@ -178,11 +181,11 @@ def _wait_for_remote(store: Store, demotion: Demotion, seconds: float) -> Demoti
     return demotion
 
 
-def _wait(store: Store, action: Action, former: str) -> Cluster:
+def _wait_for_roles(store: Store, action: Action, former: str) -> Cluster:
     """Wait until the new and the former leader have their new roles, print the progress, and return the last view."""
     while True:
-        cluster = _read(store)
-        if _arrived(cluster, action, former):
+        cluster = _read_with_retry(store)
+        if _has_new_roles(cluster, action, former):
             return cluster
         leader = cluster.leader_member
         shown = f"cluster is unlocked: {cluster.unlocked}"
@@ -194,7 +197,7 @@ def _wait(store: Store, action: Action, former: str) -> Cluster:
         time.sleep(_POLL_SECONDS)
 
 
-def _arrived(cluster: Cluster, action: Action, former: str) -> bool:
+def _has_new_roles(cluster: Cluster, action: Action, former: str) -> bool:
     leader = cluster.leader_member
     if leader is None or leader.role != _ROLE[action] or not leader.running:
         return False

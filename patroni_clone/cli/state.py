@@ -1,7 +1,4 @@
-"""`pause`, `resume`, `version`, `dsn` and `remove`.
-
-The texts are Patroni's: programs search for them.
-"""
+"""`pause`, `resume`, `version`, `dsn` and `remove`. The messages are Patroni's, because programs search for them."""
 
 from __future__ import annotations
 
@@ -17,38 +14,38 @@ from .. import RELEASE, __version__
 from ..domain.cluster import Cluster, Member
 from ..domain.timing import Deadline
 from ..domain.values import format_version, parse_int
-from .check import refuse_harm
+from .check import refuse_unsafe_change
 from .maintenance import leader_first
 from .members import Format, dynamic, is_paused, render
-from .selection import check_group, to_connect
+from .selection import check_group, connection_candidates
 from .session import ApiError, Session, Store, StoreUnreachable, loop_seconds
 
 logger = logging.getLogger(__name__)
 
 
 def set_pause(session: Session, name: str | None, group: int | None, *, paused: bool, wait: bool) -> None:
-    """Switch maintenance mode, by the first member that takes the request."""
+    """Turn maintenance mode on or off, through the first member that responds."""
     store = session.own_store(name, group)
     cluster = store.read()
     if is_paused(cluster) == paused:
         raise click.ClickException(f"Cluster is {'already' if paused else 'not'} paused")
     if not paused:
-        refuse_harm(store, cluster, {"pause": True}, {})
+        refuse_unsafe_change(store, cluster, {"pause": True}, {})
     action = "pause" if paused else "resume"
-    deaf = cluster.unlocked
+    leader_missed = cluster.unlocked
     for member in leader_first(cluster):
         try:
             change = {"pause": True if paused else None}
             answer = session.request(member, "PATCH", "/config", change, loop_seconds(cluster))
         except ApiError as error:
             logger.warning("Member %s is not accessible: %s", member.name, error)
-            deaf = deaf or member.name == cluster.leader_name
+            leader_missed = leader_missed or member.name == cluster.leader_name
             continue
         if answer.status != 200:
             click.echo(f"Failed: {action} cluster management status code={answer.status}, ({answer.text})")
-        elif not wait or _recognized(store, cluster, paused):
+        elif not wait or _wait_for_members(store, cluster, paused):
             click.echo(f"Success: cluster management is {'paused' if paused else 'resumed'}")
-        if deaf and not paused:
+        if leader_missed and not paused:
             logger.warning(
                 "The last leader did not receive the request. While paused it remains primary without the store: "
                 "stop its PostgreSQL before another member is promoted, or pause again"
@@ -57,15 +54,15 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
     raise click.ClickException("Can not find accessible cluster member")
 
 
-def _recognized(store: Store, cluster: Cluster, paused: bool) -> bool:
-    """Wait until every member has seen the change, for `loop_wait` + 1 seconds; name those that have not."""
+def _wait_for_members(store: Store, cluster: Cluster, paused: bool) -> bool:
+    """Wait up to `loop_wait` + 1 seconds until every member has seen the change, and name those that have not."""
     action = "pause" if paused else "resume"
     click.echo(f"'{action}' request sent, waiting until it is recognized by all nodes")
     loop_wait = dynamic(cluster).timing.loop_wait
     deadline = Deadline(loop_wait + 1)
     left = [m.name for m in cluster.members]
     while True:
-        with suppress(StoreUnreachable):  # the request has succeeded all the same
+        with suppress(StoreUnreachable):  # The request itself has already succeeded.
             left = [m.name for m in store.read().members if m.paused != paused]
         if not left:
             return True
@@ -76,9 +73,9 @@ def _recognized(store: Store, cluster: Cluster, paused: bool) -> bool:
 
 
 def show_version(session: Session, name: str | None, members: Sequence[str], group: int | None) -> None:
-    """The version of this tool and, with a cluster, of every member."""
+    """Print the version of patronictl and, if a cluster is named, of its members."""
     click.echo(f"patronictl version {__version__}")
-    if sys.stderr.isatty():  # scripts read Patroni's version, some from both outputs
+    if sys.stderr.isatty():  # Scripts expect only Patroni's version, and some read stderr too.
         click.echo(f"patroni_clone {RELEASE}", err=True)
     if not name:
         return
@@ -103,11 +100,13 @@ def _member_version(session: Session, member: Member) -> str:
 
 
 def show_dsn(session: Session, name: str | None, group: int | None, role: str | None, member: str | None) -> None:
-    """The address of the first member that matches, by default of the leader, as libpq wants it."""
+    """Print a libpq connection string for the first matching member, by default the leader."""
     if role and member:
         raise click.ClickException("--role and --member are mutually exclusive options")
     cluster = session.own_store(name, group).read()
-    found = [m for m in cluster.members if m.name == member] if member else to_connect(cluster, role or "leader")
+    found = (
+        [m for m in cluster.members if m.name == member] if member else connection_candidates(cluster, role or "leader")
+    )
     address = next((m.conn_kwargs for m in found if m.conn_kwargs.get("host")), None)
     if address is None:
         raise click.ClickException("Can not find a suitable member")
@@ -115,7 +114,7 @@ def show_dsn(session: Session, name: str | None, group: int | None, role: str | 
 
 
 def remove(session: Session, name: str, group: int | None, output: Format) -> None:
-    """Delete all keys of a cluster, after three questions."""
+    """Delete all keys of a cluster after up to three confirmations."""
     store = session.store(name, check_group(group, session.citus_group, force=True))
     cluster = store.read()
     click.echo(render(name, cluster, output, group=store.group))

@@ -1,4 +1,4 @@
-"""Rows of text as people and programs read them: a drawn table, tab separated, JSON, YAML."""
+"""Formats rows as a table with borders, as tab-separated values, as JSON or as YAML."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 import yaml
 
 Row = Mapping[str, Any]
-"""Column name -> value; None and '' are empty."""
+"""Maps column names to values. None and '' give an empty cell."""
 _TSV_ESCAPES = str.maketrans({"\n": ", ", "\t": "\\t", "\r": "\\r"})
 
 
@@ -17,14 +17,16 @@ def _cell(value: object) -> str:
     return "" if value is None else str(value)
 
 
-def _told_apart(names: Sequence[str]) -> tuple[list[str], dict[str, str]]:
-    """Headings that may repeat, made unique without changing their width, and how to read the marks back: the library
-    refuses two columns of one name."""
+def _unique_headings(names: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+    """Make repeated headings unique without changing their width, because PrettyTable refuses duplicates.
+
+    Also returns the mapping that restores the original characters.
+    """
     marks: dict[str, str] = {}
     result: list[str] = []
     for name in names:
         if name in result:
-            mark = chr(0xE000 + len(marks))  # private use: stands in no text of ours
+            mark = chr(0xE000 + len(marks))  # A private-use character, which appears in no heading.
             marks[mark] = name[-1]
             name = name[:-1] + mark
         result.append(name)
@@ -39,14 +41,14 @@ def draw(
     title: str | None = None,
     right: Collection[str] = (),
 ) -> str:
-    """A table with borders; headings may repeat. The title is part of the top border, cut to its width. `right`:
-    columns aligned to the right.
+    """Return a table with borders. Headings may repeat, and the columns in `right` are right-aligned.
 
-    Cells may have several lines; then a rule separates all rows.
+    The title is part of the top border and is truncated to its width. If a cell has several lines, all rows are
+    separated by rules.
     """
     from prettytable import HRuleStyle, PrettyTable
 
-    names, marks = _told_apart([(headings or {}).get(c, c) for c in columns])
+    names, marks = _unique_headings([(headings or {}).get(c, c) for c in columns])
     cells = [[_cell(row.get(c)) for c in columns] for row in rows]
     multi_line = any("\n" in cell for row in cells for cell in row)
     table = PrettyTable(names, hrules=HRuleStyle.ALL if multi_line else HRuleStyle.FRAME)
@@ -63,8 +65,10 @@ def draw(
 
 
 def tab_separated(columns: Sequence[str], rows: Sequence[Row]) -> str:
-    """A line of headings, then one line a row, nothing quoted. Lines of a cell are joined by a comma, and a tab or a
-    carriage return in a cell is written as `\\t` or `\\r`."""
+    """Return a line of headings and one line per row, without quoting.
+
+    The lines of a cell are joined with commas. A tab or a carriage return in a cell is written as `\\t` or `\\r`.
+    """
     lines = ["\t".join(columns)]
     lines += ["\t".join(_cell(row.get(c)).translate(_TSV_ESCAPES) for c in columns) for row in rows]
     return "\n".join(lines)
@@ -75,20 +79,20 @@ def _objects(columns: Sequence[str], rows: Sequence[Row], keep: Collection[str])
 
 
 def as_json(columns: Sequence[str], rows: Sequence[Row], keep: Collection[str] = ()) -> str:
-    """One line, an array of objects without empty values; columns in `keep` are there even when empty."""
+    """Return a JSON array of objects on one line. Empty values are omitted, except in the columns in `keep`."""
     return json.dumps(_objects(columns, rows, keep))
 
 
 def as_yaml(columns: Sequence[str], rows: Sequence[Row], keep: Collection[str] = ()) -> str:
-    """A block list like `as_json`, keys sorted, ending with a newline."""
+    """Return the objects of `as_json` as a YAML block list with sorted keys, ending with a newline."""
     return dump_yaml(_objects(columns, rows, keep))
 
 
 def dump_yaml(value: object) -> str:
-    """Block style, keys sorted, as `show-config` prints and editors get it."""
+    """Return YAML in block style with sorted keys, as `show-config` prints it and `edit-config` offers it."""
     return str(yaml.safe_dump(value, default_flow_style=False, allow_unicode=True, width=200))
 
 
 def flow_yaml(value: object) -> str:
-    """On one line: `{a: b}`."""
+    """Return YAML on one line, as in `{a: b}`."""
     return str(yaml.safe_dump(value, default_flow_style=True, allow_unicode=True, width=float("inf"))).strip()

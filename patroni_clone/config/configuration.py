@@ -1,4 +1,4 @@
-"""Where each value comes from: file or directory, environment, dynamic configuration, defaults; and the reload."""
+"""`Config`, the configuration that a daemon uses: how it is loaded, reloaded and cached in the data directory."""
 
 from __future__ import annotations
 
@@ -19,46 +19,46 @@ from ..domain.values import parse_bool, same_values
 from . import schema, versions
 from .checks.fatal import check_dynamic
 from .checks.parameters import own_parameter_findings
-from .checks.spelling import two_readings
+from .checks.spelling import retyped_message
 from .checks.storable import without_unstorable
-from .checks.unused import without_effect
+from .checks.unused import unused_keys
 from .document import Retyped, Where, nowhere
 from .finding import MOST_NAMED, Finding, abridged
 from .merging import merge
 from .passwords import resolved
 from .redact import changes
-from .sources import ConfigError, EmptyConfigError, Source, modernised
-from .usable import prepare_local, remarks, usable_dynamic
+from .sources import ConfigError, EmptyConfigError, Source, with_current_keys
+from .usable import file_warnings, prepare_local, usable_dynamic
 from .validation import validate_dynamic
 from .versions import CACHE
 
 logger = logging.getLogger(__name__)
 
-_LINE = re.compile(r"line \d+, column \d+")
-_FIXED = tuple(
+_POSITION = re.compile(r"line \d+, column \d+")
+_RESTART_ONLY = tuple(
     key.path
     for key in schema.LOCAL.values()
     if key.reload == "restart" and key.kind != "mapping" and key.path not in schema.ALTERNATIVES
 )
-"""Paths whose values change only with a restart of the daemon."""
+"""The paths whose values take effect only when the daemon is restarted."""
 
 
-def _guards_data(finding: Finding) -> bool:
-    """Whether a default in place of what was meant could cost data. The name may be misspelt: `synchronous-mode`."""
+def _protects_data(finding: Finding) -> bool:
+    """Return True if using the default for this key could lose data. Misspelled names count too."""
     names = (name.lower().replace("-", "").replace("_", "") for name in (finding.path, finding.meant))
     return any(name.startswith(("standby", "sync")) for name in names)
 
 
-def _default_meant(finding: Finding, value: object) -> bool:
-    """Whether the default is what was meant, as with `synchronous_mode_count: 1`."""
+def _means_default(finding: Finding, value: object) -> bool:
+    """Return True if the author meant the default anyway, as with `synchronous_mode_count: 1`."""
     if value is None:
         return False
     meant = schema.DYNAMIC.get(schema.nearest(finding.path, schema.DYNAMIC) or "")
     return left_empty(value) or (meant is not None and same_values(value, meant.default))
 
 
-def _misplaced_guard(finding: Finding, local: Mapping[str, Any], initial: Mapping[str, Any]) -> bool:
-    """Whether a member's file asks for a standby cluster or synchronous mode, but not in `bootstrap.dcs`."""
+def _is_misplaced_protection(finding: Finding, local: Mapping[str, Any], initial: Mapping[str, Any]) -> bool:
+    """Return True if the file asks for a standby cluster or for synchronous mode outside `bootstrap.dcs`."""
     name = (finding.meant or finding.path).rpartition(".")[2]
     value = schema.lookup(local, finding.path)
     wanted = bool(value) and parse_bool(value) is not False
@@ -66,31 +66,38 @@ def _misplaced_guard(finding: Finding, local: Mapping[str, Any], initial: Mappin
 
 
 class Config:
-    """The configuration in use. Read from any thread; changed (set_dynamic, reload_local) by the loop's thread only.
+    """The configuration in use. Any thread may read it, but only the HA loop's thread may change it.
 
-    `local`: files and environment; `dynamic`: the raw dynamic configuration in use; `effective`: both merged, with
-    `scope name namespace ttl loop_wait retry_timeout restapi ctl tags watchdog log bootstrap postgresql` and the
-    section of the store. Treat all three as read-only: a change replaces them.
+    `local` holds what the files and the environment set, and `dynamic` is the dynamic configuration as it was written.
+    `effective` is the two merged. It has the keys `scope`, `name`, `namespace`, `ttl`, `loop_wait`, `retry_timeout`,
+    `restapi`, `ctl`, `tags`, `watchdog`, `log`, `bootstrap`, `postgresql`, and the section of the DCS. Treat all three
+    as read-only; a change replaces them.
     """
 
     def __init__(self, source: Source, local: Mapping[str, Any], *, lenient: bool = False) -> None:
-        """`lenient`: no server is run with it. Raises ConfigError otherwise if `{version}` can stand for two."""
+        """Raises ConfigError if `{version}` matches two data directories, unless `lenient` is set.
+
+        A caller that runs no server sets `lenient`.
+        """
         self._source = source
         self.version, self.version_proved = "", False
-        """Major version that `{version}` stands for, once it is needed; and whether the data directory has shown it."""
+        """`version` is the major version that replaces `{version}`, or empty until it is needed.
+
+        `version_proved` is True if it was read from a data directory, and False if it was guessed.
+        """
         self._written, self._lenient, self._wal_waits = local, lenient, False
         self.local: Mapping[str, Any] = {}
         self.local = self._with_version(local)
         self.dynamic: Mapping[str, Any] = {}
-        self._understood: Mapping[str, Any] = {}
+        self._usable_dynamic: Mapping[str, Any] = {}
         self.timing = Timing()
         self.effective: dict[str, Any] = {}
-        self._said: set[str] = set()
+        self._logged: set[str] = set()
         self._where: Where = nowhere
         self._retyped: tuple[Retyped, ...] = ()
         self._remarks: tuple[str, ...] = ()
         self.unapplied: Mapping[str, str] = {}
-        """Why the last reload or the dynamic configuration is not in force, by topic; '' if it is."""
+        """By topic, why the last reload or the dynamic configuration is not in effect. Empty if it is."""
         self._cached: Mapping[str, Any] | None = None
         self._cached_for: str | None = None
         self._rebuild()
@@ -100,49 +107,54 @@ class Config:
 
     @classmethod
     def load(cls, path: str | None, environ: MutableMapping[str, str]) -> Config:
-        """The daemon's configuration. Removes `PATRONI_*` from `environ`. Raises ConfigError."""
+        """Load the daemon's configuration, and remove the `PATRONI_*` variables from `environ`. Raises ConfigError."""
         source = Source(path, environ)
         read = source.read()
-        local, sentences = prepare_local(read)
+        local, messages = prepare_local(read)
         if path and not os.path.exists(path):
-            sentences.append(f"The configuration file {path} does not exist: using the environment alone")
+            messages.append(f"The configuration file {path} does not exist: using the environment alone")
         config = cls(source, local)
         config._where, config._retyped = read.where(), tuple(read.file.retyped.values())
-        config._remarks = (*sentences, *remarks(read.file))
-        config._say(config._remarks)
+        config._remarks = (*messages, *file_warnings(read.file))
+        config._warn_once(config._remarks)
         return config
 
     @classmethod
     def load_for_ctl(cls, path: str | None, environ: MutableMapping[str, str]) -> Config:
-        """For patronictl: nothing is required or checked, and no value is commented on. Raises ConfigError when a
-        file is no YAML mapping; a path that does not exist and an empty configuration are the caller's to judge."""
+        """Load the configuration for patronictl, which requires no key and validates no value.
+
+        Raises ConfigError if a file is not a YAML mapping. The caller must handle a path that does not exist and an
+        empty configuration.
+        """
         source = Source(path, environ)
         try:
             read = source.read()
             local = read.merged
             for path in ("scope", "namespace"):
                 if path in read.file.retyped:
-                    logger.warning("%s", two_readings(read.file.retyped[path]))
+                    logger.warning("%s", retyped_message(read.file.retyped[path]))
         except EmptyConfigError:
             local = {}
-        local, warnings = resolved(modernised(local), leave=("postgresql", "bootstrap"), lenient=("restapi", "ctl"))
+        local, warnings = resolved(
+            with_current_keys(local), leave=("postgresql", "bootstrap"), lenient=("restapi", "ctl")
+        )
         for warning in warnings:
             logger.warning("%s", warning)
-        usable = {k: v for k, v in local.items() if k in schema.FOREIGN_SECTIONS or _whole(k, v)}
+        usable = {k: v for k, v in local.items() if k in schema.FOREIGN_SECTIONS or _has_usable_type(k, v)}
         return cls(source, usable, lenient=True)
 
     @property
     def place(self) -> str:
-        """Where the local configuration comes from, for messages."""
+        """The origin of the local configuration, for use in messages."""
         return str(self._source)
 
     def remarks(self, catalogue: Catalogue) -> list[str]:
-        """What is wrong with the local configuration as it was last read, also by what the server knows."""
+        """Return the problems of the local configuration as last read, including those that `catalogue` reveals."""
         parameters = own_parameter_findings(self.local.get("postgresql"), catalogue) if catalogue else ()
         return [*self._remarks, *(f"{self._where(finding.path)}{finding.text}" for finding in parameters)]
 
     def place_of_parameter(self, name: str) -> str:
-        """Where a parameter of PostgreSQL is set; empty if that is not known."""
+        """Return where a PostgreSQL parameter is set, or an empty string if that is not known."""
         section = self.local.get("postgresql")
         for group, parameters in section.items() if isinstance(section, Mapping) else ():
             if str(group).startswith(("parameters", "recovery_conf")) and isinstance(parameters, Mapping):
@@ -158,16 +170,16 @@ class Config:
         return Tags(self.effective["tags"])
 
     def set_dynamic(self, data: Mapping[str, Any] | None) -> bool:
-        """Use another dynamic configuration; whether something changed.
+        """Switch to another dynamic configuration, and return True if something changed.
 
-        Absent, empty or unusable ones change nothing: the old one stays in use, and the reason is logged.
+        If the new configuration is absent, empty or unusable, the old one stays in use. An unusable one is logged.
         """
         if not data:
             return False
         try:
             timing, warnings = check_dynamic(data)
         except ValueError as error:
-            self._say([f"Exception when setting dynamic_configuration: {error}. The previous one stays in use."])
+            self._warn_once([f"Exception when setting dynamic_configuration: {error}. The previous one stays in use."])
             self._set_unapplied("dynamic", f"The dynamic configuration was not applied: {error}")
             return False
         self._set_unapplied("dynamic", "")
@@ -176,21 +188,24 @@ class Config:
         for warning in warnings:
             logger.warning("%s", warning)
         result = validate_dynamic(data)
-        self._say([finding.text for finding in result.problems])
+        self._warn_once([finding.text for finding in result.problems])
         _log_changes("Dynamic configuration changed: %s: %s%s", [*changes(self.dynamic, data)] if self.dynamic else [])
-        self.dynamic, self.timing, self._understood = dict(data), timing, usable_dynamic(result)
+        self.dynamic, self.timing, self._usable_dynamic = dict(data), timing, usable_dynamic(result)
         self._rebuild()
         return True
 
     def start_dynamic(self, stored: Mapping[str, Any] | None, *, new_cluster: bool = False, cached: bool = True) -> str:
-        """Use the first dynamic configuration of store, cache (unless that is not `cached` here, but came with half a
-        copy) and `bootstrap.dcs`, and return its origin.
+        """Choose the dynamic configuration at startup, and return its origin.
 
-        Raises ConfigError when it comes down to `bootstrap.dcs` and that cannot be used. A `new_cluster` would keep
-        what is misread there: it could accept writes although it was meant to follow another cluster, or lose commits
-        although it was meant to be synchronous. Any other misread value is logged, and its default applies.
+        The candidates are, in this order, the one in the DCS, the cached one, and `bootstrap.dcs`. The caller passes
+        `cached=False` if the cache file came with an unfinished base backup.
+
+        Raises ConfigError if `bootstrap.dcs` is needed and is unusable. A misread value is normally logged and replaced
+        by its default. For a `new_cluster`, a misread value that protects data is an error too, because the cluster
+        would keep the mistake. It could accept writes although it was meant to be a standby cluster, or lose commits
+        although it was meant to be synchronous.
         """
-        if self._in_use(stored):
+        if self._use_dynamic(stored):
             return "store"
         if cached and self.load_cache():
             return "cache"
@@ -202,43 +217,43 @@ class Config:
             raise ConfigError(f"{place}bootstrap.dcs cannot be used: {error}. Correct it in {self._source}.") from None
         result = validate_dynamic(first)
         wrong = [
-            self._in_bootstrap(finding)
+            self._bootstrap_message(finding)
             for finding in result.findings
             if (finding.refused or finding.meant)
-            and _guards_data(finding)
-            and not _default_meant(finding, schema.lookup(first, finding.path))
+            and _protects_data(finding)
+            and not _means_default(finding, schema.lookup(first, finding.path))
         ]
         wrong += [
             f"{self._where(finding.path)}{finding.text}"
-            for finding in without_effect(self.local)
-            if _misplaced_guard(finding, self.local, first)
+            for finding in unused_keys(self.local)
+            if _is_misplaced_protection(finding, self.local, first)
         ]
         if self.local.get("bootstrap") is not None and not self._has_data():
-            wrong += [two_readings(found) for found in self._retyped if not found.path.startswith("tags.")]
+            wrong += [retyped_message(found) for found in self._retyped if not found.path.startswith("tags.")]
         if new_cluster and wrong:
             reasons = "\n".join(wrong)
             raise ConfigError(f"{reasons}\nNo cluster is created with this. Correct it in {self._source}.")
-        self._say([self._in_bootstrap(finding) for finding in result.problems])
-        self._said.update(finding.text for finding in result.problems)
-        return "bootstrap.dcs" if self._in_use(without_unstorable(result.data)) else "defaults"
+        self._warn_once([self._bootstrap_message(finding) for finding in result.problems])
+        self._logged.update(finding.text for finding in result.problems)
+        return "bootstrap.dcs" if self._use_dynamic(without_unstorable(result.data)) else "defaults"
 
     def _has_data(self) -> bool:
-        """Whether there is a server already, whose roles and members are known by the names and passwords in use."""
+        """Return True if a cluster exists, so that its roles and members depend on the current names and passwords."""
         return os.path.exists(os.path.join(os.path.dirname(self._cache_path()), "PG_VERSION"))
 
-    def _in_bootstrap(self, finding: Finding) -> str:
+    def _bootstrap_message(self, finding: Finding) -> str:
         return f"{self._where(f'bootstrap.dcs.{finding.path}')}bootstrap.dcs.{finding.text}"
 
-    def _in_use(self, data: Mapping[str, Any] | None) -> bool:
-        """Use a dynamic configuration, which may be in use already; False: there is none, or it is unusable."""
+    def _use_dynamic(self, data: Mapping[str, Any] | None) -> bool:
+        """Use a dynamic configuration, which may already be in use. Return False if it is absent or unusable."""
         return self.set_dynamic(data) or (bool(data) and same_values(data, self.dynamic))
 
     def reload_local(self) -> bool:
-        """Read files and environment again; whether something changed. On errors the old configuration stays."""
+        """Read the files again, and return True if something changed. After an error, the old configuration stays."""
         try:
             read = self._source.read()
-            written, sentences = prepare_local(read, self._written)
-            local = self._with_fixed_values(self._with_version(written))
+            written, messages = prepare_local(read, self._written)
+            local = self._keep_restart_only_values(self._with_version(written))
         except ConfigError as error:
             logger.error("Exception when reloading local configuration from %s: %s", self._source, error)
             self._remarks = (f"The last reload changed nothing: {error}",)
@@ -246,9 +261,9 @@ class Config:
             return False
         self._set_unapplied("local", "")
         self._where = read.where()
-        self._remarks = (*sentences, *remarks(read.file))
-        self._say(self._remarks)
-        self._written = {**written, "postgresql": self._with_former_places(written, local)}
+        self._remarks = (*messages, *file_warnings(read.file))
+        self._warn_once(self._remarks)
+        self._written = {**written, "postgresql": self._keep_previous_paths(written, local)}
         if same_values(local, self.local):
             logger.info("No local configuration items changed.")
             return False
@@ -267,8 +282,10 @@ class Config:
         self.unapplied = {**self.unapplied, topic: text}
 
     def hold_wal(self, waits: bool) -> bool:
-        """Whether the archive has the WAL of another major version, so that this server must not use it; see
-        `versions.without_archive`. Gives whether that has changed the configuration."""
+        """Set whether the server must avoid the WAL archive, because that still belongs to another major version.
+
+        Returns True if this changed the configuration. See `versions.without_archive`.
+        """
         if waits is self._wal_waits:
             return False
         before, self._wal_waits = self.effective, waits
@@ -276,14 +293,16 @@ class Config:
         return not same_values(before, self.effective)
 
     def use_version(self, version: str, *, wal_waits: bool = False) -> None:
-        """The cluster has this major version: `{version}` stands for it from now on. `wal_waits`: see `hold_wal`."""
+        """Replace `{version}` with this major version from now on. For `wal_waits`, see `hold_wal`."""
         self.version, self.version_proved, self._wal_waits = version, True, wal_waits
         self.local = self._with_version(self._written)
         self._rebuild()
 
     def late_version(self) -> str:
-        """The version of data that have appeared since `{version}` was only guessed, as their volume was mounted late;
-        '' if there are none."""
+        """Return the version of a data directory that has appeared since `{version}` was guessed, or an empty string.
+
+        This happens if its volume is mounted after the daemon has started.
+        """
         if not self.version or self.version_proved:
             return ""
         try:
@@ -292,13 +311,13 @@ class Config:
             return ""
 
     def for_version(self, version: str) -> dict[str, Any]:
-        """The effective section `postgresql` as it would be with this major version."""
-        written = merge(self._written, self._understood, self.timing)["postgresql"]
+        """Return the effective `postgresql` section as it would be for this major version."""
+        written = merge(self._written, self._usable_dynamic, self.timing)["postgresql"]
         section = versions.filled(written, version)
         return versions.without_archive(section, written) if self._wal_waits else section
 
     def load_cache(self) -> bool:
-        """Use the dynamic configuration kept in the data directory, if there is one."""
+        """Use the dynamic configuration that is cached in the data directory. Return False if none is usable."""
         try:
             with open(self._cache_path(), encoding="utf-8") as file:
                 data = json.load(file)
@@ -310,15 +329,16 @@ class Config:
         if not isinstance(data, dict):
             logger.error("Exception when loading file: %s: it is no JSON object. It is ignored.", self._cache_path())
             return False
-        used = self._in_use(data)
+        used = self._use_dynamic(data)
         self._cached = self.dynamic
         return used
 
     def save_cache(self, started: str | None = None) -> None:
-        """Write the dynamic configuration in use (adjusted) into the data directory if it changed since; best effort.
+        """Cache the dynamic configuration, with adjusted timers, in the data directory. A failure is only logged.
 
-        Call it only while the data directory holds a server. `started`: when that was started, if it answers. A copy or
-        pg_rewind before may have brought the file of the source, which in a standby cluster is that of the other
+        Call this only while the data directory contains a cluster. `started` is the start time of the server, if it
+        responds. The file is written if the configuration has changed, and again after each start, because a base
+        backup or pg_rewind may have brought the source's file. In a standby cluster, that file belongs to another
         cluster.
         """
         started = started or self._cached_for
@@ -328,9 +348,9 @@ class Config:
         timers = {name: getattr(self.timing, name) for name in MINIMA if was_adjusted or name in self.dynamic}
         adjusted_copy = {**self.dynamic, **timers}
         try:
-            _write_like_directory(self._cache_path(), json.dumps(adjusted_copy))
+            _replace_file(self._cache_path(), json.dumps(adjusted_copy))
         except OSError as error:
-            self._say([f"The dynamic configuration could not be saved in {self._cache_path()}: {error.strerror}"])
+            self._warn_once([f"The dynamic configuration could not be saved in {self._cache_path()}: {error.strerror}"])
             return
         self._cached, self._cached_for = self.dynamic, started
 
@@ -338,21 +358,21 @@ class Config:
         return os.path.join(str(schema.lookup(self.local, "postgresql.data_dir") or ""), CACHE)
 
     def _rebuild(self) -> None:
-        self.effective = self._with_version(merge(self.local, self._understood, self.timing))
+        self.effective = self._with_version(merge(self.local, self._usable_dynamic, self.timing))
         if self._wal_waits:
-            written = merge(self._written, self._understood, self.timing)["postgresql"]
+            written = merge(self._written, self._usable_dynamic, self.timing)["postgresql"]
             self.effective["postgresql"] = versions.without_archive(self.effective["postgresql"], written)
-        self._say(self.tags.conflicts)
+        self._warn_once(self.tags.conflicts)
 
     def _with_version(self, config: Mapping[str, Any]) -> dict[str, Any]:
-        """The configuration with the version in its paths and commands. Raises ConfigError."""
+        """Return the configuration with `{version}` replaced in its paths and commands. Raises ConfigError."""
         section = config.get("postgresql")
         if not versions.used(section):
             return dict(config)
         if not self.version:
             try:
                 found = versions.present(section)
-                if in_use := self.local.get("postgresql"):  # a reload may name a directory that is not there yet
+                if in_use := self.local.get("postgresql"):  # A reload may name a directory that does not exist yet.
                     found = versions.present(in_use) or found
             except ConfigError:
                 if not self._lenient:
@@ -361,8 +381,8 @@ class Config:
             self.version, self.version_proved = found or versions.newest_installed(section), bool(found)
         return {**config, "postgresql": versions.filled(section, self.version or versions.MARK)}
 
-    def _with_former_places(self, written: Mapping[str, Any], used: Mapping[str, Any]) -> dict[str, Any]:
-        """The section `postgresql` as it was written, but for paths that only a restart of the daemon changes."""
+    def _keep_previous_paths(self, written: Mapping[str, Any], used: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the `postgresql` section as written, but with the old value of each path that needs a restart."""
         section, before = dict(written["postgresql"]), self._written["postgresql"]
         now = self._with_version(written)["postgresql"]
         for name in versions.PLACES:
@@ -370,27 +390,27 @@ class Config:
                 section[name] = before.get(name)
         return section
 
-    def _say(self, sentences: Iterable[str]) -> None:
-        """Log each sentence once: a reload does not repeat known warnings, even if they stand on another line now."""
+    def _warn_once(self, messages: Iterable[str]) -> None:
+        """Log each message once, so that a reload repeats no warning, even if the value has moved to another line."""
         new = []
-        for sentence in sentences:
-            known = _LINE.sub("", sentence)
-            if known not in self._said:
-                self._said.add(known)
-                new.append(sentence)
-        for sentence in abridged(new, "remarks on the configuration"):
-            logger.warning("%s", sentence)
+        for message in messages:
+            known = _POSITION.sub("", message)
+            if known not in self._logged:
+                self._logged.add(known)
+                new.append(message)
+        for message in abridged(new, "remarks on the configuration"):
+            logger.warning("%s", message)
 
-    def _with_fixed_values(self, new: dict[str, Any]) -> dict[str, Any]:
-        """A new local configuration with the values that only a restart of the daemon changes."""
-        for path in _FIXED:
+    def _keep_restart_only_values(self, new: dict[str, Any]) -> dict[str, Any]:
+        """Return a reloaded configuration with the old value of each key that needs a restart of the daemon."""
+        for path in _RESTART_ONLY:
             before, after = schema.lookup(self.local, path), schema.lookup(new, path)
             self._set_unapplied(path, "")
             if not same_values(before or "", after or ""):
                 logger.warning("%s changed, but that takes effect only with a restart of this daemon", path)
                 self._set_unapplied(path, f"The change of {path} takes effect only when the daemon is restarted")
                 parts = path.split(".")
-                new = schema.without(new, parts) if before is None else schema.replaced(new, parts, before)
+                new = schema.without(new, parts) if before is None else schema.with_value(new, parts, before)
         return new
 
 
@@ -400,27 +420,30 @@ def _initial_dynamic(local: Mapping[str, Any]) -> Any:
 
 def _log_changes(line: str, found: list[tuple[str, str]]) -> None:
     for path, change in found[:MOST_NAMED]:
-        logger.info(line, path, change, _takes_effect(path))
+        logger.info(line, path, change, _restart_note(path))
     if len(found) > MOST_NAMED:
         logger.info("Further changes of the configuration are not shown: %d", len(found) - MOST_NAMED)
 
 
-def _takes_effect(path: str) -> str:
-    """What a changed value needs beyond this reload. For server parameters PostgreSQL's reload logs it."""
+def _restart_note(path: str) -> str:
+    """Return a note if a changed value needs a restart of PostgreSQL. PostgreSQL logs that for its own parameters."""
     key = schema.find(path, schema.LOCAL)
     if key is None or key.reload != "server":
         return ""
     return " (effective after a restart of PostgreSQL: patronictl restart)"
 
 
-def _whole(section: str, value: object) -> bool:
-    """Whether a section can be used by patronictl: the right kind of thing."""
+def _has_usable_type(section: str, value: object) -> bool:
+    """Return False if a key that must be a section has another type, so that patronictl cannot use it."""
     key = schema.LOCAL.get(section)
     return key is None or key.kind != "mapping" or isinstance(value, Mapping)
 
 
-def _write_like_directory(path: str, text: str) -> None:
-    """Replace a file at once, readable by whom its directory is readable by (owner, perhaps group). Raises OSError."""
+def _replace_file(path: str, text: str) -> None:
+    """Replace a file atomically. The group may read the file if it may read the directory. Raises OSError.
+
+    `system.files` cannot be used here, because `system` imports this package.
+    """
     directory = os.path.dirname(path)
     mode = 0o640 if os.stat(directory).st_mode & stat.S_IRGRP else 0o600
     descriptor, temporary = tempfile.mkstemp(prefix=os.path.basename(path), dir=directory)

@@ -1,4 +1,4 @@
-"""A configuration file as a document: its text in any encoding, its values as they were typed, and their places."""
+"""Parses a YAML configuration file. Records the position of each key, and preserves strings that YAML would convert."""
 
 from __future__ import annotations
 
@@ -16,39 +16,39 @@ from ..domain.values import MAX_DEPTH, patched
 from . import schema
 
 MAX_BYTES = 4 << 20
-"""Of one file. Larger ones are refused at once: no configuration is as large."""
-_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # the fast one, where PyYAML has it
+"""The maximum size of one file. No real configuration is this large."""
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # Use the C loader if PyYAML has it.
 _TAG = "tag:yaml.org,2002:"
 _REPEATABLE = 100_000
-"""Values that aliases may repeat. With nested aliases, a file of 1 kB can stand for billions."""
+"""The maximum number of values that aliases may repeat. With nested aliases, a 1 kB file can expand to billions."""
 _EXPANDED_CHARACTERS = 2 * MAX_BYTES
 _SAFE_DEPTH = 500
 _TOO_DEEP = f"sections stand more than {MAX_DEPTH} deep in each other"
 _INTEGER = re.compile("0|[1-9][0-9]*")
 _BLANK = re.compile("^[^:]*:[\u00a0\u2000-\u200b\u202f\u3000]")
 _BREAKS = re.compile("[\x85\u2028\u2029]")
-"""What YAML takes for the end of a line, and editors do not."""
+"""The characters that end a line for YAML, but not for editors."""
 _NAMES = ("username", "database")
 _IDENTITIES = ("scope", "namespace", "name", "replicatefrom", *_NAMES)
-"""With the secrets, what members, servers and stores know each other by."""
+"""The keys by which, together with the secrets, members, servers and the DCS identify each other."""
 _NUMBERS = ("int", "float")
 _OLD_LOGIN = re.compile(r"^postgresql\.(superuser|replication|pg_rewind)\.")
 _PARAMETER = re.compile(r"postgresql\.parameters\w*\.\w+")
-"""Of the server itself: `archive_timeout: 10:00` is 600 for YAML, and nothing for PostgreSQL."""
+"""The path of a built-in server parameter. YAML reads `archive_timeout: 10:00` as 600; PostgreSQL cannot parse it."""
 _SPECIAL = "%@`*!>|&"
-"""A YAML text that begins with one of these needs quotes."""
+"""A YAML string that begins with one of these characters must be quoted."""
 
 
 class ConfigError(Exception):
-    """The configuration cannot be used. The text is for the operator: it names the place and the remedy."""
+    """The configuration cannot be used. The message tells the operator where the problem is and how to fix it."""
 
 
 class NotAMapping(ConfigError):
-    """A document is valid YAML, but no mapping."""
+    """A document is valid YAML, but it is not a mapping."""
 
 
 class Place(Struct, frozen=True):
-    """Where something stands; line and column count from 1."""
+    """A position in a file. Lines and columns are counted from 1."""
 
     file: str
     line: int
@@ -59,26 +59,27 @@ class Place(Struct, frozen=True):
 
 
 Where = Callable[[str], str]
-"""Gives the beginning of a sentence about a path: where it stands, and a colon. Empty if that is not known."""
+"""Maps a path to the prefix of a message about it: its position and a colon, or an empty string if that is not
+known."""
 
 
 def nowhere(_path: str) -> str:
-    """A `Where` for what stands in no file."""
+    """The `Where` function for a configuration that does not come from a file."""
     return ""
 
 
 def place_of(places: Mapping[str, object], path: str) -> str:
-    """Where a path stands, or the section that lacks it; empty if that is not known."""
+    """Return the position of a path or, if the path is absent, of its closest section. Empty if neither is known."""
     while path and path not in places:
         path = path.rpartition(".")[0]
     return str(places.get(path, ""))
 
 
 class Retyped(Struct, frozen=True):
-    """A name or a secret without quotes that YAML reads as another text than was typed: `0123` as 83, `no` as False.
+    """An unquoted name or secret that YAML converts, such as `0123` to 83 or `no` to False.
 
-    The cluster may exist by that text, or a role have it for a password: Patroni and earlier versions read it so. So
-    this reading counts, and no cluster is created with it. Load balancers may know tags by it.
+    Patroni and earlier versions use the converted value, so an existing cluster, password or load balancer may depend
+    on it. The daemon therefore uses the converted value too, but it refuses to create a new cluster with it.
     """
 
     path: str
@@ -89,25 +90,25 @@ class Retyped(Struct, frozen=True):
 
 @dataclass
 class Document:
-    """The content of a file or of several."""
+    """The content of one or more files."""
 
     data: dict[str, Any] = field(default_factory=dict)
     places: dict[str, Place] = field(default_factory=dict)
-    """Where each path stands: in the later file, if several have it."""
+    """The position of each path. If several files set a path, the last file counts."""
     duplicates: list[tuple[str, Place, Place]] = field(default_factory=list)
-    """Path, first place, the place that counts."""
+    """For each duplicate key: its path, its first position, and the position that takes effect."""
     files: list[str] = field(default_factory=list)
     cut: list[tuple[str, Place]] = field(default_factory=list)
-    """Passwords of which YAML takes a part for a comment or an anchor."""
+    """The passwords that YAML partly reads as a comment or an anchor."""
     retyped: dict[str, Retyped] = field(default_factory=dict)
-    """By path."""
+    """The converted names and secrets, by path."""
 
     def where(self, path: str) -> str:
         place = place_of(self.places, path)
         return f"{place}: " if place else ""
 
     def add(self, other: Document) -> None:
-        """Patch a later file over this."""
+        """Merge a later file into this document."""
         self.data = patched(self.data, other.data)
         self.places |= other.places
         self.duplicates += other.duplicates
@@ -116,8 +117,8 @@ class Document:
         self.retyped = {path: found for path, found in self.retyped.items() if path not in other.places} | other.retyped
 
 
-def decoded(content: bytes, source: str) -> str:
-    """The text of a file in UTF-8, or in UTF-16 as Windows saves it. Raises ConfigError with the place."""
+def decode(content: bytes, source: str) -> str:
+    """Decode a file that is in UTF-8, or in UTF-16 as Windows saves it. Raises ConfigError with the position."""
     if len(content) > MAX_BYTES:
         raise ConfigError(f"invalid config file {source}: it is larger than {MAX_BYTES >> 20} MB.")
     try:
@@ -132,18 +133,20 @@ def decoded(content: bytes, source: str) -> str:
 
 
 def parse_document(text: str | bytes, source: str, *, shared: bool = False) -> Document:
-    """A YAML document that must be a mapping (an empty one counts as an empty mapping). Raises ConfigError.
+    """Parse a YAML document that must be a mapping or empty. Raises ConfigError.
 
-    `shared`: it is a dynamic configuration, not that of a member.
+    Set `shared` for a dynamic configuration, as opposed to a member's own.
     """
     result = Document(files=[source])
     if isinstance(text, bytes):
-        text = decoded(text, source)
+        text = decode(text, source)
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     try:
         document = _construct(text, source, result, shared)
     except yaml.MarkedYAMLError as error:
-        raise ConfigError(f"invalid config file {source}: it is not valid YAML{_cause(error, text)}") from None
+        raise ConfigError(
+            f"invalid config file {source}: it is not valid YAML{_describe_syntax_error(error, text)}"
+        ) from None
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         at = getattr(error, "position", None)
         place = f": line {text.count(chr(10), 0, at) + 1} holds a control character" if isinstance(at, int) else ""
@@ -161,7 +164,7 @@ def parse_document(text: str | bytes, source: str, *, shared: bool = False) -> D
 
 
 def parse_value(text: str, path: str) -> Any:
-    """A YAML value as it would be read at a path of a member's file. Raises ValueError."""
+    """Parse a YAML value as if it appeared at this path in a member's file. Raises ValueError."""
     try:
         return _construct(text, "", Document(), shared=False, path=path)
     except (yaml.YAMLError, RecursionError):
@@ -194,15 +197,17 @@ def _check_depth(text: str) -> None:
 
 
 def _empty_huge_unknown_sections(document: yaml.MappingNode) -> None:
-    """Replace by null each top-level section that nothing reads and that aliases blow up. Such a section has no
-    effect, so it must not keep a member from starting."""
+    """Replace each unknown top-level section with null if its aliases expand to too many values.
+
+    Such a section has no effect, so it must not prevent a member from starting.
+    """
     sizes: dict[int, int] = {}
 
     def size(node: yaml.Node, depth: int) -> int:
         if isinstance(node, yaml.ScalarNode) or depth > MAX_DEPTH:
             return 1
         if id(node) not in sizes:
-            sizes[id(node)] = 1  # the reader refuses an alias that contains itself
+            sizes[id(node)] = 1  # `_Reader` refuses an alias that contains itself.
             children = node.value if isinstance(node, yaml.SequenceNode) else [value for _, value in node.value]
             sizes[id(node)] += sum(size(child, depth + 1) for child in children)
         return sizes[id(node)]
@@ -218,23 +223,23 @@ def _empty_huge_unknown_sections(document: yaml.MappingNode) -> None:
 
 
 def _check_readable(node: yaml.ScalarNode) -> None:
-    """Raise MarkedYAMLError if the scalar is not what its type says, as in `!!bool x` or the date `2020-13-45`."""
+    """Raise MarkedYAMLError if a scalar is not valid for its type, as with `!!bool x` or the date `2020-13-45`."""
     kind = node.tag.removeprefix(_TAG)
     if kind in ("int", "float", "bool", "timestamp"):
         try:
-            str(yaml.constructor.SafeConstructor().construct_object(node))  # str() fails for a huge number
+            str(yaml.constructor.SafeConstructor().construct_object(node))  # str() fails for a huge number.
         except (ValueError, LookupError, AttributeError):
             problem = f"the value is not a usable {kind}. Correct it, or put it in quotes"
             raise yaml.MarkedYAMLError(problem=problem, problem_mark=node.start_mark) from None
 
 
-def _is_own_tag(path: str) -> bool:
-    """Whether it has a meaning for users only. Load balancers ask for it: `/replica?tag_zone=7`."""
+def _is_tag(path: str) -> bool:
+    """Return True for the path of a tag. Load balancers query user-defined tags, as in `/replica?tag_zone=7`."""
     return path.startswith("tags.")
 
 
-def _same_number(text: str) -> bool:
-    """Whether a number, written again, looks as it was typed."""
+def _round_trips(text: str) -> bool:
+    """Return True if parsing the number and printing it again gives the same string."""
     if _INTEGER.fullmatch(text):
         return True
     try:
@@ -244,31 +249,34 @@ def _same_number(text: str) -> bool:
 
 
 class _Reader:
-    """Notes the places of a document, and has texts read as they were typed."""
+    """Traverses the nodes of a document, records their positions, and marks the scalars that must remain strings."""
 
     def __init__(self, text: str, source: str, result: Document, shared: bool) -> None:
         self._text, self._source, self._result, self._shared = text, source, result, shared
         self._lines: list[str] | None = None
         self._starts = [0, *(end.end() for end in re.finditer("\n", text))] if _BREAKS.search(text) else None
         self._seen: dict[int, bool] = {}
-        """The nodes met so far, and whether we are inside of them."""
+        """Maps each visited node to True while the reader is inside it."""
         self._tags: dict[int, str] = {}
-        """What YAML takes the scalars for that are kept as texts: an alias may stand where that matters."""
+        """The original tags of the scalars that remain strings.
+
+        An alias may repeat one where the original tag matters.
+        """
         self._identities: set[int] = set()
-        """Scalars whose reading by YAML counts, wherever else an alias repeats them."""
+        """The scalars for which YAML's conversion is kept, wherever an alias repeats them."""
         self._repeatable = _REPEATABLE
         self._characters = _EXPANDED_CHARACTERS
 
     def read(self, node: yaml.Node, path: str, depth: int) -> None:
-        """What an alias repeats has the place where it was written first. Raises MarkedYAMLError."""
+        """Visit a node. A value that an alias repeats keeps its original position. Raises MarkedYAMLError."""
         if isinstance(node, yaml.ScalarNode):
             self._count(node, characters=len(node.value))
-            self._result.retyped.pop(path, None)  # of a key that is set twice, the last value counts
+            self._result.retyped.pop(path, None)  # If a key is set twice, the last value counts.
             if not node.tag.endswith(":str") or id(node) in self._tags:
-                self._keep_text(node, path)
+                self._keep_string(node, path)
                 _check_readable(node)
             if path.endswith(("password", "token")):
-                self._whole(node, path)
+                self._note_truncation(node, path)
             return
         again = id(node) in self._seen
         if again:
@@ -287,7 +295,7 @@ class _Reader:
                 self.read(item, where, depth + 1)
         elif isinstance(node, yaml.MappingNode):
             merged = [value for key, value in node.value if key.tag == f"{_TAG}merge"]
-            for value in merged:  # `<<: *name`; what the section says itself goes before it
+            for value in merged:  # The section's own keys override those merged by `<<: *name`.
                 for section in reversed(value.value) if isinstance(value, yaml.SequenceNode) else (value,):
                     self.read(section, path, depth + 1)
             names: dict[str, Place] = {}
@@ -319,23 +327,26 @@ class _Reader:
             raise yaml.MarkedYAMLError(problem=problem, problem_mark=node.start_mark)
 
     def _place(self, node: yaml.Node) -> Place:
-        line, column = self._at(node.start_mark)
+        line, column = self._position(node.start_mark)
         return Place(self._source, line + 1, column + 1)
 
-    def _at(self, mark: yaml.Mark) -> tuple[int, int]:
-        """Line and column as an editor counts them, from 0."""
+    def _position(self, mark: yaml.Mark) -> tuple[int, int]:
+        """Return the line and column as an editor counts them, but starting from 0."""
         if self._starts is None:
             return mark.line, mark.column
         line = bisect_right(self._starts, mark.index) - 1
         return line, mark.index - self._starts[line]
 
-    def _keep_text(self, node: yaml.ScalarNode, path: str) -> None:
-        """YAML reads `0123` as 83, `1.10` as 1.1 and `no` as false: not where a text is meant."""
+    def _keep_string(self, node: yaml.ScalarNode, path: str) -> None:
+        """Keep a scalar as typed if a string is meant.
+
+        YAML would read `0123` as 83, `1.10` as 1.1 and `no` as false.
+        """
         kind = self._tags.get(id(node), node.tag).removeprefix(_TAG)
-        if kind not in ("int", "float", "bool", "timestamp") or _same_number(node.value):
+        if kind not in ("int", "float", "bool", "timestamp") or _round_trips(node.value):
             return
         key, name = self._key(path), path.rpartition(".")[2]
-        identity = key.secret or name in _IDENTITIES if key is not None else _is_own_tag(path) and kind in _NUMBERS
+        identity = key.secret or name in _IDENTITIES if key is not None else _is_tag(path) and kind in _NUMBERS
         if identity and not self._is_new(path):
             read = str(yaml.load(node.value, _LOADER))
             if read != node.value:
@@ -346,9 +357,9 @@ class _Reader:
             return
         if key is not None:
             meant = key.kind == "text" and not key.choices
-            if kind == "bool":  # elsewhere `certfile: no` says that there is none
+            if kind == "bool":  # For other keys, a value such as `certfile: no` means "none".
                 meant = key.secret or name in _NAMES
-        else:  # a parameter, an option: a number stays one if PostgreSQL could not read it as it was typed
+        else:  # For a parameter or an option, a number is converted if PostgreSQL could not parse it as typed.
             number = re.search("_|^[+-]?0b", node.value) or (":" in node.value and _PARAMETER.fullmatch(path))
             meant = kind == "timestamp" or (kind != "bool" and not number)
         if not meant:
@@ -357,7 +368,7 @@ class _Reader:
         node.tag = f"{_TAG}str"
 
     def _is_new(self, path: str) -> bool:
-        """Whether a value is only written, to the store or into a new cluster: nothing knows another reading of it."""
+        """Return True if a value is only written to the DCS or to a new cluster, so nothing depends on a conversion."""
         return self._shared or path.startswith("bootstrap.")
 
     def _key(self, path: str) -> schema.Key | None:
@@ -367,33 +378,36 @@ class _Reader:
             return schema.find(path.removeprefix("bootstrap.dcs."), schema.DYNAMIC)
         return schema.find(_OLD_LOGIN.sub("postgresql.authentication.superuser.", path), schema.LOCAL)
 
-    def _whole(self, node: yaml.ScalarNode, path: str) -> None:
-        """For YAML `password: #abc` and `password: &abc` are empty, and `password: ab #c` is `ab`."""
+    def _note_truncation(self, node: yaml.ScalarNode, path: str) -> None:
+        """Record a password that YAML truncates. `#abc` and `&abc` are read as empty, and `ab #c` as `ab`."""
         if node.style not in ("'", '"', "|", ">"):
             if self._lines is None:
                 self._lines = self._text.split("\n")
-            line, column = self._at(node.end_mark)
+            line, column = self._position(node.end_mark)
             rest = self._lines[line][column:]
             anchor = not node.value and node.start_mark.column != node.end_mark.column
             if anchor or re.match(r"\s*#\S", rest):
                 self._result.cut.append((path, self._place(node)))
 
 
-# ---------------------------------------------------------------- what is wrong with a text that is no YAML
+# ---------------------------------------------------------------- syntax errors
 
 
 def _line_and_column(text: str, mark: yaml.Mark) -> tuple[int, int]:
     return text.count("\n", 0, mark.index), mark.index - text.rfind("\n", 0, mark.index) - 1
 
 
-def _cause(error: yaml.MarkedYAMLError, text: str) -> str:
-    """Line, column, problem and remedy; without quoted text, which may be a password."""
+def _describe_syntax_error(error: yaml.MarkedYAMLError, text: str) -> str:
+    """Return the line, column, problem and remedy of a syntax error.
+
+    Quoted text is omitted, as it may be a password.
+    """
     mark = error.problem_mark or error.context_mark
     if mark is None:
         return f": {error.problem}."
     lines = text.split("\n")
     line, column = _line_and_column(text, mark)
-    if not "".join(lines[line:]).strip():  # the end: what is missing belongs to the last line
+    if not "".join(lines[line:]).strip():  # At the end of the file, report the last line that is not blank.
         line = max((n for n, text in enumerate(lines) if text.strip()), default=0)
         column = len(lines[line])
     here = lines[line] if line < len(lines) else ""
@@ -427,8 +441,8 @@ def _cause(error: yaml.MarkedYAMLError, text: str) -> str:
     return f": line {line + 1}, column {column + 1}: {problem}.{hint}"
 
 
-def stands_twice(document: Document) -> list[str]:
-    """A sentence for each key that a file has twice."""
+def duplicate_messages(document: Document) -> list[str]:
+    """Return a message for each key that a file sets twice."""
     return [
         f"{path} is set twice in {first.file}: only line {last.line} counts, not line {first.line}"
         for path, first, last in document.duplicates

@@ -1,4 +1,4 @@
-"""The `PATRONI_*` variables as a configuration mapping. Names and kinds come from the table in `schema`."""
+"""Converts the `PATRONI_*` variables to a configuration mapping. Their names and types come from `schema`."""
 
 from __future__ import annotations
 
@@ -33,8 +33,10 @@ _SECRET_VALUE = re.compile(r"//[^/@\s]*:[^/@\s]*@|password\s*[=:]", re.IGNORECAS
 
 
 def for_scripts(environ: Mapping[str, str]) -> dict[str, str]:
-    """The variables of libpq and `PATRONI_*` that users' scripts may see: all but secrets. Ask before they are removed
-    from the daemon's own environment."""
+    """Return the libpq and `PATRONI_*` variables that user scripts may see, which excludes secrets.
+
+    Call this before the variables are removed from the daemon's own environment.
+    """
     return {
         name: value
         for name, value in environ.items()
@@ -45,8 +47,11 @@ def for_scripts(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def drop_libpq(environ: MutableMapping[str, str]) -> list[str]:
-    """Remove libpq's variables that lead connections elsewhere or hold a secret: the daemon's own, its tools', the
-    server's. Gives the names of those that were set."""
+    """Remove the libpq variables that hold a secret or redirect connections, and return the names of those that were
+    set.
+
+    They would affect the daemon, the programs that it runs, and the server.
+    """
     found = [name for name in _LIBPQ if name in environ]
     for name in found:
         del environ[name]
@@ -54,31 +59,34 @@ def drop_libpq(environ: MutableMapping[str, str]) -> list[str]:
 
 
 def take(environ: MutableMapping[str, str]) -> dict[str, str]:
-    """Remove all `PATRONI_*` variables, so that no child process sees them, and give those that are not empty."""
+    """Remove all `PATRONI_*` variables, so that no child process sees them, and return those that are not empty."""
     names = [name for name in environ if name.startswith(PREFIX)]
     taken = {name: environ.pop(name) for name in names}
     return {name: value for name, value in taken.items() if value.strip()}
 
 
 @dataclass
-class Spelled:
-    """The configuration that variables spell: `data`, the variable (with prefix) of each path, and what is wrong: a
-    value that cannot be read is left out."""
+class Variables:
+    """The configuration that the variables set. All variable names here include the prefix.
+
+    `origins` maps each path in `data` to its variable. A value that cannot be parsed is left out, with a message in
+    `complaints`.
+    """
 
     data: dict[str, Any] = field(default_factory=dict)
     origins: dict[str, str] = field(default_factory=dict)
     complaints: list[str] = field(default_factory=list)
     doubts: dict[str, str] = field(default_factory=dict)
-    """Variable (with prefix) -> why it is probably meant otherwise. It counts."""
+    """Maps a variable to the reason why it is probably a mistake. The variable still takes effect."""
     unknown: list[str] = field(default_factory=list)
-    """Variables (with prefix) that set nothing. Not all are mistakes: others use the prefix, too."""
+    """The variables that set nothing. They need not be mistakes, because other programs use the prefix too."""
     hidden: list[str] = field(default_factory=list)
-    """Variables (with prefix) that do not count, as `PATRONI_CONFIGURATION` is a whole configuration."""
+    """The variables that are ignored because `PATRONI_CONFIGURATION` holds the whole configuration."""
 
 
-def read(variables: Mapping[str, str]) -> Spelled:
-    """The configuration that the variables spell. No complaint shows a value: it may be a secret."""
-    result = Spelled()
+def read(variables: Mapping[str, str]) -> Variables:
+    """Convert variables to a configuration. The messages never show a value, because it may be a secret."""
+    result = Variables()
     named = {name.removeprefix(PREFIX): value for name, value in variables.items() if name != DOCUMENT}
     for old, new in _ALIASES.items():
         if old in named:
@@ -89,30 +97,30 @@ def read(variables: Mapping[str, str]) -> Spelled:
             result.unknown.append(f"{PREFIX}{name}")
             continue
         try:
-            value = _value(key, text)
+            value = _parse(key, text)
         except ValueError as error:
             result.complaints.append(str(error).format(f"{PREFIX}{name}"))
             continue
-        if path[:2] == ("bootstrap", "users") and (meant := _meant(name)):
+        if path[:2] == ("bootstrap", "users") and (meant := _login_variable(name)):
             variable = f"{PREFIX}{name}"
             result.doubts[variable] = f"it makes a role {path[2]} in a new cluster. Did you mean {PREFIX}{meant}?"
-        _store(result.data, path, value)
+        _set_value(result.data, path, value)
         result.origins[".".join(path)] = f"{PREFIX}{name}"
     return result
 
 
 def nearest(variable: str) -> str | None:
-    """The known variable with the most similar name."""
+    """Return the known variable with the most similar name."""
     found = similar(variable.removeprefix(PREFIX), ENVIRONMENT, 0.8)
     return f"{PREFIX}{found}" if found else None
 
 
-@cache  # a reload asks again, and Kubernetes may set thousands of variables
+@cache  # Each reload calls this again, and Kubernetes may set thousands of variables.
 def remedy(variable: str) -> str:
-    """What to do about a variable that sets nothing; empty if it seems to be another program's."""
+    """Return advice about a variable that sets nothing, or an empty string if it seems to belong to another program."""
     others = {key.environment_name: key for key in KEYS if not key.environment and "*" not in key.path}
     name, meant = variable.removeprefix(PREFIX), nearest(variable)
-    if login := _meant(name):
+    if login := _login_variable(name):
         return f"did you mean {PREFIX}{login}?"
     if meant and name not in others:
         return f"did you mean {meant}?"
@@ -126,7 +134,7 @@ def remedy(variable: str) -> str:
 
 
 def _target(name: str) -> tuple[tuple[str, ...], Key | None]:
-    """The path that a variable (without the prefix) sets, and the key that describes it."""
+    """Return the path that a variable sets, and the key that describes it. `name` has no prefix."""
     key = ENVIRONMENT.get(name)
     if key is not None:
         return tuple(key.path.split(".")), key
@@ -140,37 +148,37 @@ def _target(name: str) -> tuple[tuple[str, ...], Key | None]:
     return (), None
 
 
-def _meant(name: str) -> str:
-    """The variable of a login that ends like this one: `SUPERUSER_PASSWORD` of `POSTGRESQL_SUPERUSER_PASSWORD`."""
+def _login_variable(name: str) -> str:
+    """Return the login variable that was probably meant: `SUPERUSER_PASSWORD` for `POSTGRESQL_SUPERUSER_PASSWORD`."""
     if name in ("POSTGRESQL_USERNAME", "POSTGRESQL_PASSWORD"):
         return name.replace("POSTGRESQL", "SUPERUSER")
     logins = (known for known in ENVIRONMENT if known.endswith(("_USERNAME", "_PASSWORD")))
     return next((known for known in logins if name.endswith(f"_{known}")), "")
 
 
-def _store(result: dict[str, Any], path: tuple[str, ...], value: object) -> None:
+def _set_value(result: dict[str, Any], path: tuple[str, ...], value: object) -> None:
     for part in path[:-1]:
         result = result.setdefault(part, {})
     result[path[-1]] = value
 
 
-def _value(key: Key, text: str) -> Any:
-    """The typed value. Raises ValueError with a sentence that has a place {} for the variable's name."""
+def _parse(key: Key, text: str) -> Any:
+    """Convert a string to the type of its key. Raises ValueError, whose message has `{}` for the variable's name."""
     match key.kind:
         case "hosts" if not _BRACKETED.search(text):
             return [item.strip() for item in text.split(",") if item.strip()]
         case "list" | "hosts" | "options":
-            return _document(text, list, key.path)
+            return _parse_collection(text, list, key.path)
         case "mapping":
-            return _document(text, dict, key.path)
+            return _parse_collection(text, dict, key.path)
         case "format":
-            return text if "%(" in text else _document(text, list, key.path)
+            return text if "%(" in text else _parse_collection(text, list, key.path)
         case "boolean":
             value: Any = parse_bool(text)
         case "integer" if key.octal:
             value = int(text, 8) if re.fullmatch("(0o)?[0-7]+", text.strip()) else None
         case "integer" | "number":
-            meant = key.portable(_as_in_a_file(text, key.path))
+            meant = key.portable(_parse_yaml_number(text, key.path))
             value = parse_int(meant, key.unit) if key.kind == "integer" else parse_real(meant, key.unit)
         case _:
             return text
@@ -179,8 +187,8 @@ def _value(key: Key, text: str) -> Any:
     return value
 
 
-def _as_in_a_file(text: str, path: str) -> Any:
-    """`1_000` is a number there, too."""
+def _parse_yaml_number(text: str, path: str) -> Any:
+    """Parse a number as YAML does in a file, where `1_000` is a number too. Return any other string unchanged."""
     try:
         value = parse_value(text, path)
     except ValueError:
@@ -188,8 +196,8 @@ def _as_in_a_file(text: str, path: str) -> Any:
     return value if type(value) in (int, float) else text
 
 
-def _document(text: str, kind: type, path: str) -> Any:
-    """A YAML list or mapping, its brackets or braces and one pair of quotes around the whole being optional."""
+def _parse_collection(text: str, kind: type, path: str) -> Any:
+    """Parse a YAML list or mapping. Its brackets or braces are optional, and so is a pair of quotes around it."""
     text = text.strip()
     opening, closing = ("[", "]") if kind is list else ("{", "}")
     if len(text) > 1 and text[0] == text[-1] == '"' and '"' not in text[1:-1]:
@@ -200,7 +208,8 @@ def _document(text: str, kind: type, path: str) -> Any:
         value = parse_value(text, path)
     except ValueError:
         value = None
-    if not isinstance(value, kind) or (isinstance(value, dict) and None in value.values()):  # `a` alone: {a: null}
+    # YAML reads a bare `a` as {a: null}.
+    if not isinstance(value, kind) or (isinstance(value, dict) and None in value.values()):
         name = "list" if kind is list else "dict"
         raise ValueError(f"Exception when parsing {name} {{}}: the variable is ignored")
     return [item.strip() if isinstance(item, str) else item for item in value] if isinstance(value, list) else value

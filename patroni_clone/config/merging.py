@@ -1,4 +1,4 @@
-"""The effective configuration: what a member's own configuration and the dynamic one make together."""
+"""Merges a member's local configuration with the dynamic configuration."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ _DEFAULT_NAMESPACE = "/service"
 
 
 def merge(local: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing) -> dict[str, Any]:
-    """The effective configuration: defaults < dynamic < local. Neither argument is changed."""
+    """Return the effective configuration. Local values override dynamic ones, which override the defaults.
+
+    The arguments are not modified.
+    """
     result: dict[str, Any] = {k: v for k, v in local.items() if k not in schema.DYNAMIC or k == "postgresql"}
     result["namespace"] = local.get("namespace") or _DEFAULT_NAMESPACE
     for name in ("restapi", "ctl", "tags", "log", "watchdog"):
@@ -33,7 +36,7 @@ def merge(local: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing) 
 def _merge_postgresql(local: Mapping[str, Any], dynamic: Mapping[str, Any]) -> dict[str, Any]:
     result = {k: v for k, v in dynamic.items() if k not in schema.LOCAL_ONLY_POSTGRESQL and v is not None}
     result |= {k: v for k, v in local.items() if k != "use_slots" and v is not None}
-    given = local.get("parameters")  # patronictl takes a file as it is
+    given = local.get("parameters")  # patronictl does not validate the file, so this may have any type.
     own = {
         str(name): value
         for name, value in (given if isinstance(given, Mapping) else {}).items()

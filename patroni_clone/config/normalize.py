@@ -8,16 +8,16 @@ from typing import Any
 from ..domain.timing import MINIMA
 from ..domain.values import parse_amount, parse_real
 from . import schema
-from .checks.parameters import joined
+from .checks.parameters import join_list
 
 
 def normalize(data: Mapping[str, Any], table: Mapping[str, schema.Key]) -> dict[str, Any]:
-    """A copy in which each value that fits is written as every part of the program, and every version, reads it."""
-    return schema.rewritten(data, table, _portable)
+    """Return a copy of the configuration in which each valid value has its portable spelling."""
+    return schema.map_values(data, table, _normalize_value)
 
 
-def _portable(path: str, key: schema.Key, value: Any) -> Any:
-    if path in MINIMA:  # older versions know no unit here
+def _normalize_value(path: str, key: schema.Key, value: Any) -> Any:
+    if path in MINIMA:  # Older versions do not accept a unit for a timer.
         seconds = parse_amount(value, "s")
         return value if seconds is None or parse_real(value) == seconds else seconds
     if value is None or not key.is_valid(value):
@@ -25,14 +25,14 @@ def _portable(path: str, key: schema.Key, value: Any) -> Any:
     if key.choices and isinstance(value, str):
         return value.strip()
     if key.kind == "options" and value:
-        return _options(value)
+        return _normalize_options(value)
     if path.partition("parameters")[0] == "postgresql." and isinstance(value, Mapping):
-        return _parameters(value)
+        return _normalize_parameters(value)
     return key.portable(value)
 
 
-def _options(value: Any) -> Any:
-    """Options of a program: `{data-checksums: true}` is the option alone, `false` leaves it out."""
+def _normalize_options(value: Any) -> Any:
+    """Normalize the options of a program: `{data-checksums: true}` becomes the bare option, and `false` omits it."""
     items = [{name: v} for name, v in value.items()] if isinstance(value, Mapping) else value
     if not any(isinstance(item, Mapping) and any(isinstance(v, bool) for v in item.values()) for item in items):
         return value
@@ -44,9 +44,9 @@ def _options(value: Any) -> Any:
     return result
 
 
-def _parameters(value: Any) -> Any:
-    """Parameters whose lists are texts with commas, as PostgreSQL has them."""
+def _normalize_parameters(value: Any) -> Any:
+    """Turn each YAML list among the parameters into the comma-separated string that PostgreSQL expects."""
     lists = {
-        name: text for name, v in value.items() if isinstance(v, list) and (text := joined(str(name), v)) is not None
+        name: text for name, v in value.items() if isinstance(v, list) and (text := join_list(str(name), v)) is not None
     }
     return {**value, **lists} if lists else value

@@ -1,4 +1,4 @@
-"""Secrets that stand elsewhere: `password_file` and `password_command`, for every key that is a secret."""
+"""Reads secrets from files and commands. Every secret key has the variants `<key>_file` and `<key>_command`."""
 
 from __future__ import annotations
 
@@ -17,17 +17,18 @@ from . import schema
 from .document import ConfigError, Where, nowhere
 
 COMMAND_SECONDS = 5.0
-"""For all commands together: a reload runs them on the loop's thread."""
+"""The timeout for all commands together. It is short because a reload runs them on the HA loop's thread."""
 _MAX_BYTES = 65536
 
 
 def resolved(
     local: Mapping[str, Any], *, leave: tuple[str, ...] = (), lenient: tuple[str, ...] = (), where: Where = nowhere
 ) -> tuple[dict[str, Any], list[str]]:
-    """The configuration with the secrets in place of where they come from, and a warning for each readable file.
+    """Return the configuration with each secret read from its source, and a warning for each world-readable file.
 
-    `leave`: sections whose secrets are not needed; what they say is left as it is. `lenient`: sections where one that
-    cannot be had is a warning. Raises ConfigError; no secret is in its text.
+    The sections in `leave` are not touched, because the caller does not need their secrets. In the sections in
+    `lenient`, a secret that cannot be read causes a warning. Elsewhere it raises ConfigError, whose message contains no
+    secret.
     """
     warnings: list[str] = []
     sources: set[str] = set()
@@ -40,15 +41,15 @@ def resolved(
         name, _, source = path.rpartition("_")
         if value in (None, ""):
             continue
-        said: list[str] = []
+        messages: list[str] = []
         try:
-            secrets[name] = _secret(path, source, value, said, deadline)
+            secrets[name] = _read_secret(path, source, value, messages, deadline)
         except ConfigError as error:
             if path.partition(".")[0] not in lenient:
                 raise ConfigError(f"{where(path)}{error}") from None
             warnings.append(f"{where(path)}{error} Continuing without it.")
             continue
-        warnings += [f"{where(path)}{sentence}" for sentence in said]
+        warnings += [f"{where(path)}{message}" for message in messages]
     result = schema.without_all(local, sources)
     if secrets:
         sections = dict(_sections(result))
@@ -59,19 +60,19 @@ def resolved(
 
 
 def _sections(data: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """All mappings by their paths."""
+    """Yield every nested mapping with its path."""
     yield path, data
     for name, value in data.items():
         if isinstance(value, dict):
             yield from _sections(value, f"{path}.{name}" if path else str(name))
 
 
-def _secret(path: str, source: str, value: object, warnings: list[str], deadline: Deadline) -> str:
+def _read_secret(path: str, source: str, value: object, warnings: list[str], deadline: Deadline) -> str:
     if not isinstance(value, str):
         raise ConfigError(f"{path} is a {type(value).__name__}, but must be a text.")
     if source == "file":
-        return _from_file(path, value, warnings)
-    return _from_command(path, value, deadline)
+        return _read_file(path, value, warnings)
+    return _run_command(path, value, deadline)
 
 
 def _first_line(path: str, content: bytes) -> str:
@@ -87,10 +88,11 @@ def _first_line(path: str, content: bytes) -> str:
     return line
 
 
-def _from_file(path: str, file: str, warnings: list[str]) -> str:
+def _read_file(path: str, file: str, warnings: list[str]) -> str:
     name = os.path.expanduser(file)
     try:
-        with open(os.open(name, os.O_RDONLY | os.O_NONBLOCK), "rb") as stream:  # a pipe without a writer must not block
+        # O_NONBLOCK prevents a hang on a pipe that has no writer.
+        with open(os.open(name, os.O_RDONLY | os.O_NONBLOCK), "rb") as stream:
             mode = os.fstat(stream.fileno()).st_mode
             content = stream.read(_MAX_BYTES) or b""
     except (OSError, ValueError) as error:
@@ -100,7 +102,7 @@ def _from_file(path: str, file: str, warnings: list[str]) -> str:
     return _first_line(path, content)
 
 
-def _from_command(path: str, command: str, deadline: Deadline) -> str:
+def _run_command(path: str, command: str, deadline: Deadline) -> str:
     environ = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
     try:
         process = subprocess.Popen(
@@ -117,7 +119,7 @@ def _from_command(path: str, command: str, deadline: Deadline) -> str:
     try:
         output = process.communicate(timeout=deadline.remaining())[0]
     except subprocess.TimeoutExpired:
-        os.killpg(process.pid, signal.SIGKILL)  # with whatever it started
+        os.killpg(process.pid, signal.SIGKILL)  # This also kills the command's children.
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.communicate(timeout=1)
         raise ConfigError(f"{path}: the command did not end within {COMMAND_SECONDS:g} seconds.") from None

@@ -1,4 +1,7 @@
-"""Configuration as it may be shown: without its secrets. Takes time in proportion to the length of a text."""
+"""Hides the secrets of a configuration, so that it can be shown.
+
+The time needed is linear in the length of a string.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +15,14 @@ from . import schema
 HIDDEN = "***"
 INVALID_CHARACTER = re.compile("[\0\ud800-\udfff]")
 """A NUL character, or a surrogate, which stands for a byte that is not valid UTF-8."""
-_NAMES = re.compile(r"(?:password|passwd|passphrase|token|secret)$", re.IGNORECASE)
-_WHOLE = ("zookeeper.auth_data", "kubernetes")
+_SECRET_NAME = re.compile(r"(?:password|passwd|passphrase|token|secret)$", re.IGNORECASE)
+_SECRET_SECTIONS = ("zookeeper.auth_data", "kubernetes")
 _LOGINS = ("restapi.auth", "ctl.auth")
 _HEADERS = ("restapi.http_extra_headers", "restapi.https_extra_headers")
 _URL = re.compile(r"(://[^/\s:@]*):[^/\s]*@")
-# Secrets within texts: in connection strings and pg_hba (ldapbindpasswd=, radiussecrets=), before commands, and among
-# their options (--api-token x). Each word is looked at once: the pattern never runs across another keyword.
+# Secrets occur in connection strings, in pg_hba lines (ldapbindpasswd=, radiussecrets=), in assignments before
+# commands, and in options (--api-token x). The pattern never runs across another keyword, so each word is examined
+# once.
 _KEYWORD = r"(?:passw(?:or)?d|secret|token)"
 _ASSIGNED = re.compile(rf"{_KEYWORD}((?:(?!{_KEYWORD})\w)*)(\s*=\s*|\s+)(?=\S)", re.IGNORECASE)
 _VALUE = re.compile(
@@ -27,21 +31,21 @@ _VALUE = re.compile(
     re.DOTALL | re.VERBOSE,
 )
 _LONGEST_OPTION = 100
-_LONGEST_SHOWN = 2000  # letters of a changed value in one line of the log
+_LONGEST_SHOWN = 2000  # The number of characters of a changed value that the log shows.
 
 
 def is_secret(path: str) -> bool:
-    """Whether the value at a path must not be shown."""
+    """Return True if the value at a path must not be shown."""
     key = schema.find(path, schema.LOCAL)
     if key is not None and (key.secret or key.path in schema.ALTERNATIVES):
         return key.secret
-    inside = any(path.startswith(f"{whole}.") for whole in _WHOLE)
+    inside = any(path.startswith(f"{whole}.") for whole in _SECRET_SECTIONS)
     header = path.rpartition(".")[0] in _HEADERS and path.lower().endswith(("authorization", "cookie"))
-    return inside or header or path in _LOGINS or _NAMES.search(path, max(0, len(path) - 20)) is not None
+    return inside or header or path in _LOGINS or _SECRET_NAME.search(path, max(0, len(path) - 20)) is not None
 
 
 def redacted(data: Any, path: str = "") -> Any:
-    """A copy of a configuration (or of a part of it) in which each secret is `***`."""
+    """Return a copy of a configuration, or of a part of it, in which each secret is replaced by `***`."""
     if isinstance(data, Mapping):
         return {name: redacted(value, f"{path}.{name}" if path else str(name)) for name, value in data.items()}
     if isinstance(data, list):
@@ -52,21 +56,21 @@ def redacted(data: Any, path: str = "") -> Any:
 
 
 def without_secrets(text: str) -> str:
-    """A text without the passwords of URLs, assignments and options."""
+    """Return a string without the passwords that it contains in URLs, assignments and command-line options."""
     text = _URL.sub(rf"\1:{HIDDEN}@", text)
     parts, at, found = [], 0, _ASSIGNED.search(text)
     while found:
         begin = found.end()
-        if _gives_secret(text, found):
+        if _introduces_secret(text, found):
             value = _VALUE.match(text, begin)
             parts += [text[at:begin], HIDDEN]
-            begin = at = value.end() if value else len(text)  # a quote that never ends: hide the rest
+            begin = at = value.end() if value else len(text)  # After an unclosed quote, hide the rest.
         found = _ASSIGNED.search(text, begin)
     return "".join((*parts, text[at:]))
 
 
-def _gives_secret(text: str, found: re.Match[str]) -> bool:
-    """`PGPASSWORD=x`, `token = x` and `--any-password x`, but not the words `password x`."""
+def _introduces_secret(text: str, found: re.Match[str]) -> bool:
+    """Return True for `PGPASSWORD=x`, `token = x` and `--any-password x`, but not for the plain words `password x`."""
     rest, between = found.groups()
     if "=" in between:
         return True
@@ -75,7 +79,7 @@ def _gives_secret(text: str, found: re.Match[str]) -> bool:
 
 
 def changes(before: Mapping[str, Any], after: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, str]]:
-    """Path and description (`INFO -> DEBUG`) of each value that differs, secrets without their values."""
+    """Yield the path and a description, such as `INFO -> DEBUG`, of each value that differs. Secrets are not shown."""
     for name in (*before, *(name for name in after if name not in before)):
         where = f"{path}.{name}" if path else str(name)
         old, new = before.get(name), after.get(name)
@@ -83,10 +87,10 @@ def changes(before: Mapping[str, Any], after: Mapping[str, Any], path: str = "")
             yield from changes(old, new, where)
         elif not same_values(old, new):
             hidden = is_secret(where) and not isinstance(old, (Mapping, list)) and not isinstance(new, (Mapping, list))
-            yield where, "changed" if hidden else f"{_shown(old, where)} -> {_shown(new, where)}"
+            yield where, "changed" if hidden else f"{_describe(old, where)} -> {_describe(new, where)}"
 
 
-def _shown(value: object, path: str) -> str:
+def _describe(value: object, path: str) -> str:
     if value is None:
         return "not set"
     text = str(redacted(value, path))

@@ -1,4 +1,5 @@
-"""Reading the local configuration: a YAML file, a directory of them, `PATRONI_CONFIGURATION`, `PATRONI_*`."""
+"""Reads the local configuration from a YAML file, a directory of them, `PATRONI_CONFIGURATION` or `PATRONI_*`
+variables."""
 
 from __future__ import annotations
 
@@ -15,25 +16,25 @@ from . import environment
 from .document import MAX_BYTES, ConfigError, Document, Place, Where, parse_document, place_of
 from .schema import lookup
 
-__all__ = ["ConfigError", "Document", "Local", "Place", "Source", "modernised", "parse_document", "read_path"]
+__all__ = ["ConfigError", "Document", "Local", "Place", "Source", "parse_document", "read_path", "with_current_keys"]
 
 
 class EmptyConfigError(ConfigError):
-    """Neither a file nor a variable says anything."""
+    """Neither a file nor a variable sets anything."""
 
 
 @dataclass
 class Local:
-    """The local configuration as it was read: `file` alone, and `merged` with the environment, which is kept apart in
-    `spelled`: what its variables say, which one says it, and what is wrong with them."""
+    """The local configuration as it was read: `file` from the files, `spelled` from the variables, and both
+    `merged`."""
 
     file: Document
-    spelled: environment.Spelled
+    spelled: environment.Variables
     merged: dict[str, Any]
 
     @property
     def places(self) -> dict[str, Place | str]:
-        """Where each path is set: a place in a file, or the name of a variable."""
+        """The origin of each path, which is a position in a file or the name of a variable."""
         return {**self.file.places, **self.spelled.origins}
 
     def where(self) -> Where:
@@ -47,9 +48,9 @@ class Local:
 
 
 def read_path(path: str) -> Document | None:
-    """The content of a YAML file, or of the `*.yml` and `*.yaml` files of a directory, later ones patched over earlier.
+    """Read a YAML file, or merge the `*.yml` and `*.yaml` files of a directory in alphabetical order.
 
-    None if the path does not exist. Raises ConfigError.
+    Returns None if the path does not exist. Raises ConfigError.
     """
     place = Path(path)
     try:
@@ -85,8 +86,8 @@ def _unreadable(kind: str, path: Path, error: OSError) -> ConfigError:
     return ConfigError(f"The configuration {kind} {path} cannot be read: {error.strerror}. Check its permissions.")
 
 
-def modernised(local: Mapping[str, Any]) -> dict[str, Any]:
-    """The local configuration with old spellings replaced by those of today."""
+def with_current_keys(local: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the local configuration with obsolete keys replaced by their current equivalents."""
     result = dict(local)
     section = result.get("postgresql")
     if isinstance(section, Mapping):
@@ -105,7 +106,7 @@ def modernised(local: Mapping[str, Any]) -> dict[str, Any]:
         result["postgresql"] = server
     bootstrap = result.get("bootstrap")
     if isinstance(bootstrap, Mapping) and isinstance(bootstrap.get("dcs"), Mapping):
-        result["bootstrap"] = {**bootstrap, "dcs": _filled(bootstrap["dcs"])}
+        result["bootstrap"] = {**bootstrap, "dcs": _without_empty_settings(bootstrap["dcs"])}
     if result.get("watchdog") is False:  # `watchdog: off`
         result["watchdog"] = {"mode": "off"}
     for name in ("restapi", "ctl"):
@@ -126,8 +127,8 @@ def modernised(local: Mapping[str, Any]) -> dict[str, Any]:
     return result
 
 
-def _filled(first: Mapping[str, Any]) -> dict[str, Any]:
-    """`bootstrap.dcs` without timers and a standby cluster that a template has left empty."""
+def _without_empty_settings(first: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `bootstrap.dcs` without the timers and the `standby_cluster` section that a template has left empty."""
 
     def empty(name: str, value: object) -> bool:
         if name == "standby_cluster":
@@ -137,12 +138,12 @@ def _filled(first: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in first.items() if not empty(str(name), value)}
 
 
-def _layered(file: Mapping[str, Any], spelled: Mapping[str, Any]) -> dict[str, Any]:
-    """The environment over the file. A secret that the environment gives in any form hides the file's other forms."""
+def _overlay(file: Mapping[str, Any], spelled: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge the variables over the file. A variable for any form of a secret overrides all its forms in the file."""
     result = patched(file, spelled)
 
     def hide(section: dict[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
-        forms = {form for name in over for form in _forms(str(name))} - over.keys()
+        forms = {form for name in over for form in _secret_forms(str(name))} - over.keys()
         return {
             name: hide(value, over[name]) if isinstance(value, dict) and isinstance(over.get(name), Mapping) else value
             for name, value in section.items()
@@ -152,7 +153,8 @@ def _layered(file: Mapping[str, Any], spelled: Mapping[str, Any]) -> dict[str, A
     return hide(result, spelled)
 
 
-def _forms(name: str) -> set[str]:
+def _secret_forms(name: str) -> set[str]:
+    """Return the names under which a secret can be given, such as `password` and `password_file`."""
     base = name
     for source in SECRET_SOURCES:
         base = base.removesuffix(f"_{source}")
@@ -161,7 +163,7 @@ def _forms(name: str) -> set[str]:
 
 
 class Source:
-    """The places of the local configuration, so that they can be read again; the environment is captured once."""
+    """The origin of the local configuration. The files can be read again, but the environment is captured only once."""
 
     def __init__(self, path: str | None, environ: MutableMapping[str, str]) -> None:
         self.path = path
@@ -171,27 +173,27 @@ class Source:
         return self.path or "the environment"
 
     def read(self) -> Local:
-        """What the files and the environment say. Raises ConfigError."""
+        """Read the files and merge the variables into them. Raises ConfigError."""
         file = read_path(self.path) if self.path else None
         whole = self._variables.get(environment.DOCUMENT)
         if file is None and whole is not None:
             content = parse_document(whole, environment.DOCUMENT)
             hidden = sorted(environment.read(self._variables).origins.values())
-            return Local(content, environment.Spelled(hidden=hidden), content.data)
+            return Local(content, environment.Variables(hidden=hidden), content.data)
         spelled = environment.read(self._variables)
         content = file or Document()
-        said = dict(spelled.data)
-        users = said.pop("bootstrap", None)
-        merged = _layered(content.data, said)
+        settings = dict(spelled.data)
+        users = settings.pop("bootstrap", None)
+        merged = _overlay(content.data, settings)
         if users and isinstance(merged.get("bootstrap"), Mapping):
-            merged["bootstrap"] = _layered(merged["bootstrap"], users)
+            merged["bootstrap"] = _overlay(merged["bootstrap"], users)
         if not merged:
-            raise EmptyConfigError(self._empty(file))
+            raise EmptyConfigError(self._empty_message(file))
         overridden = {path for path in content.retyped if path in spelled.origins or lookup(merged, path) is None}
         content.retyped = {path: found for path, found in content.retyped.items() if path not in overridden}
         return Local(content, spelled, merged)
 
-    def _empty(self, file: Document | None) -> str:
+    def _empty_message(self, file: Document | None) -> str:
         if self.path and file is None:
             return f"Config is empty. The file {self.path} does not exist. Check the path."
         if self.path:

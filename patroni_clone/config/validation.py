@@ -58,32 +58,35 @@ def validate_dynamic(data: Mapping[str, Any], catalogue: Catalogue = NO_SERVER) 
 def validate_request(
     before: Mapping[str, Any], content: Mapping[str, Any], *, patch: bool, catalogue: Catalogue = NO_SERVER
 ) -> ValidationResult:
-    """Judge a change: `content` merged into the dynamic configuration `before`, or put in its place.
+    """Check a change that merges `content` into the dynamic configuration `before` (`patch`), or replaces it.
 
-    What was wrong before does not stand in the way of another change. A change of which nothing would take effect is
-    refused.
+    An existing problem does not block an unrelated change. A change that would have no effect at all is refused.
     """
     meant = normalize(content, schema.DYNAMIC)
     after = patched(before, meant) if patch else meant
     asked = set(_paths(content)) if patch else set()
-    return ValidationResult(meant, _of_change(before, after, content, asked, catalogue))
+    return ValidationResult(meant, _findings_of_change(before, after, content, asked, catalogue))
 
 
 def validate_edit(
     before: Mapping[str, Any], after: Mapping[str, Any], catalogue: Catalogue = NO_SERVER
 ) -> ValidationResult:
-    """The same for a change that was made in a copy. A null there is an empty value; in a PATCH it removes the key."""
+    """Check a change that was made in a copy of the configuration.
+
+    A null is an empty value here, whereas in a PATCH request it removes the key.
+    """
     meant, change = normalize(after, schema.DYNAMIC), difference(before, after)
-    return ValidationResult(meant, _of_change(before, meant, change, set(_paths(change)), catalogue))
+    return ValidationResult(meant, _findings_of_change(before, meant, change, set(_paths(change)), catalogue))
 
 
-def _of_change(
+def _findings_of_change(
     before: Mapping[str, Any],
     after: Mapping[str, Any],
     content: Mapping[str, Any],
     asked: Set[str],
     catalogue: Catalogue,
 ) -> tuple[Finding, ...]:
+    """Return the findings that are new or fatal, or that concern a path in `asked`, and the notes about restarts."""
     known = {finding.text for finding in validate_dynamic(before, catalogue).findings}
     found = [
         finding
@@ -91,15 +94,15 @@ def _of_change(
         if finding.whole or finding.text not in known or finding.path in asked
     ]
     misplaced = {finding.path for finding in found if finding.misplaced}
-    if misplaced and not _elsewhere(content, misplaced):
+    if misplaced and not _has_value_outside(content, misplaced):
         found = [replace(finding, refused=True) for finding in found]
-    return (*found, *awaiting_restart(before, after, catalogue))
+    return (*found, *restart_notes(before, after, catalogue))
 
 
-def awaiting_restart(
+def restart_notes(
     before: Mapping[str, Any], after: Mapping[str, Any], catalogue: Catalogue = NO_SERVER
 ) -> Iterator[Finding]:
-    """A remark for each changed parameter that PostgreSQL reads only when it starts."""
+    """Yield a note for each changed parameter that PostgreSQL reads only at startup."""
     old, new = (schema.lookup(data, "postgresql.parameters") or {} for data in (before, after))
     if not isinstance(old, Mapping) or not isinstance(new, Mapping):
         return
@@ -113,19 +116,19 @@ def awaiting_restart(
 
 
 def _paths(data: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
-    """Those of all values and sections."""
+    """Yield the paths of all values and sections."""
     for name, value in data.items():
         yield f"{prefix}{name}"
         if isinstance(value, Mapping):
             yield from _paths(value, f"{prefix}{name}.")
 
 
-def _elsewhere(data: Mapping[str, Any], sections: Set[str], prefix: str = "") -> bool:
-    """Whether a value stands outside these sections."""
+def _has_value_outside(data: Mapping[str, Any], sections: Set[str], prefix: str = "") -> bool:
+    """Return True if any value is located outside these sections."""
     for name, value in data.items():
         path = f"{prefix}{name}"
         if path in sections:
             continue
-        if not isinstance(value, Mapping) or not value or _elsewhere(value, sections, f"{path}."):
+        if not isinstance(value, Mapping) or not value or _has_value_outside(value, sections, f"{path}."):
             return True
     return False

@@ -1,6 +1,6 @@
-"""`{version}` in paths and commands stands for the major version of PostgreSQL: 15, or 9.6.
+"""Replaces `{version}` in paths and commands with the major version of PostgreSQL, such as 15 or 9.6.
 
-So one configuration serves members before and after an upgrade, and each version has a directory of its own.
+One configuration can therefore serve a member before and after an upgrade, with separate directories for each version.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ MARK = "{version}"
 PLACES = ("data_dir", "config_dir", "bin_dir", "custom_conf")
 COMMANDS = ("archive_command", "restore_command")
 CACHE = "patroni.dynamic.json"
-"""The last dynamic configuration, in the data directory of each member."""
-_FIRST_OF_USERS = 16384  # FirstNormalObjectId of PostgreSQL
-_HELD = "echo 'WAL waits until postgresql.upgrade.archive has succeeded' >&2; exit 1"
-_CLEANUP = "archive_cleanup_command"  # it would remove WAL of the other version
-_METHODS = frozenset(key.path.split(".")[1] for key in schema.LOCAL.values() if key.path.startswith("postgresql."))
-"""Names below `postgresql` that are settings. Any other mapping there is a method of `create_replica_methods`."""
+"""The file in each member's data directory that holds the last dynamic configuration."""
+_FIRST_USER_OID = 16384  # PostgreSQL's FirstNormalObjectId.
+_HOLD_WAL_COMMAND = "echo 'WAL waits until postgresql.upgrade.archive has succeeded' >&2; exit 1"
+_CLEANUP = "archive_cleanup_command"  # It would remove the WAL of the other version.
+_KNOWN_KEYS = frozenset(key.path.split(".")[1] for key in schema.LOCAL.values() if key.path.startswith("postgresql."))
+"""The known keys of `postgresql`. Any other mapping in that section describes a replica creation method."""
 
 
 def filled(section: Mapping[str, Any], version: str) -> dict[str, Any]:
-    """The section `postgresql` with the version in its paths, WAL commands and copy methods; the argument stays."""
+    """Return a copy of the `postgresql` section with the version in its paths, WAL commands and replica methods."""
 
     def text(value: Any) -> Any:
         return value.replace(MARK, version) if isinstance(value, str) else value
@@ -43,7 +43,7 @@ def filled(section: Mapping[str, Any], version: str) -> dict[str, Any]:
     for name, value in section.items():
         if name in PLACES:
             result[name] = text(value)
-        elif isinstance(value, Mapping) and (name not in _METHODS or name == "basebackup"):
+        elif isinstance(value, Mapping) and (name not in _KNOWN_KEYS or name == "basebackup"):
             result[name] = {key: text(option) for key, option in value.items()}
         elif _has_parameters(value, name):
             result[name] = {k: text(v) if str(k).lower() in COMMANDS else v for k, v in value.items()}
@@ -51,7 +51,7 @@ def filled(section: Mapping[str, Any], version: str) -> dict[str, Any]:
 
 
 def wal_commands(section: Mapping[str, Any]) -> dict[str, str]:
-    """archive_command and restore_command of the section."""
+    """Return `archive_command` and `restore_command` of a `postgresql` section."""
     return {
         str(name).lower(): str(value)
         for group, given in section.items()
@@ -66,15 +66,18 @@ def _has_parameters(value: object, name: object) -> TypeGuard[Mapping[str, Any]]
 
 
 def archive_hook(section: Mapping[str, Any]) -> bool:
-    """Whether a command prepares the archive for another version."""
+    """Return True if a command is configured that prepares the WAL archive for another version."""
     hooks = section.get("upgrade")
     return isinstance(hooks, Mapping) and bool(hooks.get("archive"))
 
 
 def without_archive(section: Mapping[str, Any], written: Mapping[str, Any]) -> dict[str, Any]:
-    """The section for a server whose archive still has the WAL of another version: its own waits, and it fetches none.
-    `written`: the same section as the user has it. Nothing changes where `{version}` gives each version an archive, or
-    pgBackRest does, which knows to which cluster WAL belongs."""
+    """Return the section for a server whose archive still holds the WAL of another major version.
+
+    Such a server keeps its own WAL instead of archiving it, and restores none. `written` is the same section before
+    `{version}` was replaced. Nothing changes if `{version}` gives each version its own archive. The same holds for
+    pgBackRest without an archive hook, because pgBackRest knows to which cluster a WAL segment belongs.
+    """
     shared = [command for command in wal_commands(written).values() if MARK not in command]
     if not shared or (all("pgbackrest" in command for command in shared) and not archive_hook(written)):
         return dict(section)
@@ -82,17 +85,19 @@ def without_archive(section: Mapping[str, Any], written: Mapping[str, Any]) -> d
     for name, value in section.items():
         if _has_parameters(value, name):
             kept = {k: v for k, v in value.items() if str(k).lower() not in ("restore_command", _CLEANUP)}
-            result[name] = {k: _HELD if v and str(k).lower() == "archive_command" else v for k, v in kept.items()}
+            result[name] = {
+                k: _HOLD_WAL_COMMAND if v and str(k).lower() == "archive_command" else v for k, v in kept.items()
+            }
     return result
 
 
 def used(section: object) -> TypeGuard[Mapping[str, Any]]:
-    """Whether the version stands somewhere in the section."""
+    """Return True if `{version}` appears anywhere in the section."""
     return isinstance(section, Mapping) and MARK in repr(section)
 
 
 def of_this_machine(local: Mapping[str, Any]) -> Mapping[str, Any]:
-    """A local configuration as the daemon would read it here. Raises ConfigError."""
+    """Return a local configuration with `{version}` replaced as the daemon would do here. Raises ConfigError."""
     section = local.get("postgresql")
     if not used(section):
         return local
@@ -101,18 +106,21 @@ def of_this_machine(local: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def present(section: Mapping[str, Any]) -> str:
-    """The version of the data directory; '' if there is none. Raises ConfigError if there are several. Those that the
-    installation of a package has created do not count: all members may have got one, and their machines restart."""
+    """Return the version of the existing data directory, or an empty string. Raises ConfigError if several exist.
+
+    An unused cluster that a package installation has created is ignored. Every member may have one, and an error would
+    then stop each of them at its next reboot.
+    """
     data_dir = os.path.abspath(os.path.expanduser(str(section.get("data_dir") or "")))
     if MARK not in data_dir:
-        return _read(data_dir)
-    # while an upgrade is being undone or completed, a note beside the old data says so
-    noted = [v for v in _matching(data_dir, "") if _is_note(data_dir.replace(MARK, v) + ".upgrade")]
-    found = noted or _matching(data_dir, os.path.join("global", "pg_control"))
+        return _read_pg_version(data_dir)
+    # While an upgrade is being completed or rolled back, a note beside the old data directory marks it.
+    noted = [v for v in _matching_versions(data_dir, "") if _is_upgrade_note(data_dir.replace(MARK, v) + ".upgrade")]
+    found = noted or _matching_versions(data_dir, os.path.join("global", "pg_control"))
     if len(found) > 1:
         places = {version: data_dir.replace(MARK, version) for version in found}
         ours = [version for version, place in places.items() if os.path.exists(os.path.join(place, CACHE))]
-        if len(ours) == 1 and all(_unused(place) for version, place in places.items() if version not in ours):
+        if len(ours) == 1 and all(_is_unused(place) for version, place in places.items() if version not in ours):
             others = " and ".join(place for version, place in places.items() if version not in ours)
             logger.warning("%s is used. %s has an empty cluster: remove it", places[ours[0]], others)
             return ours[0]
@@ -123,21 +131,21 @@ def present(section: Mapping[str, Any]) -> str:
     return found[0] if found else ""
 
 
-def _unused(data_dir: str) -> bool:
-    """Whether this cluster has only what initdb makes: no other database, no tablespace, and no file of a table."""
+def _is_unused(data_dir: str) -> bool:
+    """Return True if a cluster contains only what initdb creates: no other database, tablespace or table file."""
     base = os.path.join(data_dir, "base")
     try:
         databases = os.listdir(base)
         files = (name for database in databases for name in os.listdir(os.path.join(base, database)))
         numbers = (name.partition("_")[0].partition(".")[0] for name in chain(databases, files))
-        made = any(int(number) >= _FIRST_OF_USERS for number in numbers if number.isdigit())
+        made = any(int(number) >= _FIRST_USER_OID for number in numbers if number.isdigit())
         return not made and not os.listdir(os.path.join(data_dir, "pg_tblspc"))
     except OSError:
         return False
 
 
-def _is_note(path: str) -> bool:
-    """Whether a daemon has written this while it upgraded; anybody may use such a name."""
+def _is_upgrade_note(path: str) -> bool:
+    """Return True if a daemon wrote this file during an upgrade. The name alone does not prove that."""
     try:
         with open(path, encoding="utf-8") as file:
             content = json.load(file)
@@ -147,12 +155,12 @@ def _is_note(path: str) -> bool:
 
 
 def newest_installed(section: Mapping[str, Any]) -> str:
-    """The highest version whose programs are installed; '' if it cannot be found out."""
+    """Return the highest version whose programs are installed, or an empty string if that cannot be determined."""
     names = section.get("bin_name")
     program = str((names.get("postgres") if isinstance(names, Mapping) else None) or "postgres")
     directory = os.path.expanduser(str(section.get("bin_dir") or ""))
     if MARK in directory:
-        return max(_matching(directory, program), key=_number, default="")
+        return max(_matching_versions(directory, program), key=_sort_key, default="")
     path = shutil.which(program, path=directory or None)
     if path is None:
         return ""
@@ -164,7 +172,7 @@ def newest_installed(section: Mapping[str, Any]) -> str:
     return "" if version is None else version[1] if int(version[1]) >= 10 else f"{version[1]}{version[2] or ''}"
 
 
-def _read(data_dir: str) -> str:
+def _read_pg_version(data_dir: str) -> str:
     try:
         with open(os.path.join(data_dir, "PG_VERSION"), encoding="ascii", errors="replace") as file:
             return file.read(16).strip()
@@ -172,14 +180,14 @@ def _read(data_dir: str) -> str:
         return ""
 
 
-def _matching(template: str, inside: str) -> list[str]:
-    """The numbers for which this path exists and has `inside`, ascending."""
+def _matching_versions(template: str, inside: str) -> list[str]:
+    """Return, in ascending order, the versions for which the directory `template` exists and contains `inside`."""
     first, *others = template.split(MARK)
     pattern = re.compile(re.escape(first) + r"(\d+(?:\.\d+)?)" + r"\1".join(map(re.escape, others)))
     paths = glob.glob(os.path.join("*".join(map(glob.escape, (first, *others))), inside))
     found = {match[1] for path in paths if (match := pattern.fullmatch(path[: -len(inside) - 1]))}
-    return sorted(found, key=_number)
+    return sorted(found, key=_sort_key)
 
 
-def _number(version: str) -> tuple[int, ...]:
+def _sort_key(version: str) -> tuple[int, ...]:
     return tuple(int(part) for part in version.split("."))

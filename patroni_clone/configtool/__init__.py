@@ -1,1 +1,1 @@
-"""What `patroni` does with a configuration other than running it: check, explain, generate, describe."""
+"""The modes of `patroni` that validate, explain, generate or describe a configuration instead of running a daemon."""

@@ -14,7 +14,7 @@ from ..config.checks.storable import has_nul
 from ..config.finding import Finding, error, warning
 from ..config.passwords import resolved
 from ..config.redact import redacted
-from ..config.sources import ConfigError, Local, Source, modernised
+from ..config.sources import ConfigError, Local, Source, with_current_keys
 from ..system.console import prints_unicode
 from . import content, machine
 
@@ -28,10 +28,10 @@ def validate(
     strict: bool = False,
     show: bool = False,
 ) -> int:
-    """Check a configuration; findings go to stderr, one a line. The exit code: 1 when there is an error.
+    """Check a configuration, print one line per finding to stderr, and return 1 if there is an error, otherwise 0.
 
-    `other_machine` leaves out what only the member's own machine can tell; `strict` counts warnings as errors; `show`
-    prints the merged configuration, without its secrets, when it is valid.
+    `other_machine` skips the checks that must run on the member's own machine. `strict` counts warnings as errors.
+    `show` prints the merged configuration, without its secrets, if it is valid.
     """
     try:
         read = Source(path, environ).read()
@@ -52,8 +52,8 @@ def validate(
 
 
 def findings(read: Local, *, ports: bool = True, other_machine: bool = False) -> list[Finding]:
-    """Everything found, errors first."""
-    local: Mapping[str, Any] = modernised(read.merged)
+    """Return all findings about a configuration, errors first."""
+    local: Mapping[str, Any] = with_current_keys(read.merged)
     found = [*file_findings(read.file), *variable_findings(read.spelled)]
     known = {(path, "is not a string") for path in read.file.retyped}
     found += [finding for finding in content.findings(local) if (finding.path, finding.message) not in known]
@@ -61,14 +61,14 @@ def findings(read: Local, *, ports: bool = True, other_machine: bool = False) ->
         local = versions.of_this_machine(local)
     except ConfigError as problem:
         found.append(error(*_split(str(problem))))
-    if not other_machine and not has_nul(local):  # the operating system takes no such name
+    if not other_machine and not has_nul(local):  # The operating system rejects names with a NUL character.
         found += _secrets(local)
         found += machine.findings(local, read.file.files, ports=ports)
     return sorted(found, key=lambda finding: finding.level != "error")
 
 
 def _secrets(local: Mapping[str, Any]) -> list[Finding]:
-    """Whether the files and commands give what they should."""
+    """Report the secrets that cannot be read from their files or commands."""
     try:
         return [warning(*_split(sentence)) for sentence in resolved(local)[1]]
     except ConfigError as problem:
@@ -77,5 +77,6 @@ def _secrets(local: Mapping[str, Any]) -> list[Finding]:
 
 
 def _split(sentence: str) -> tuple[str, None, str]:
+    """Split a message of the form `path: problem` into the path, value and message of a finding."""
     path, _, message = sentence.partition(": ")
     return path, None, message

@@ -1,4 +1,4 @@
-"""The strict check of a configuration: what its text alone shows, on any machine."""
+"""The checks of `--validate-config` that need only the configuration itself, and so can run on any machine."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 from ..config import schema
 from ..config.finding import WRONG_VALUE, Finding, Level, error, report, warning
 from ..config.keys.stores import KNOWN
-from ..config.sources import modernised
+from ..config.sources import with_current_keys
 from ..config.validation import validate_dynamic, validate_local
 from ..domain.key import left_empty
 from ..domain.values import parse_bool, parse_int, split_host_port
@@ -23,17 +23,17 @@ _REQUIRED_ROLES = ("replication", "superuser")
 _STORE_HINT = "name the store where the members meet, for example etcd3: {hosts: [10.0.0.1:2379, 10.0.0.2:2379]}"
 _CONTAINERS: Mapping[str, Any] = {"mapping": Mapping, "list": list, "options": (list, Mapping)}
 FIXME = "#FIXME"
-"""Placeholder in generated configurations for values that only the user knows."""
+"""The placeholder in a generated configuration for a value that only the user knows."""
 _PLACEHOLDER_NAME = "__patroni_strict_sync_replica_placeholder__"
 
 
 def findings(raw: Mapping[str, Any]) -> list[Finding]:
-    """All that is wrong with a local configuration."""
-    local = modernised(raw)
+    """Run the daemon's own checks and the stricter ones of `--validate-config` on a local configuration."""
+    local = with_current_keys(raw)
     checks = (
-        _undefined,
-        _unfinished,
-        _misfits,
+        _missing_keys,
+        _fixme_placeholders,
+        _values,
         _names,
         _bootstrap,
         _stores,
@@ -45,7 +45,8 @@ def findings(raw: Mapping[str, Any]) -> list[Finding]:
     return [finding for check in checks for finding in check(local)]
 
 
-def _undefined(local: Mapping[str, Any]) -> Iterator[Finding]:
+def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report required keys that are missing, and a missing or unsupported DCS."""
     required = [path for path, key in schema.LOCAL.items() if key.required]
     required += [f"postgresql.authentication.{role}.username" for role in _REQUIRED_ROLES] + [
         "postgresql.connect_address"
@@ -69,21 +70,22 @@ def _undefined(local: Mapping[str, Any]) -> Iterator[Finding]:
         yield error(" or ".join(schema.STORES), None, "is not defined.", _STORE_HINT)
 
 
-def _unfinished(local: Mapping[str, Any]) -> Iterator[Finding]:
+def _fixme_placeholders(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path, _, value in schema.walk(local, schema.LOCAL):
         if value == FIXME:
             yield error(path, None, f"is still {FIXME}: fill it in")
 
 
-def _misfits(local: Mapping[str, Any]) -> Iterator[Finding]:
+def _values(local: Mapping[str, Any]) -> Iterator[Finding]:
+    """Run the daemon's checks of the local values, and check their YAML types."""
     yield from (finding.in_section() for finding in validate_local(local).findings)
-    yield from _retyped(local, schema.LOCAL, "")
+    yield from _yaml_types(local, schema.LOCAL, "")
 
 
-def _retyped(data: Mapping[str, Any], table: Mapping[str, schema.Key], prefix: str) -> Iterator[Finding]:
-    """What the daemon takes, and Patroni's `--validate-config` does not: booleans and texts of another YAML type.
+def _yaml_types(data: Mapping[str, Any], table: Mapping[str, schema.Key], prefix: str) -> Iterator[Finding]:
+    """Report values of the wrong YAML type, which the daemon accepts but Patroni's `--validate-config` rejects.
 
-    In `bootstrap.dcs` they are warnings: there the same values may come from clients that write them so.
+    In `bootstrap.dcs` they are only warnings, because clients write the same values into the dynamic configuration.
     """
     level: Level = "warning" if prefix else "error"
     for path, key, value in schema.walk(data, table):
@@ -122,7 +124,7 @@ def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
     if isinstance(dynamic, Mapping):
         for finding in validate_dynamic(dynamic).findings:
             yield finding.in_section("bootstrap.dcs.")
-        yield from _retyped(dynamic, schema.DYNAMIC, "bootstrap.dcs.")
+        yield from _yaml_types(dynamic, schema.DYNAMIC, "bootstrap.dcs.")
 
 
 def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -143,7 +145,7 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
 def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in _ADVERTISED:
         host = _host(schema.lookup(local, path))
-        if host is not None and not advertisable(host):
+        if host is not None and not is_advertisable(host):
             forbidden = ", ".join(f'"{name}"' for name in _NOT_ADVERTISED)
             text = f"didn't pass validation: must not contain {forbidden}"
             yield error(path, schema.lookup(local, path), text, "the address by which the other members reach this one")
@@ -152,10 +154,10 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
         hosts = (_host(value) or "").split(",")
         if len(hosts) > 1 and "*" in hosts:
             yield error(path, value, "expecting '*' alone")
-        told = schema.lookup(local, path.replace("listen", "connect_address"))
+        advertised = schema.lookup(local, path.replace("listen", "connect_address"))
         no_tcp = path == "postgresql.listen" and hosts == [""]
-        if value and (no_tcp or all(map(_loopback, hosts))) and advertisable(_host(told) or "*"):
-            text = f"is open to this machine only, but others are told to use {told}"
+        if value and (no_tcp or all(map(_is_loopback, hosts))) and is_advertisable(_host(advertised) or "*"):
+            text = f"is open to this machine only, but others are told to use {advertised}"
             yield warning(path, value, text, "add the address, unless something here passes connections on")
     for path in _WITH_PORT:
         value = schema.lookup(local, path)
@@ -163,16 +165,16 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
             yield error(path, value, "contains a wrong value", "expected HOST:PORT: the port is missing")
 
 
-def advertisable(host: str) -> bool:
-    """Whether other machines may reach this one by it: no wildcard, nothing on loopback."""
+def is_advertisable(host: str) -> bool:
+    """Return True if other machines can use this address, which excludes wildcard and loopback addresses."""
     try:
         return host not in _NOT_ADVERTISED and not ipaddress.ip_address(host.strip("[]")).is_loopback
     except ValueError:
         return True
 
 
-def _loopback(host: str) -> bool:
-    return host not in ("0.0.0.0", "*", "") and not advertisable(host)
+def _is_loopback(host: str) -> bool:
+    return host not in ("0.0.0.0", "*", "") and not is_advertisable(host)
 
 
 def _host(value: object, port: int | None = 1) -> str | None:

@@ -1,4 +1,4 @@
-"""Values that are right each for itself, but not together."""
+"""Finds values that are valid on their own but contradict each other."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ..domain.values import parse_bool, sockets_inside, split_host_port
 
 
 def contradictions(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """Contradictory sections, settings that need another one, and options that are refused."""
+    """Report sections that contradict each other, settings that need another setting, and forbidden options."""
     for check in (_secrets, _tls, _restapi, _ports, _log, _bootstrap, _sockets, _stores):
         yield from check(local)
 
@@ -60,7 +60,7 @@ def _restapi(local: Mapping[str, Any]) -> Iterator[Finding]:
         if verify in ("optional", "required") and not schema.lookup(local, f"restapi.{needed}"):
             hint = f"restapi.verify_client: {verify} has no effect without it"
             yield error(f"restapi.{needed}", None, "is not defined.", hint)
-    if isinstance(local.get("restapi"), Mapping) and _open(local["restapi"]):
+    if isinstance(local.get("restapi"), Mapping) and _is_unprotected(local["restapi"]):
         text = "is not set: every client that reaches the REST API can reconfigure the cluster"
         yield warning("restapi.authentication", None, text, "set username and password, the same on all members")
     allowed = schema.lookup(local, "restapi.allowlist")
@@ -69,7 +69,7 @@ def _restapi(local: Mapping[str, Any]) -> Iterator[Finding]:
             yield error(f"restapi.allowlist.{number}", entry, "is no address and no network")
 
 
-def _open(restapi: Mapping[str, Any]) -> bool:
+def _is_unprotected(restapi: Mapping[str, Any]) -> bool:
     certified = restapi.get("certfile") and str(restapi.get("verify_client") or "none").lower() != "none"
     return not (certified or any(restapi.get(k) for k in ("authentication", "allowlist", "allowlist_include_members")))
 
@@ -83,7 +83,7 @@ def _is_network(text: str) -> bool:
 
 
 def _ports(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """Two listeners on one port."""
+    """Report two listeners on the same port."""
     taken: dict[int, str] = {}
     for path in ("postgresql.listen", "restapi.listen", "raft.bind_addr", "raft.self_addr"):
         if path == "raft.self_addr" and "raft.bind_addr" in taken.values():
@@ -140,7 +140,7 @@ def _option_names(options: object) -> list[str]:
 
 
 def _sockets(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """pg_rewind reads every file of the source's data directory, and a socket is none."""
+    """Report a socket in the data directory. pg_rewind reads every file of the source, and fails on a socket."""
     path = "postgresql.parameters.unix_socket_directories"
     value = schema.lookup(local, path)
     rewinds = [schema.lookup(local, where + "postgresql.use_pg_rewind") for where in ("", "bootstrap.dcs.")]
@@ -152,13 +152,13 @@ _FILES = ("cacert", "cert", "key")
 
 
 def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """What the store's own reader refuses. Whether its files can be read, only the member's machine can tell."""
+    """Report what the DCS back end's own parser refuses. Its files can be checked only on the member's machine."""
     for name, store in KNOWN.items():
         section = local.get(name)
         if not isinstance(section, Mapping) or not any(section.get(key) for key in store.one_of or store.all_of[:1]):
             continue
         module, _, reader = store.reader.partition(":")
-        try:  # the package of each store is installed only where it is used
+        try:  # The client library of a DCS is installed only where it is used.
             parse = getattr(import_module(f"patroni_clone.dcs.{module}"), reader).parse
         except ModuleNotFoundError:
             continue
@@ -169,5 +169,5 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
             key = schema.LOCAL.get(path)
             if key is None or path == name:
                 yield error(name, section, str(problem))
-            elif key.is_valid(section.get(path.partition(".")[2])):  # else reported as a value of its own
+            elif key.is_valid(section.get(path.partition(".")[2])):  # An invalid value has been reported already.
                 yield error(path, None, "contains a wrong value", reason)

@@ -1,4 +1,4 @@
-"""What stands in a configuration and does nothing, or not what it seems to: unknown keys, keys in the wrong place."""
+"""Finds settings that have no effect, or not the intended one: unknown or misplaced keys, and wrong pg_hba lines."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..config import schema
-from ..config.checks.unused import without_effect
+from ..config.checks.unused import unused_keys
 from ..config.finding import Finding, error, warning
 from ..domain.values import is_true, split_host_port
 from ..postgresql.server.settings import local_host
@@ -17,13 +17,13 @@ _HBA_INCLUDES = ("include", "include_if_exists", "include_dir")
 
 
 def effects(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """Unknown keys with the nearest known one, dynamic settings outside `bootstrap.dcs`, lines of pg_hba."""
+    """Report unknown keys, dynamic settings outside `bootstrap.dcs`, and problems in `pg_hba`."""
     yield from _unknown(local)
     yield from _hba(local)
 
 
 def _unknown(local: Mapping[str, Any]) -> Iterator[Finding]:
-    yield from (finding.in_section() for finding in without_effect(local))
+    yield from (finding.in_section() for finding in unused_keys(local))
     for path, key, _ in schema.walk(local, schema.LOCAL):
         if key is not None and key.old:
             yield warning(path, None, f"is an old spelling: {key.description}")
@@ -43,32 +43,32 @@ def _hba(local: Mapping[str, Any]) -> Iterator[Finding]:
                 yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", hint)
             elif len(words) < (4 if words[0] == "local" else 5):
                 yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", "columns are missing")
-            elif words[0] != "local" and (hint := _address_fault(line)):
+            elif words[0] != "local" and (hint := _address_error(line)):
                 yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", hint)
         user = schema.lookup(local, "postgresql.authentication.replication.username") or "replicator"
-        if path == "postgresql.pg_hba" and not any(_replicates(str(line)) for line in lines):
+        if path == "postgresql.pg_hba" and not any(_admits_replication(str(line)) for line in lines):
             hint = f"for example: host replication {user} 10.0.0.0/24 scram-sha-256"
             yield warning(path, lines, "lets nobody replicate: the other members cannot follow", hint)
-        elif path == "postgresql.pg_hba" and not any(_replicates(str(line), str(user)) for line in lines):
+        elif path == "postgresql.pg_hba" and not any(_admits_replication(str(line), str(user)) for line in lines):
             hint = f"for example: host replication {user} 10.0.0.0/24 scram-sha-256"
             text = f"does not let {user} replicate, the user of postgresql.authentication.replication"
             yield warning(path, lines, f"{text}: the other members cannot follow", hint)
-        elif path == "postgresql.pg_hba" and not any(_lets_daemon_in(str(line), local) for line in lines):
+        elif path == "postgresql.pg_hba" and not any(_admits_daemon(str(line), local) for line in lines):
             hint = f"for example: host replication {user} 127.0.0.1/32 scram-sha-256"
             text = "does not let this member's own daemon in for replication, by which it asks for the timeline"
             yield warning(path, lines, text, hint)
 
 
-def _address_fault(line: str) -> str:
-    """Why PostgreSQL refuses the address of a line, and with it the whole file; empty if it does not."""
+def _address_error(line: str) -> str:
+    """Return why PostgreSQL would reject the address in a line, and thus the whole file, or an empty string."""
     if '"' in line:
-        return ""  # a quoted name may hold blanks
+        return ""  # A quoted name may contain spaces.
     address, after = line.split()[3:5]
     try:
         ipaddress.ip_address(address)
     except ValueError:
         if "/" not in address:
-            return ""  # a name
+            return ""  # It is a host name.
         try:
             ipaddress.ip_network(address, strict=False)
         except ValueError:
@@ -81,9 +81,11 @@ def _address_fault(line: str) -> str:
     return ""
 
 
-def _replicates(line: str, user: str = "") -> bool:
-    """Whether the line is for replication, and for this user, if one is given. Groups, patterns and files of names are
-    not known here: they count as fitting."""
+def _admits_replication(line: str, user: str = "") -> bool:
+    """Return True if a line is for replication connections, and for `user` if one is given.
+
+    Groups, patterns and files of names cannot be resolved here, so they count as a match.
+    """
     words = line.split()
     if len(words) < 2 or words[0] in _HBA_INCLUDES:
         return len(words) > 1
@@ -92,12 +94,12 @@ def _replicates(line: str, user: str = "") -> bool:
     return fits and "replication" in words[1].split(",")
 
 
-def _lets_daemon_in(line: str, local: Mapping[str, Any]) -> bool:
-    """Whether the line may be for the daemon's own replication login; it is, where that cannot be told from here."""
+def _admits_daemon(line: str, local: Mapping[str, Any]) -> bool:
+    """Return True if a line admits the daemon's own replication connection, or if that cannot be determined here."""
     words = line.replace('"', "").split()
     if not words or words[0] in _HBA_INCLUDES:
         return bool(words)
-    if not _replicates(line):
+    if not _admits_replication(line):
         return False
     if words[0] == "local":
         return is_true(schema.lookup(local, "postgresql.use_unix_socket_repl"))

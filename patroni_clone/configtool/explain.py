@@ -1,4 +1,5 @@
-"""`patroni --explain-config`: each value, the layer it comes from, and why other layers' values are not used."""
+"""`patroni --explain-config`: prints each value, the layer that sets it, and why the values of other layers are not
+used."""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ from msgspec import Struct
 from ..config import CACHE, schema, versions
 from ..config.checks.fatal import check_dynamic
 from ..config.redact import redacted
-from ..config.sources import ConfigError, Local, Source, modernised
+from ..config.sources import ConfigError, Local, Source, with_current_keys
 from ..config.validation import validate_dynamic
 from ..domain.timing import MINIMA, Timing
 from .stored import from_store
@@ -23,7 +24,7 @@ _OWN = "belongs to each member's own file"
 
 
 class Candidate(Struct, frozen=True):
-    """A value of one layer, and why it is not used ('' when it is)."""
+    """The value of one layer. `refused` is the reason why it is not used, or empty if it is usable."""
 
     value: Any
     origin: str
@@ -31,7 +32,7 @@ class Candidate(Struct, frozen=True):
 
 
 class Explained(Struct, frozen=True):
-    """The value in use at a path, and the others, highest layer first."""
+    """The value in use at a path, and the ignored values, highest layer first."""
 
     path: str
     used: Candidate
@@ -39,14 +40,14 @@ class Explained(Struct, frozen=True):
 
 
 class Dynamic(Struct, frozen=True):
-    """The dynamic configuration and where it was found."""
+    """The dynamic configuration and its origin."""
 
     data: Mapping[str, Any]
     origin: str
 
 
 def explain(path: str | None, environ: MutableMapping[str, str]) -> int:
-    """Print the explanation; the exit code."""
+    """Print the explanation, and return the exit code."""
     try:
         read = Source(path, environ).read()
         dynamic, notes = find_dynamic(read)
@@ -58,21 +59,21 @@ def explain(path: str | None, environ: MutableMapping[str, str]) -> int:
         print(f"# {note}")
     width = max((len(row.path) for row in rows), default=0)
     for row in rows:
-        print(f"{row.path:<{width}}  {_shown(row.path, row.used.value)}  [{row.used.origin}]")
+        print(f"{row.path:<{width}}  {_format_value(row.path, row.used.value)}  [{row.used.origin}]")
         for other in row.ignored:
-            print(f"{'':<{width}}  ignored: {_shown(row.path, other.value)} [{other.origin}]: {other.refused}")
+            print(f"{'':<{width}}  ignored: {_format_value(row.path, other.value)} [{other.origin}]: {other.refused}")
     return 0
 
 
-def _shown(path: str, value: object) -> str:
+def _format_value(path: str, value: object) -> str:
     if isinstance(value, str) and not value:
         return "''"
     return json.dumps(redacted(value, path)) if isinstance(value, (list, Mapping, bool)) else str(redacted(value, path))
 
 
 def find_dynamic(read: Local) -> tuple[Dynamic, list[str]]:
-    """The dynamic configuration: of the store, else the cached one, else what a new cluster would get."""
-    local = versions.of_this_machine(modernised(read.merged))
+    """Return the dynamic configuration from the DCS, the cache or `bootstrap.dcs`, in this order, with notes on why."""
+    local = versions.of_this_machine(with_current_keys(read.merged))
     data, problem = from_store(local)
     if data:
         return Dynamic(data, "dynamic, store"), []
@@ -91,11 +92,11 @@ def find_dynamic(read: Local) -> tuple[Dynamic, list[str]]:
 
 
 def explained(read: Local, dynamic: Dynamic) -> Iterator[Explained]:
-    """Every value that is set somewhere or has a default, in the order of the sections."""
-    environment = dict(_leaves(modernised(read.spelled.data)))
-    file = dict(_leaves(modernised(read.file.data)))
+    """Explain every key that is set or has a default, in the order of the sections."""
+    environment = dict(_leaves(with_current_keys(read.spelled.data)))
+    file = dict(_leaves(with_current_keys(read.file.data)))
     shared = dict(_leaves(dynamic.data))
-    unusable = _unusable(dynamic.data)
+    unusable = _invalid_values(dynamic.data)
     try:
         timing: Timing | None = check_dynamic(dynamic.data)[0]
     except ValueError as error:
@@ -103,9 +104,9 @@ def explained(read: Local, dynamic: Dynamic) -> Iterator[Explained]:
     defaults = {
         key.path: key.default
         for key in schema.KEYS
-        if key.default not in (None, "", {}, []) and "*" not in key.path and _present(key, read.merged)
+        if key.default not in (None, "", {}, []) and "*" not in key.path and _is_relevant(key, read.merged)
     }
-    for path in sorted({*defaults, *file, *environment, *shared}, key=_order):
+    for path in sorted({*defaults, *file, *environment, *shared}, key=_sort_key):
         if path.startswith("bootstrap.dcs."):
             continue
         candidates = []
@@ -119,16 +120,16 @@ def explained(read: Local, dynamic: Dynamic) -> Iterator[Explained]:
             candidates.append(Candidate(shared[path], dynamic.origin, _refused_dynamic(path) or unusable.get(path, "")))
         if path in defaults:
             candidates.append(Candidate(defaults[path], "default"))
-        row = _chosen(path, _adjusted(path, candidates, timing))
+        row = _choose(path, _with_adjustment(path, candidates, timing))
         if row is not None:
             yield row
 
 
-def _present(key: schema.Key, local: Mapping[str, Any]) -> bool:
+def _is_relevant(key: schema.Key, local: Mapping[str, Any]) -> bool:
     return key.section not in (*schema.STORES, "citus", "bootstrap") or key.section in local
 
 
-def _order(path: str) -> tuple[int, str]:
+def _sort_key(path: str) -> tuple[int, str]:
     sections = list(dict.fromkeys(key.section for key in schema.KEYS))
     section = path.partition(".")[0]
     return (sections.index(section) if section in sections else len(sections), path)
@@ -144,7 +145,7 @@ def _leaves(data: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, An
 
 
 def _refused_local(path: str, value: object) -> str:
-    """Why a value of a file or the environment has no effect."""
+    """Return why a value from a file or the environment has no effect, or an empty string."""
     key = schema.find(path, schema.LOCAL)
     if key is None and schema.find(path, schema.DYNAMIC) is not None:
         return _SHARED
@@ -155,8 +156,8 @@ def _refused_local(path: str, value: object) -> str:
     return ""
 
 
-def _unusable(dynamic: Mapping[str, Any]) -> dict[str, str]:
-    """Why values of the dynamic configuration have no effect."""
+def _invalid_values(dynamic: Mapping[str, Any]) -> dict[str, str]:
+    """Map the path of each invalid value in the dynamic configuration to the reason."""
     reasons = {}
     for finding in validate_dynamic(dynamic).refused:
         key = schema.find(finding.path, schema.DYNAMIC)
@@ -174,8 +175,8 @@ def _refused_dynamic(path: str) -> str:
     return ""
 
 
-def _adjusted(path: str, candidates: list[Candidate], timing: Timing | None) -> list[Candidate]:
-    """The timers as they are used: the rule that ties them may change what the store says."""
+def _with_adjustment(path: str, candidates: list[Candidate], timing: Timing | None) -> list[Candidate]:
+    """Put the adjusted value of a timer first, if the rule that relates the timers has changed the configured one."""
     if path not in MINIMA or timing is None:
         return candidates
     value = getattr(timing, path)
@@ -187,8 +188,8 @@ def _adjusted(path: str, candidates: list[Candidate], timing: Timing | None) -> 
     return [Candidate(value, "adjusted"), *others]
 
 
-def _chosen(path: str, candidates: list[Candidate]) -> Explained | None:
-    """The first candidate that is not refused; what comes after it is overruled. Equal defaults are not mentioned."""
+def _choose(path: str, candidates: list[Candidate]) -> Explained | None:
+    """Choose the first candidate that is not refused. It overrides the rest. An overridden default is not listed."""
     used = next((c for c in candidates if not c.refused), None)
     if used is None:
         used = Candidate(None, "not set")

@@ -1,4 +1,4 @@
-"""`patroni --print-config-schema`: a JSON Schema of the configuration file, for editors."""
+"""`patroni --print-config-schema`: prints a JSON Schema of the configuration file, for use in editors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _TYPES: dict[schema.Kind, dict[str, Any]] = {
     "text": {"type": ["string", "number"]},
     "integer": {"type": ["integer", "string"]},
     "number": {"type": ["number", "string"]},
-    "boolean": {"enum": [True, False, "on", "off", "yes", "no"]},  # many editors read `on` as a text
+    "boolean": {"enum": [True, False, "on", "off", "yes", "no"]},  # Many editors read `on` as a string.
     "mapping": {"type": ["object", "null"]},
     "list": {"type": "array"},
     "options": {"type": ["array", "object"]},
@@ -27,14 +27,14 @@ _TYPES: dict[schema.Kind, dict[str, Any]] = {
 
 
 def print_schema() -> int:
-    """Print it; the exit code."""
+    """Print the schema, and return the exit code."""
     json.dump(json_schema(), sys.stdout, indent=2)
     print()
     return 0
 
 
 def json_schema() -> dict[str, Any]:
-    """The whole file; `bootstrap.dcs` is what `patronictl edit-config` shows."""
+    """Return the schema of the whole file. Its `bootstrap.dcs` part also describes what `edit-config` shows."""
     root = _object(description="Configuration of one member", open_=False)
     root["$schema"] = "https://json-schema.org/draft/2020-12/schema"
     root["patternProperties"] = {"^x-": {}}
@@ -64,7 +64,7 @@ def _insert(parent: dict[str, Any], path: list[str], key: schema.Key) -> None:
             child = parent.setdefault("properties", {}).setdefault(head, _object("", open_=True))
         _insert(child, rest, key)
         return
-    described = _described(key)
+    described = _describe_key(key)
     if head == "*":
         parent["additionalProperties"] = described
     else:
@@ -72,7 +72,7 @@ def _insert(parent: dict[str, Any], path: list[str], key: schema.Key) -> None:
         parent["properties"][head] = {**described, **({"properties": old["properties"]} if "properties" in old else {})}
 
 
-def _described(key: schema.Key) -> dict[str, Any]:
+def _describe_key(key: schema.Key) -> dict[str, Any]:
     if key.kind == "mapping":
         result = _object(key.description, key.open)
     else:
@@ -94,6 +94,6 @@ def _described(key: schema.Key) -> dict[str, Any]:
 
 
 def _spellings(choices: tuple[str, ...]) -> list[str | bool]:
-    """Case does not matter, and YAML reads some of the words as booleans."""
+    """Return the accepted spellings of the choices. Case does not matter, and YAML reads some words as Booleans."""
     booleans = [value for value, words in ((True, {"on", "true"}), (False, {"off", "false"})) if words & {*choices}]
     return [*choices, *(c.upper() for c in choices if c.upper() != c), *booleans]

@@ -1,4 +1,5 @@
-"""What only the machine itself can tell: ports, reachability, directories, programs, permissions, certificates."""
+"""The checks of `--validate-config` that examine this machine: ports, DCS servers, directories, programs,
+certificates."""
 
 from __future__ import annotations
 
@@ -19,7 +20,7 @@ from urllib.parse import urlsplit
 
 from ..config import schema
 from ..config.checks.parameters import NAME
-from ..config.checks.unused import copy_methods
+from ..config.checks.unused import replica_methods
 from ..config.finding import Finding, error, warning
 from ..config.keys.stores import KNOWN, WITH_CERTIFICATE
 from ..config.redact import is_secret
@@ -32,16 +33,18 @@ from ..system import programs
 from ..system.addresses import resolve
 
 _PROGRAMS = ("pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "postgres", "pg_isready")
-_JUDGED_OTHERWISE = schema.CONTROLLED_PARAMETERS | TRANSLATED | {"data_directory", "config_file"}
-_OF_PATRONI = ("patroni_barman", "patroni_wale_restore", "patroni_aws")
-_CREATECLUSTER = "/usr/share/patroni/pg_createcluster_patroni"  # as DEBIANS_COPY
-_SECONDS = 3.0
+_CHECKED_ELSEWHERE = schema.CONTROLLED_PARAMETERS | TRANSLATED | {"data_directory", "config_file"}
+_PATRONI_PROGRAMS = ("patroni_barman", "patroni_wale_restore", "patroni_aws")
+_CREATECLUSTER = "/usr/share/patroni/pg_createcluster_patroni"  # From Debian's package, like DEBIANS_COPY.
+_CONNECT_TIMEOUT = 3.0
 _FAILED = "didn't pass validation:"
 
 
 def findings(local: Mapping[str, Any], files: Sequence[str], *, ports: bool = True) -> Iterator[Finding]:
-    """What keeps this machine from running a configuration. `files`: where it was read; `ports` False: the listen
-    ports may be in use, as they are while the member runs."""
+    """Report what would prevent this machine from running a configuration, which was read from `files`.
+
+    With `ports=False`, the listen ports may be in use, as they are while the member is running.
+    """
     yield from _permissions(local, files)
     if ports:
         yield from _listen(local)
@@ -63,15 +66,15 @@ def _permissions(local: Mapping[str, Any], files: Sequence[str]) -> Iterator[Fin
         try:
             mode = os.stat(file).st_mode
         except OSError:
-            continue  # PATRONI_CONFIGURATION is no file
+            continue  # PATRONI_CONFIGURATION is not a file.
         if mode & stat.S_IWOTH:
             yield error(file, None, "may be written by everybody", f"chmod o-w {file}")
         if secret and mode & stat.S_IROTH:
             yield warning(file, None, "holds passwords and may be read by everybody", f"chmod 600 {file}")
 
 
-def _made(local: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
-    """The directories that the daemon makes: path and value of the setting, and the directory."""
+def _created_directories(local: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
+    """Yield the path and the value of each setting for which the daemon creates a directory, and that directory."""
     for path in ("postgresql.data_dir", "raft.data_dir"):
         value = str(schema.lookup(local, path) or "")
         yield path, value, value
@@ -84,8 +87,8 @@ def _made(local: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
 
 
 def _creatable(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """Whether this user may make those that are not there. Below one that it may not search, that is unknown."""
-    for path, value, directory in _made(local):
+    """Report missing directories that this user cannot create. Under an unsearchable directory, that is unknown."""
+    for path, value, directory in _created_directories(local):
         missing = above = os.path.abspath(os.path.expanduser(directory)) if directory.strip() else "/"
         while not os.path.lexists(above):
             above = os.path.dirname(above)
@@ -103,7 +106,7 @@ def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
             yield error("log.dir", log_dir, "is not a directory")
         elif not os.access(log_dir, os.W_OK | os.X_OK):
             yield error("log.dir", log_dir, "is not writable for this user")
-    yield from _recordings(local)
+    yield from _decision_log(local)
     if str(schema.lookup(local, "log.type") or "").lower() == "json" and not importlib.util.find_spec(
         "pythonjsonlogger"
     ):
@@ -121,8 +124,8 @@ def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
         yield error("watchdog.device", device, "does not exist", "watchdog.mode is required")
 
 
-def _recordings(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """Where decisions are recorded. Nothing else would show before somebody looks for them."""
+def _decision_log(local: Mapping[str, Any]) -> Iterator[Finding]:
+    """Check the directory of the decision log. A problem would otherwise go unnoticed until the log is needed."""
     given, text = schema.lookup(local, "journal_dir"), "decisions are not recorded"
     if given:
         if not (os.path.isdir(str(given)) and os.access(str(given), os.W_OK | os.X_OK)):
@@ -151,14 +154,16 @@ def _certificates(local: Mapping[str, Any]) -> Iterator[Finding]:
                 if not readable[name]:
                     yield error(f"{section}.{name}", value, "cannot be read")
         if readable.get(authorities):
-            yield from _usable(f"{section}.{authorities}", given[authorities], None, None)
+            yield from _load_certificate(f"{section}.{authorities}", given[authorities], None, None)
         if readable.get(certificate) and readable.get(key, True):
             password = str(given.get("keyfile_password") or given.get("key_password") or "")
-            yield from _usable(f"{section}.{certificate}", given[certificate], given.get(key) or None, password)
+            yield from _load_certificate(
+                f"{section}.{certificate}", given[certificate], given.get(key) or None, password
+            )
 
 
-def _usable(path: str, file: str, key: str | None, password: str | None) -> Iterator[Finding]:
-    """Whether OpenSSL takes a certificate with its key; without a password: authorities."""
+def _load_certificate(path: str, file: str, key: str | None, password: str | None) -> Iterator[Finding]:
+    """Check that OpenSSL accepts a certificate with its key or, if `password` is None, a CA file."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
         if password is None:
@@ -182,19 +187,19 @@ def _listen(local: Mapping[str, Any]) -> Iterator[Finding]:
         except ValueError:
             continue
         for host in hosts.split(",") if port else ():
-            problem = _bind(host, port, resolve if path.startswith("rest") else _as_postgresql)
+            problem = _bind(host, port, resolve if path.startswith("rest") else _resolve_like_postgresql)
             if problem:
                 yield error(path, value, f"{_FAILED} {problem}")
                 break
 
 
-def _as_postgresql(host: str | None, port: int, *, listening: bool) -> list[Any]:
-    """The server asks the system alone, for localhost too."""
+def _resolve_like_postgresql(host: str | None, port: int, *, listening: bool) -> list[Any]:
+    """Resolve a name as PostgreSQL does, which uses the system resolver even for localhost."""
     return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE if listening else 0)
 
 
 def _bind(host: str, port: int, look_up: Callable[..., list[Any]]) -> str | None:
-    """Why an address cannot be listened on."""
+    """Try to listen on an address. Return the reason if that fails, otherwise None."""
     try:
         family, _, _, _, address = look_up(None if host in ("", "*") else host, port, listening=True)[0]
     except (OSError, UnicodeError):
@@ -214,7 +219,7 @@ def _bind(host: str, port: int, look_up: Callable[..., list[Any]]) -> str | None
 
 
 def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """One server of the store that is used must answer; others that do not are warned of."""
+    """Check that at least one server of the DCS is reachable. If one is, the unreachable ones are only warnings."""
     store = next((name for name in schema.STORES if isinstance(local.get(name), Mapping)), "")
     port = KNOWN[store].port if store else None
     if port is None:
@@ -224,7 +229,7 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path, text in addresses:
         try:
             address = split_host_port(text, port)
-            with socket.create_connection(address, _SECONDS):
+            with socket.create_connection(address, _CONNECT_TIMEOUT):
                 pass
         except ValueError:
             yield error(path, text, "contains a wrong value", "expected HOST:PORT")
@@ -237,7 +242,7 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _addresses(section: Mapping[str, Any], prefix: str, default: int) -> Iterator[tuple[str, str]]:
-    """Path and HOST:PORT of each server that is named."""
+    """Yield the path and the HOST:PORT of each server that a DCS section names."""
     port = section.get("port") or default
     for name in ("proxy", "url", "hosts", "host"):
         value = section.get(name)
@@ -273,29 +278,28 @@ def _programs(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _commands(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """The user's own programs. Nothing else would show before a failover, or before a replica is made, that one is
-    missing."""
+    """Check that the user's scripts exist. A missing one would otherwise go unnoticed until a failover or a clone."""
     paths = [f"postgresql.callbacks.{name}" for name in schema.lookup(local, "postgresql.callbacks") or ()]
     paths += ["postgresql.pre_promote", "postgresql.before_stop", "bootstrap.post_bootstrap", "bootstrap.post_init"]
-    paths += [f"postgresql.{method}.command" for method in copy_methods(local)]
+    paths += [f"postgresql.{method}.command" for method in replica_methods(local)]
     paths.append(f"bootstrap.{schema.lookup(local, 'bootstrap.method')}.command")
     for path in paths:
         command = schema.lookup(local, path)
         try:
             program = shlex.split(command)[0] if isinstance(command, str) else ""
         except (ValueError, IndexError):
-            continue  # reported when it is used
+            continue  # The daemon reports this when it runs the command.
         if program and program != DEBIANS_COPY and shutil.which(program) is None:
             hint = "correct the path, or make it executable"
             if program == _CREATECLUSTER:
                 hint = "it is in Debian's package of Patroni. To create a cluster, remove bootstrap.method"
-            if program.rpartition("/")[2] in _OF_PATRONI:
+            if program.rpartition("/")[2] in _PATRONI_PROGRAMS:
                 hint = "it is a program of Patroni: keep Patroni installed for it, and name its whole path"
             yield warning(path, command, f"cannot be run: there is no program {program}", hint)
 
 
 def _parameters(local: Mapping[str, Any]) -> Iterator[Finding]:
-    """The parameters that the server's own program does not take. Those that members share are judged without it."""
+    """Report the parameters that the installed `postgres` rejects. The shared parameters are checked without it."""
     program = shutil.which(_program(local, "postgres"), path=_bin_dir(local) or None)
     for prefix in ("bootstrap.dcs.postgresql", "postgresql") if program else ():
         section = schema.lookup(local, prefix)
@@ -306,17 +310,17 @@ def _parameters(local: Mapping[str, Any]) -> Iterator[Finding]:
                     {
                         str(name): written(value)
                         for name, value in given.items()
-                        if isinstance(value, (str, int, float)) and _is_of_server(str(name))
+                        if isinstance(value, (str, int, float)) and _is_checked_by_server(str(name))
                     }
                 )
-                yield from (_corrected(f"{prefix}.{group}", correction) for correction in corrections)
+                yield from (_finding_for(f"{prefix}.{group}", correction) for correction in corrections)
 
 
-def _is_of_server(name: str) -> bool:
-    return NAME.fullmatch(name) is not None and name.lower() not in _JUDGED_OTHERWISE
+def _is_checked_by_server(name: str) -> bool:
+    return NAME.fullmatch(name) is not None and name.lower() not in _CHECKED_ELSEWHERE
 
 
-def _corrected(section: str, correction: Correction) -> Finding:
+def _finding_for(section: str, correction: Correction) -> Finding:
     path, value = f"{section}.{correction.name}", correction.value
     if correction.used is not None:
         return warning(path, value, "is out of range", f"{correction.used} would be used: {correction.why}")
@@ -342,14 +346,14 @@ def _data_dir(local: Mapping[str, Any]) -> Iterator[Finding]:
         return
     directory = Path(os.path.expanduser(value))
     try:
-        # `Path.exists` hides every error from Python 3.14 on
+        # `Path.exists` is avoided, because it hides every error since Python 3.14.
         if os.path.ismount(directory):
             hint = "use a directory in it: these data cannot be moved aside for a new copy"
             yield warning(path, value, "is a mount point", hint)
         if not stat.S_ISDIR(directory.stat().st_mode):
             yield error(path, value, "is not a directory")
         elif any(directory.iterdir()):
-            yield from _cluster(local, path, value, directory)
+            yield from _existing_cluster(local, path, value, directory)
     except (FileNotFoundError, NotADirectoryError):
         return
     except PermissionError:
@@ -358,8 +362,8 @@ def _data_dir(local: Mapping[str, Any]) -> Iterator[Finding]:
         yield error(path, value, "cannot be looked into", str(problem.strerror))
 
 
-def _cluster(local: Mapping[str, Any], path: str, value: str, directory: Path) -> Iterator[Finding]:
-    """What is wrong with a directory that is not empty."""
+def _existing_cluster(local: Mapping[str, Any], path: str, value: str, directory: Path) -> Iterator[Finding]:
+    """Check a data directory that is not empty."""
     if not (directory / "PG_VERSION").is_file() or not (directory / "global" / "pg_control").is_file():
         yield error(path, value, "doesn't look like a valid data directory")
         return
@@ -378,7 +382,7 @@ def _cluster(local: Mapping[str, Any], path: str, value: str, directory: Path) -
 
 
 def _server_version(local: Mapping[str, Any]) -> str | None:
-    """Major version of the server's program; None when it cannot be asked."""
+    """Return the major version of the installed `postgres`, or None if it cannot be run."""
     directory = _bin_dir(local)
     program = shutil.which(_program(local, "postgres"), path=directory or None)
     if program is None:

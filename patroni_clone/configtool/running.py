@@ -1,4 +1,4 @@
-"""`patroni --generate-config`: the configuration of a server that runs already."""
+"""`patroni --generate-config`: generates the configuration for a PostgreSQL server that is already running."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from ..domain.values import join_host_port, patched
 from . import sample
 from .content import FIXME
 
-_OWN = frozenset(
+_LOCAL_PARAMETERS = frozenset(
     (
         *("archive_command", "restore_command", "archive_cleanup_command", "recovery_end_command"),
         *("ssl_passphrase_command", "hba_file", "ident_file", "config_file"),
     )
 )
-"""Parameters that stay with the member; the others become those of the cluster."""
+"""The parameters that go into the member's own section. All others go into the dynamic configuration."""
 _MAPPED = frozenset(("cluster_name", "listen_addresses", "port", "data_directory"))
 _SETTINGS = """
 SELECT name, CASE vartype WHEN 'enum' THEN pg_catalog.split_part(pg_catalog.current_setting(name), ' (', 1)
@@ -31,7 +31,7 @@ SELECT name, CASE vartype WHEN 'enum' THEN pg_catalog.split_part(pg_catalog.curr
    AND context <> 'internal' AND name NOT LIKE 'recovery\\_target%%'
    AND name NOT IN ('primary_conninfo', 'primary_slot_name', 'promote_trigger_file')
 """
-"""Of an enum without what version 19 adds: `auto (tsc)`."""
+"""The query strips the suffix that version 19 adds to some enum values, as in `auto (tsc)`."""
 _CONNECTION_KEYS = {"user": "username", "password": "password"}
 _SINCE = {
     "gssencmode": 120000,
@@ -40,20 +40,21 @@ _SINCE = {
     "sslcrldir": 140000,
     "sslnegotiation": 170000,
 }
-"""Server versions that know a connection parameter."""
+"""The first server version that supports each of these connection parameters."""
 
 
 class Refused(Exception):
-    """No configuration can be made; the text is for the operator."""
+    """No configuration can be generated. The message is for the operator."""
 
 
 def generate_from(dsn: str | None, path: str | None, environ: MutableMapping[str, str]) -> int:
-    """Connect by a DSN or libpq's variables, and write the configuration to `path` or stdout; the exit code."""
+    """Connect with a DSN or libpq's variables, write the configuration to `path` or stdout, and return the exit
+    code."""
     import psycopg2
 
-    spelled = environment.read(environment.take(environ)).data
+    variables = environment.read(environment.take(environ)).data
     try:
-        config = patched(_configuration(dsn), spelled)
+        config = patched(_read_configuration(dsn), variables)
     except (Refused, psycopg2.Error, OSError) as error:
         prefix = "The server cannot be asked: " if isinstance(error, psycopg2.Error) else ""
         print(f"{prefix}{str(error).strip()}", file=sys.stderr)
@@ -61,7 +62,7 @@ def generate_from(dsn: str | None, path: str | None, environ: MutableMapping[str
     return sample.write(config, path)
 
 
-def _configuration(dsn: str | None) -> dict[str, Any]:
+def _read_configuration(dsn: str | None) -> dict[str, Any]:
     connection = _connect(dsn)
     try:
         if connection.info.parameter_status("is_superuser") != "on":
@@ -79,7 +80,7 @@ def _configuration(dsn: str | None) -> dict[str, Any]:
         version, port = connection.server_version, connection.info.port
     finally:
         connection.close()
-    return _assembled(settings, files, login, version, port)
+    return _assemble(settings, files, login, version, port)
 
 
 def _connect(dsn: str | None) -> Any:
@@ -96,7 +97,7 @@ def _connect(dsn: str | None) -> Any:
 
 
 def _login(connection: Any) -> dict[str, str]:
-    """The superuser's login as `authentication` has it, without what this server does not know."""
+    """Return the superuser's entry for `authentication`, without the parameters that this server does not support."""
     given = {**connection.info.dsn_parameters}
     if connection.info.password:
         given["password"] = connection.info.password
@@ -113,13 +114,15 @@ def _login(connection: Any) -> dict[str, str]:
     return result
 
 
-def _assembled(
+def _assemble(
     settings: Mapping[str, str], files: Mapping[str, str], login: Mapping[str, str], version: int, port: int
 ) -> dict[str, Any]:
     base = sample.defaults(version)
     data_dir = files["data_directory"]
-    shared = _usable({name: value for name, value in settings.items() if name not in _OWN | _MAPPED})
-    own = {name: value for name, value in settings.items() if name in _OWN}
+    shared = _valid_parameters(
+        {name: value for name, value in settings.items() if name not in _LOCAL_PARAMETERS | _MAPPED}
+    )
+    own = {name: value for name, value in settings.items() if name in _LOCAL_PARAMETERS}
     host = sample.own_address()
     listen = f"{settings.get('listen_addresses') or 'localhost'}:{settings.get('port', port)}"
     dynamic = base["bootstrap"]["dcs"]
@@ -135,7 +138,7 @@ def _assembled(
         "data_dir": data_dir,
         **_config_dir(Path(files["config_file"]), data_dir),
         "bin_dir": _bin_dir(data_dir),
-        "parameters": {name: value for name, value in own.items() if not _default_file(name, value, data_dir)},
+        "parameters": {name: value for name, value in own.items() if not _is_default_file(name, value, data_dir)},
     }
     server["authentication"]["superuser"] = dict(login)
     server["authentication"]["replication"] = {"username": FIXME, "password": FIXME}
@@ -148,27 +151,29 @@ def _assembled(
     return {**base, "scope": scope, "postgresql": server}
 
 
-def _usable(parameters: Mapping[str, str]) -> dict[str, str]:
-    """Without values that the daemon would not take, such as wal_keep_size = 0: its defaults apply then."""
+def _valid_parameters(parameters: Mapping[str, str]) -> dict[str, str]:
+    """Remove the values that the daemon would refuse, such as `wal_keep_size = 0`, so that its defaults apply."""
     result = validate_dynamic({"postgresql": {"parameters": dict(parameters)}})
     refused = {finding.path.rpartition(".")[2] for finding in result.refused}
     return {name: value for name, value in parameters.items() if name not in refused}
 
 
 def _config_dir(config_file: Path, data_dir: str) -> dict[str, str]:
-    """Where postgresql.conf is, if not in the data directory: Debian keeps it below /etc. Without this setting the
-    daemon could not start the server again."""
+    """Return the settings that locate postgresql.conf if it is not in the data directory, as on Debian.
+
+    Without them, the daemon could not start the server again.
+    """
     where = {} if config_file.parent == Path(data_dir) else {"config_dir": str(config_file.parent)}
     return where if config_file.stem == "postgresql" else {**where, "config_base_name": config_file.stem}
 
 
-def _default_file(name: str, value: str, data_dir: str) -> bool:
-    """Whether a file setting only says where the file is anyhow."""
+def _is_default_file(name: str, value: str, data_dir: str) -> bool:
+    """Return True if a parameter names a configuration file in the data directory, which is the default location."""
     return name in ("hba_file", "ident_file", "config_file") and Path(value).parent == Path(data_dir)
 
 
 def _lines(file: str, data_dir: str) -> list[str]:
-    """What counts in a file of the data directory; nothing for one that is elsewhere."""
+    """Return the lines of a file without comments and blank lines, or [] if the file is not in the data directory."""
     if Path(file).parent != Path(data_dir):
         return []
     text = Path(file).read_text(encoding="utf-8", errors="replace")
@@ -176,7 +181,7 @@ def _lines(file: str, data_dir: str) -> list[str]:
 
 
 def _bin_dir(data_dir: str) -> str:
-    """Directory of the program that the postmaster runs; empty when that cannot be seen from here."""
+    """Return the directory of the postmaster's executable, or an empty string if this user cannot see it."""
     try:
         pid = int((Path(data_dir) / "postmaster.pid").read_text().split()[0])
         return str(Path(os.readlink(f"/proc/{pid}/exe")).parent)

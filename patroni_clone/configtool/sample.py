@@ -1,4 +1,4 @@
-"""`patroni --generate-sample-config`: a configuration to start from."""
+"""`patroni --generate-sample-config`: generates a configuration to start from."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ..config.keys import server
 from ..domain.values import join_host_port, patched
 from ..system import programs
 from ..system.console import prints_unicode
-from .content import FIXME, advertisable
+from .content import FIXME, is_advertisable
 
 ORDER = (
     *("scope", "namespace", "name", "log", "restapi", "ctl", "citus"),
@@ -46,10 +46,10 @@ _DCS_COMMENT = """\
 
 
 def generate(path: str | None, environ: MutableMapping[str, str]) -> int:
-    """Write a sample to `path`, or to stdout; the exit code."""
-    spelled = environment.read(environment.take(environ)).data
-    role = schema.lookup(spelled, "postgresql.authentication.replication.username") or "replicator"
-    config = patched(defaults(server_version(spelled), str(role)), spelled)
+    """Write a sample to `path` or stdout, and return the exit code."""
+    variables = environment.read(environment.take(environ)).data
+    role = schema.lookup(variables, "postgresql.authentication.replication.username") or "replicator"
+    config = patched(defaults(server_version(variables), str(role)), variables)
     _complete_login(config)
     for section in (config["restapi"], config["postgresql"]):
         if section["listen"] == FIXME:
@@ -58,8 +58,10 @@ def generate(path: str | None, environ: MutableMapping[str, str]) -> int:
 
 
 def _complete_login(config: Mapping[str, Any]) -> None:
-    """Members call each other with the password of the REST API, so it must be the same on all. Where the environment
-    gives the replication password, which all have in common, it is derived from that."""
+    """Derive the REST API password from the replication password, if the environment provides that.
+
+    Members call each other with the REST API password, so it must be the same on all, as the replication password is.
+    """
     login = schema.lookup(config, "restapi.authentication")
     shared = schema.lookup(config, "postgresql.authentication.replication.password")
     if login["password"] == FIXME and shared not in (None, FIXME):
@@ -68,7 +70,7 @@ def _complete_login(config: Mapping[str, Any]) -> None:
 
 
 def write(config: Mapping[str, Any], path: str | None) -> int:
-    """Write a configuration, for its owner only; directories are made. The exit code."""
+    """Write a configuration that only its owner can read, creating directories as needed. Return the exit code."""
     text = as_yaml(config)
     if path is None:
         sys.stdout.write(text)
@@ -88,7 +90,7 @@ def write(config: Mapping[str, Any], path: str | None) -> int:
 
 
 def as_yaml(config: Mapping[str, Any]) -> str:
-    """The sections in their order, a blank line before each mapping, comments where a newcomer needs them."""
+    """Format the sections in their usual order, with a blank line before each mapping and comments for new users."""
     parts = []
     for name in (*(name for name in ORDER if name in config), *(name for name in config if name not in ORDER)):
         text = yaml.safe_dump(
@@ -105,7 +107,7 @@ def as_yaml(config: Mapping[str, Any]) -> str:
 
 
 def server_version(config: Mapping[str, Any]) -> int:
-    """Version of the server's program as a number (150004, 90624), 0 when it is not found."""
+    """Return the version of the installed `postgres` as a number, such as 150004 or 90624, or 0 if there is none."""
     section = config.get("postgresql")
     directory = programs.directory(section if isinstance(section, Mapping) else {})
     program = shutil.which("postgres", path=directory or None)
@@ -120,23 +122,24 @@ def server_version(config: Mapping[str, Any]) -> int:
 
 
 def own_address() -> str:
-    """First address of this machine's name that others can reach, IPv4 preferred; else that of its default route."""
+    """Return an address of this host's name that others can reach, preferably IPv4, or else that of the default
+    route."""
     with contextlib.suppress(OSError):
         found = socket.getaddrinfo(socket.gethostname(), None, type=socket.SOCK_STREAM)
         found.sort(key=lambda info: info[0] != socket.AF_INET)
         addresses = [str(info[4][0]) for info in found]
-        named = next((address for address in addresses if advertisable(address)), None)
+        named = next((address for address in addresses if is_advertisable(address)), None)
         if named is not None:
             return named
     with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        probe.connect(("192.0.2.1", 9))  # no packet is sent: the kernel only chooses a route
+        probe.connect(("192.0.2.1", 9))  # This sends no packet; the kernel only chooses a route.
         routed = str(probe.getsockname()[0])
-        return routed if advertisable(routed) else FIXME
+        return routed if is_advertisable(routed) else FIXME
     return FIXME
 
 
 def defaults(version: int, replication: str = "replicator") -> dict[str, Any]:
-    """The sample without what the environment says. `version` 0: that of a recent server."""
+    """Return the sample before the environment is applied. A `version` of 0 means a recent server."""
     address = own_address()
     method = "md5" if 0 < version < 100000 else "scram-sha-256"
     authentication = {
@@ -183,7 +186,7 @@ def defaults(version: int, replication: str = "replicator") -> dict[str, Any]:
 
 
 def first_dynamic(version: int) -> dict[str, Any]:
-    """`bootstrap.dcs` with all defaults spelled out."""
+    """Return `bootstrap.dcs` with all defaults written out."""
     left_out = "wal_keep_size" if 0 < version < 130000 else "wal_keep_segments"
     parameters = {
         name: default if not isinstance(default, bool) else "on" if default else "off"

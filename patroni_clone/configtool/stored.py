@@ -1,4 +1,4 @@
-"""The dynamic configuration as the store holds it."""
+"""Reads the dynamic configuration from the DCS."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ..domain.timing import Timing
 
 
 def from_store(local: Mapping[str, Any]) -> tuple[Mapping[str, Any] | None, str]:
-    """The dynamic configuration, None if there is none; and a sentence if the store could not be asked."""
+    """Return the dynamic configuration, or None if there is none, and a message if the DCS could not be read."""
     if not local.get("scope"):
         return None, "The store was not asked: scope is not defined."
     try:

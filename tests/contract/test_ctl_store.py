@@ -309,7 +309,7 @@ def test_reinit_does_not_wait_for_a_member_that_keeps_its_data(
     batman: Cluster3, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("patroni_clone.cli.maintenance._POLL_SECONDS", 0.01)
-    monkeypatch.setattr("patroni_clone.cli.maintenance._PATIENCE", 0)
+    monkeypatch.setattr("patroni_clone.cli.maintenance._STOP_TIMEOUT_FACTOR", 0)
     for name in ("n1", "n2"):
         batman.apis[name].answers["POST /reinitialize"] = (200, "reinitialize started")
     batman.apis["n1"].answers["GET /patroni"] = server("running", "8:00")

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import pytest
 
-from patroni_clone.cli.endpoints import unreachable
+from patroni_clone.cli.endpoints import unreachable_message
 from patroni_clone.dcs import Dcs, DcsError, Vacant, servers
 from patroni_clone.dcs.etcd3.wire import AUTHENTICATE, MEMBER_LIST, RANGE, AuthenticateResponse, Header, RangeResponse
 from patroni_clone.domain.timing import Timing
@@ -200,7 +200,7 @@ def test_an_http_load_balancer_is_reported_as_lacking_grpc(etcd: EtcdStore, tmp_
     def reported() -> bool:
         with pytest.raises(DcsError) as failure:
             connect(section, ctl=True, timing=SHORT)
-        message = unreachable({"etcd3": section}, failure.value)
+        message = unreachable_message({"etcd3": section}, failure.value)
         return "must carry gRPC" in message and "TCP mode" in message and "Check that the store runs" not in message
 
     with subprocess.Popen(["haproxy", "-db", "-q", "-f", str(config)]) as balancer:

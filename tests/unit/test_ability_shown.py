@@ -133,8 +133,8 @@ def test_explain_counts_crashes_also_of_a_server_that_is_up_again() -> None:
 
 def test_doctor_tells_what_a_member_has_gone_through() -> None:
     well = MemberFacts(member("n1"), {})
-    assert not list(members.room([well], "n1"))
-    texts = [f.text for f in members.room([MemberFacts(member("n1", crashes=[1.0, 2.0], gave_way=3), {})], "n2")]
+    assert not list(members.disk_space([well], "n1"))
+    texts = [f.text for f in members.disk_space([MemberFacts(member("n1", crashes=[1.0, 2.0], gave_way=3), {})], "n2")]
     assert "2 times" in texts[0]
     assert "handed over the lead" in texts[1]
 
@@ -149,7 +149,7 @@ def test_doctor() -> None:
     def found(name: str, **told: Any) -> MemberFacts:
         return MemberFacts(member(name), {"free": {"data": 50}, "size": {"data": 100}, **told})
 
-    assert not list(members.room([found("n1"), found("n2")], "n1"))
+    assert not list(members.disk_space([found("n1"), found("n2")], "n1"))
     sick = [found("n1", unable={"why": "data disk full"}), found("n2", free={"data": 9}, reserve=False)]
-    findings = list(members.room(sick, "n1"))
+    findings = list(members.disk_space(sick, "n1"))
     assert [f.severity for f in findings] == [Severity.ERROR, Severity.WARNING, Severity.WARNING, Severity.WARNING]

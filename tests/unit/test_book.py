@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 import pytest
 
-from patroni_clone.config.checks.unused import without_effect
+from patroni_clone.config.checks.unused import unused_keys
 from patroni_clone.config.validation import validate_dynamic, validate_local
 from patroni_clone.ctl import ctl
 from patroni_clone.simulate.__main__ import main as simulate
@@ -109,5 +109,5 @@ def test_quoted_configurations_are_understood() -> None:
     assert len(quoted) > 15
     for page, part in quoted:
         dynamic = "slots" in part
-        found = validate_dynamic(part).findings if dynamic else (*validate_local(part).findings, *without_effect(part))
+        found = validate_dynamic(part).findings if dynamic else (*validate_local(part).findings, *unused_keys(part))
         assert [verdict.text for verdict in found] == [], page

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from patroni_clone.cli.edit import Changes, changed
+from patroni_clone.cli.edit import Changes, apply_changes
 from patroni_clone.cli.table import tab_separated
 from patroni_clone.config import Config, ConfigError, schema
 from patroni_clone.config.document import parse_document
@@ -27,7 +27,7 @@ def write(directory: Path, values: dict[str, Any], more: str = "") -> str:
     """Write a valid configuration with these values, by path, and return the name of the file."""
     content = VALID
     for path, value in values.items():
-        content = schema.replaced(content, path.split("."), value)
+        content = schema.with_value(content, path.split("."), value)
     file = directory / "patroni.yml"
     file.write_text(yaml.safe_dump(content) + more)
     return str(file)
@@ -125,7 +125,7 @@ def test_what_patroni_accepts_without_harm_is_accepted(change: dict[str, Any]) -
 
 def test_a_file_to_apply_may_be_an_empty_mapping(tmp_path: Path) -> None:
     (tmp_path / "change.yml").write_text("{}\n")
-    assert changed({"ttl": 30}, Changes(apply=str(tmp_path / "change.yml"))) == {"ttl": 30}
+    assert apply_changes({"ttl": 30}, Changes(apply=str(tmp_path / "change.yml"))) == {"ttl": 30}
 
 
 @pytest.mark.parametrize("form", ["[{0}]", "{{<<: [{0}]}}"])

@@ -19,9 +19,16 @@ from cryptography.x509.oid import NameOID
 
 from patroni_clone.cli.doctor import cluster as of_cluster
 from patroni_clone.cli.doctor import extensions, machine, members, servers, tls
-from patroni_clone.cli.doctor.command import document, text
-from patroni_clone.cli.doctor.facts import MemberFacts, Offset, ServerFacts, another, as_answered, logins
-from patroni_clone.cli.doctor.hba import REPLICATION, Client, Rule, admitted
+from patroni_clone.cli.doctor.command import as_document, as_text
+from patroni_clone.cli.doctor.facts import (
+    MemberFacts,
+    Offset,
+    ServerFacts,
+    logins,
+    with_current_status,
+    wrong_member_message,
+)
+from patroni_clone.cli.doctor.hba import REPLICATION, Client, Rule, is_admitted
 from patroni_clone.cli.doctor.results import CheckResult, Severity, error, ok, warning
 from patroni_clone.cli.settings import find
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
@@ -81,16 +88,16 @@ CLIENT = Client("rep", REPLICATION, "n2", ["10.0.0.2"])
     ],
 )
 def test_admission(rules: list[Rule], expected: bool | None) -> None:
-    assert admitted(rules, CLIENT) is expected
+    assert is_admitted(rules, CLIENT) is expected
 
 
 def test_admission_with_tls_of_a_database_and_of_an_unknown_host() -> None:
     only_tls = [rule("hostssl", "all", "all", "all", None, "md5")]
-    assert admitted(only_tls, Client("r", "postgres", "n2", ["10.0.0.2"], tls=True)) is True
-    assert admitted(only_tls, Client("r", "postgres", "n2", ["10.0.0.2"])) is False
-    assert admitted([], Client("r", "postgres", "nowhere", [])) is None
+    assert is_admitted(only_tls, Client("r", "postgres", "n2", ["10.0.0.2"], tls=True)) is True
+    assert is_admitted(only_tls, Client("r", "postgres", "n2", ["10.0.0.2"])) is False
+    assert is_admitted([], Client("r", "postgres", "nowhere", [])) is None
     by_pattern = [rule("host", "/^post", "all", "all", None, "md5")]
-    assert admitted(by_pattern, Client("r", "postgres", "n2", ["10.0.0.2"])) is None
+    assert is_admitted(by_pattern, Client("r", "postgres", "n2", ["10.0.0.2"])) is None
 
 
 # ---------------------------------------------------------------- servers
@@ -395,10 +402,14 @@ def test_a_member_that_does_not_answer() -> None:
 def test_an_address_that_is_another_members_is_told() -> None:
     """Since commands say for whom they are, the other one refuses them."""
     asked = nowhere("n1")
-    assert another(asked, "batman", {"patroni": {"name": "n1", "scope": "batman"}}) == ""
-    assert another(asked, "batman", {"patroni": {"version": "3.0"}}) == another(asked, "batman", {}) == ""
+    assert wrong_member_message(asked, "batman", {"patroni": {"name": "n1", "scope": "batman"}}) == ""
+    assert (
+        wrong_member_message(asked, "batman", {"patroni": {"version": "3.0"}})
+        == wrong_member_message(asked, "batman", {})
+        == ""
+    )
     for whose in ({"name": "n2", "scope": "batman"}, {"name": "n1", "scope": "robin"}):
-        assert f"is that of {whose['name']} in the cluster {whose['scope']}" in another(
+        assert f"is that of {whose['name']} in the cluster {whose['scope']}" in wrong_member_message(
             asked, "batman", {"patroni": whose}
         )
 
@@ -565,11 +576,11 @@ def test_the_answer_of_a_member_counts_more_than_its_key() -> None:
     view = cluster(members=(member("n1", timeline=2), before))
     now = {"state": "running", "timeline": 2, "replication_state": "streaming"}
     silent = [MemberFacts(m, problem="no answer") for m in view.members]
-    assert bad(of_cluster.replication(as_answered(view, silent))) == [
+    assert bad(of_cluster.replication(with_current_status(view, silent))) == [
         ("ERROR", "members", "n2: does not stream (no receiver)"),
         ("ERROR", "members", "n2: is on timeline 1, the leader on 2"),
     ]
-    assert bad(of_cluster.replication(as_answered(view, [silent[0], MemberFacts(before, now)]))) == []
+    assert bad(of_cluster.replication(with_current_status(view, [silent[0], MemberFacts(before, now)]))) == []
 
 
 # ---------------------------------------------------------------- this machine
@@ -621,7 +632,7 @@ def test_certificate_in_a_file(tmp_path: Path, days: int, expected: str) -> None
     config = {"restapi": {"certfile": str(path)}}
     [found] = [f for f in machine.examine(config) if f.check == "TLS"]
     assert found.severity.name == expected
-    end = tls.of_file(str(path))
+    end = tls.file_expiry_time(str(path))
     assert abs(end - datetime.now(UTC) - timedelta(days=days)) < timedelta(minutes=5)
 
 
@@ -632,11 +643,11 @@ def test_certificate_that_has_ended_or_is_none(tmp_path: Path) -> None:
     assert past.severity is Severity.ERROR
     assert "the certificate ended" in past.text
     path.write_text("nothing")
-    none = machine.certificate("file", lambda: tls.of_file(str(path)))
+    none = machine.certificate("file", lambda: tls.file_expiry_time(str(path)))
     assert none is not None
     assert none.severity is Severity.WARNING
     with pytest.raises(ValueError, match="not a certificate"):
-        tls.ends_at(b"\x30\x03\x02\x01\x01")
+        tls.expiry_time(b"\x30\x03\x02\x01\x01")
 
 
 @pytest.fixture(autouse=True)
@@ -669,7 +680,7 @@ def test_certificate_of_a_server(tmp_path: Path, postgresql: bool) -> None:
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = serve_once(listener, shake_hands)
-        end = tls.of_server("127.0.0.1", listener.getsockname()[1], postgresql=postgresql)
+        end = tls.server_expiry_time("127.0.0.1", listener.getsockname()[1], postgresql=postgresql)
         thread.join(60)
     assert end is not None
     assert timedelta(days=9) < end - datetime.now(UTC) < timedelta(days=11)
@@ -678,7 +689,7 @@ def test_certificate_of_a_server(tmp_path: Path, postgresql: bool) -> None:
 def test_server_without_tls() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = serve_once(listener, lambda connection: connection.sendall(b"N" if connection.recv(8) else b""))
-        assert tls.of_server("127.0.0.1", listener.getsockname()[1], postgresql=True) is None
+        assert tls.server_expiry_time("127.0.0.1", listener.getsockname()[1], postgresql=True) is None
         thread.join(60)
 
 
@@ -699,7 +710,7 @@ def test_a_server_that_could_not_load_its_certificate(setting: str, text: str) -
 
 def test_document_and_text() -> None:
     found = [ok("store", "fine"), warning("slots", "old", "drop it", "n1"), error("TLS", "ended", "renew it")]
-    assert document("batman", found, Severity.ERROR) == {
+    assert as_document("batman", found, Severity.ERROR) == {
         "version": 1,
         "cluster": "batman",
         "severity": "error",
@@ -709,7 +720,7 @@ def test_document_and_text() -> None:
             {"severity": "error", "check": "TLS", "member": None, "text": "ended", "remedy": "renew it"},
         ],
     }
-    lines = text("batman", found[::-1]).splitlines()
+    lines = as_text("batman", found[::-1]).splitlines()
     assert "        -> drop it" in lines
     assert lines[-1] == "batman: 1 errors, 1 warnings, 0 hints, 1 checks passed"
     assert [severity.exit_code for severity in Severity] == [0, 0, 1, 2]

@@ -11,7 +11,7 @@ import click
 import pytest
 
 from patroni_clone.cli import edit
-from patroni_clone.cli.edit import Changes, changed
+from patroni_clone.cli.edit import Changes, apply_changes
 
 CONFIG: dict[str, Any] = {"ttl": 30, "postgresql": {"parameters": {"a.b": 1}, "use_slots": True}}
 
@@ -41,29 +41,29 @@ CONFIG: dict[str, Any] = {"ttl": 30, "postgresql": {"parameters": {"a.b": 1}, "u
 )
 def test_set(setting: str, expected: dict[str, Any]) -> None:
     before = repr(CONFIG)
-    assert changed(CONFIG, Changes(settings=[setting])) == expected
+    assert apply_changes(CONFIG, Changes(settings=[setting])) == expected
     assert repr(CONFIG) == before
 
 
 def test_empty_parents_go_with_their_last_value() -> None:
     config = {"ttl": 30, "a": {"b": {"c": 1}}}
-    assert changed(config, Changes(settings=["a.b.c="])) == {"ttl": 30}
+    assert apply_changes(config, Changes(settings=["a.b.c="])) == {"ttl": 30}
 
 
 def test_pg_is_a_parameter() -> None:
-    after = changed({}, Changes(parameters=["max_connections=200", "ext.name=v"]))
+    after = apply_changes({}, Changes(parameters=["max_connections=200", "ext.name=v"]))
     assert after == {"postgresql": {"parameters": {"max_connections": 200, "ext.name": "v"}}}
 
 
 @pytest.mark.parametrize("setting", ["loop_wait", "=5", "", "a..b=1", ".a=1"])
 def test_setting_without_name_or_value(setting: str) -> None:
     with pytest.raises(click.ClickException, match=f"^Invalid parameter setting {setting}$"):
-        changed(CONFIG, Changes(settings=[setting]))
+        apply_changes(CONFIG, Changes(settings=[setting]))
 
 
 def test_setting_that_is_not_yaml() -> None:
     with pytest.raises(click.ClickException, match=r"^Invalid parameter setting a=\[1: the value is not YAML"):
-        changed(CONFIG, Changes(settings=["a=[1"]))
+        apply_changes(CONFIG, Changes(settings=["a=[1"]))
 
 
 @pytest.mark.parametrize(
@@ -82,21 +82,21 @@ def test_setting_that_is_not_yaml() -> None:
     ],
 )
 def test_a_parameter_is_what_postgresql_reads(parameter: str, value: object) -> None:
-    after = changed({"postgresql": {"parameters": {"work_mem": 1, "z": 1}}}, Changes(parameters=[parameter]))
+    after = apply_changes({"postgresql": {"parameters": {"work_mem": 1, "z": 1}}}, Changes(parameters=[parameter]))
     assert after["postgresql"]["parameters"].get(parameter.partition("=")[0]) == value
 
 
 def test_a_file_of_windows_is_applied(tmp_path: Path) -> None:
     path = tmp_path / "f"
     path.write_bytes("ttl:\t20\r\nzone: 007\r\n".encode("utf-16"))
-    assert changed({}, Changes(apply=str(path))) == {"ttl": 20, "zone": "007"}
+    assert apply_changes({}, Changes(apply=str(path))) == {"ttl": 20, "zone": "007"}
 
 
 def test_the_file_of_a_member_is_not_stored() -> None:
     whole = {"scope": "a", "restapi": {"authentication": {"password": "hunter2"}}, "bootstrap": {"dcs": {"ttl": 30}}}
     for force in (False, True):
         with pytest.raises(click.ClickException, match=r"only what stands below bootstrap\.dcs belongs here") as caught:
-            edit._judge({}, whole, force, {})
+            edit._validate({}, whole, force, {})
         assert "hunter2" not in caught.value.message
 
 
@@ -121,7 +121,7 @@ def test_a_value_that_was_emptied_in_the_editor_is_judged(
 ) -> None:
     """It is stored as it is, while a null in a PATCH removes the key."""
     with pytest.raises(click.ClickException, match=reason):
-        edit._judge(before, after, False, {})
+        edit._validate(before, after, False, {})
 
 
 def test_replace_then_apply_then_set(tmp_path: Path) -> None:
@@ -129,7 +129,7 @@ def test_replace_then_apply_then_set(tmp_path: Path) -> None:
     replace.write_text("ttl: 40\nloop_wait: 10\nretry_timeout: 10\n")
     apply.write_text("loop_wait: null\nttl: 50\n")
     changes = Changes(replace=str(replace), apply=str(apply), settings=["ttl=60"])
-    assert changed(CONFIG, changes) == {"retry_timeout": 10, "ttl": 60}
+    assert apply_changes(CONFIG, changes) == {"retry_timeout": 10, "ttl": 60}
 
 
 @pytest.mark.parametrize(
@@ -140,19 +140,19 @@ def test_file_that_is_no_mapping_changes_nothing(tmp_path: Path, text: str, prob
     path = tmp_path / "f"
     path.write_text(text)
     with pytest.raises(click.ClickException) as caught:
-        changed(CONFIG, Changes(apply=str(path)))
+        apply_changes(CONFIG, Changes(apply=str(path)))
     assert caught.value.message.startswith(str(path))
     assert problem in caught.value.message
 
 
 def test_file_that_does_not_exist(tmp_path: Path) -> None:
     with pytest.raises(click.ClickException, match=r"Can not read .*: No such file"):
-        changed(CONFIG, Changes(replace=str(tmp_path / "none")))
+        apply_changes(CONFIG, Changes(replace=str(tmp_path / "none")))
 
 
 def test_a_question_ends_without_a_full_stop() -> None:
     with pytest.raises(click.ClickException) as refused:
-        edit._judge({}, {"loop_wai": 5}, False, {})
+        edit._validate({}, {"loop_wai": 5}, False, {})
     assert "Did you mean loop_wait? Use --force option to write it nevertheless. Nothing" in refused.value.message
 
 
@@ -173,7 +173,7 @@ def behave(script: Path, line: str) -> None:
 
 def test_editor_with_arguments_gets_a_private_file(editor: Path, tmp_path: Path) -> None:
     behave(editor, f'ls -l "$2" > {tmp_path}/seen; sed -i s/30/40/ "$2"')
-    assert edit._edited("ttl: 30\n", "a/b") == {"ttl": 40}
+    assert edit._run_editor("ttl: 30\n", "a/b") == {"ttl": 40}
     seen = (tmp_path / "seen").read_text()
     assert seen.startswith("-rw-------")
     assert f"{tmp_path}/a_b-config-" in seen
@@ -183,7 +183,7 @@ def test_editor_with_arguments_gets_a_private_file(editor: Path, tmp_path: Path)
 def test_editor_that_fails(editor: Path, tmp_path: Path) -> None:
     behave(editor, "exit 3")
     with pytest.raises(click.ClickException, match=r"^Editor exited with return code 3$"):
-        edit._edited("ttl: 30\n", "batman")
+        edit._run_editor("ttl: 30\n", "batman")
     assert not list(tmp_path.glob("batman-config-*"))
 
 
@@ -191,7 +191,7 @@ def test_editor_that_fails(editor: Path, tmp_path: Path) -> None:
 def test_text_that_can_not_be_used_is_kept(editor: Path, tmp_path: Path, line: str) -> None:
     behave(editor, line)
     with pytest.raises(click.ClickException) as caught:
-        edit._edited("ttl: 30\n", "batman")
+        edit._run_editor("ttl: 30\n", "batman")
     [kept] = tmp_path.glob("batman-config-*")
     assert str(kept) in caught.value.message
     assert stat.S_IMODE(kept.stat().st_mode) == 0o600
@@ -200,13 +200,13 @@ def test_text_that_can_not_be_used_is_kept(editor: Path, tmp_path: Path, line: s
 def test_editor_that_is_no_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDITOR", "vi 'open")
     with pytest.raises(click.ClickException, match="EDITOR can not be read as a command: No closing quotation"):
-        edit._edited("ttl: 30\n", "batman")
+        edit._run_editor("ttl: 30\n", "batman")
 
 
 def test_editor_that_does_not_exist(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDITOR", "no-such-editor")
     with pytest.raises(click.ClickException, match="Can not run the editor 'no-such-editor'"):
-        edit._edited("ttl: 30\n", "batman")
+        edit._run_editor("ttl: 30\n", "batman")
 
 
 def test_no_editor_and_no_pager(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

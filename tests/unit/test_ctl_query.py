@@ -7,19 +7,19 @@ import locale
 import click
 import pytest
 
-from patroni_clone.cli.query import _text_of
+from patroni_clone.cli.query import _decode
 
 STATEMENT = "SELECT 'Müller'"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 def test_a_file_as_windows_saves_it(encoding: str) -> None:
-    assert _text_of(STATEMENT.encode(encoding)) == STATEMENT
+    assert _decode(STATEMENT.encode(encoding)) == STATEMENT
 
 
 def test_a_file_in_the_encoding_of_the_locale(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locale, "getpreferredencoding", lambda *_: "latin-1")
-    assert _text_of(STATEMENT.encode("latin-1")) == STATEMENT
+    assert _decode(STATEMENT.encode("latin-1")) == STATEMENT
     monkeypatch.setattr(locale, "getpreferredencoding", lambda *_: "utf-8")
     with pytest.raises(click.ClickException, match=r"not in UTF-8: .* at byte 10"):
-        _text_of(STATEMENT.encode("latin-1"))
+        _decode(STATEMENT.encode("latin-1"))

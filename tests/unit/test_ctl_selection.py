@@ -11,7 +11,7 @@ import click
 import pytest
 
 from patroni_clone.cli import query
-from patroni_clone.cli.selection import check_group, check_version, parse_schedule, to_connect, with_role
+from patroni_clone.cli.selection import check_group, check_version, connection_candidates, parse_schedule, with_role
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 
 
@@ -40,7 +40,7 @@ def test_roles_keep_the_order_of_the_store(leader_role: str, role: str, expected
 
 
 def test_of_any_member_the_leader_is_connected_to_first() -> None:
-    assert "".join(m.name for m in to_connect(cluster("primary"), "any")) == "abc"
+    assert "".join(m.name for m in connection_candidates(cluster("primary"), "any")) == "abc"
 
 
 def test_without_leader_all_are_replicas() -> None:
@@ -128,6 +128,6 @@ def test_a_query_without_a_password_says_how_to_give_one(tmp_path: Path, monkeyp
                 ConnectionError,
                 match=r"^ERROR, SQLSTATE: .*no password supplied \(give the login with -U",
             ),
-            query._connected(member, query.Target(username="u", password=None)),
+            query._connect(member, query.Target(username="u", password=None)),
         ):
             pass

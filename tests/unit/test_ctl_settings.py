@@ -13,7 +13,7 @@ import yaml
 
 from patroni_clone.cli.daemons import config_of, named_by_units, of_units, running
 from patroni_clone.cli.dcs_url import parse_dcs_url, with_dcs_url
-from patroni_clone.cli.endpoints import unreachable
+from patroni_clone.cli.endpoints import unreachable_message
 from patroni_clone.cli.listing import show_members
 from patroni_clone.cli.session import Session
 from patroni_clone.cli.settings import find, load, user_file
@@ -250,7 +250,7 @@ def test_insecure_keeps_the_rest_of_the_section(tmp_path: Path) -> None:
     ],
 )
 def test_unreachable_store_is_named_without_credentials(section: dict[str, Any], shown: str) -> None:
-    text = unreachable({"etcd3": section}, Exception("no answer within 10 s."))
+    text = unreachable_message({"etcd3": section}, Exception("no answer within 10 s."))
     assert text.endswith(f" says that it is at {shown}")
     assert "'etcd3'" in text
     assert "no answer within 10 s. Check" in text

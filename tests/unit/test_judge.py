@@ -18,7 +18,7 @@ import yaml
 from patroni_clone.cli import edit
 from patroni_clone.cli.doctor.cluster import configuration
 from patroni_clone.config import Config, ConfigError, schema
-from patroni_clone.config.checks.unused import without_effect
+from patroni_clone.config.checks.unused import unused_keys
 from patroni_clone.config.sources import Source
 from patroni_clone.config.validation import validate_dynamic, validate_request
 from patroni_clone.configtool.check import findings
@@ -203,7 +203,7 @@ def test_every_interface_gives_the_same_verdict(
         assert stored == (None if expected == REFUSED else value)
 
     with pytest.raises(click.ClickException, match=re.escape(text)) if expected == REFUSED else nullcontext():
-        edit._judge({}, form, False, {})
+        edit._validate({}, form, False, {})
 
     found = validate_dynamic(form).problems  # what `doctor` shows
     assert any(problem.refused for problem in found) == (expected == REFUSED)
@@ -238,7 +238,7 @@ def test_a_remark_reaches_whoever_sets_or_reads_the_value(
     assert api("PUT", form)[3] == remarks
     caplog.clear()
     capsys.readouterr()
-    edit._judge({}, form, False, {})
+    edit._validate({}, form, False, {})
     edited = capsys.readouterr().err
     view = ViewBuilder().build({"config": RawKey(json.dumps(form), 1)})
     doctor = "\n".join(finding.text for finding in configuration(view))
@@ -356,7 +356,7 @@ def test_a_client_is_told_what_needs_a_restart(capsys: pytest.CaptureFixture[str
         got = call(port, "PATCH", "/config", json.dumps({f"ü{n}": n for n in range(500)}).encode())
         assert json.loads(got.header("Patroni-Remarks") or "")[-1].startswith("and 4")
         assert call(port, "PATCH", "/config", b'{"ttl": 40}').header("Patroni-Remarks") is None
-    edit._judge(before, {**before, **change}, False, SERVER)
+    edit._validate(before, {**before, **change}, False, SERVER)
     assert capsys.readouterr().err.count("Note: postgresql.parameters.") == 2
 
 
@@ -410,7 +410,7 @@ def test_no_cluster_is_created_when_bootstrap_dcs_lacks_what_guards_data(
     ids=str,
 )
 def test_a_section_of_a_member_in_the_wrong_place_is_told(place: dict[str, Any], meant: str | None) -> None:
-    told = [verdict.text for verdict in without_effect(place)]
+    told = [verdict.text for verdict in unused_keys(place)]
     assert [meant in text for text in told] == ([] if meant is None else [True]), told  # type: ignore[operator]
 
 

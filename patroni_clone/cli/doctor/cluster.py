@@ -1,4 +1,4 @@
-"""Checks the cluster by its keys in the store: leader, candidates, configuration."""
+"""The checks that use the cluster's keys in the DCS: the leader, the failover candidates and the configuration."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _SLOW_SECONDS = 0.5
 
 
 def store(target: Store) -> Iterator[CheckResult]:
-    """How fast the store answers a linearizable read of the whole cluster, and which of its servers can be reached."""
+    """Measure a linearizable read of the whole cluster, and check which DCS servers are reachable."""
     seconds = []
     for _ in range(_READS):
         began = time.monotonic()
@@ -40,7 +40,7 @@ def store(target: Store) -> Iterator[CheckResult]:
 
 
 def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
-    """Which servers of the store `name` can not be reached from here."""
+    """Report the servers of the DCS `name` that are unreachable from this machine."""
     found = _servers(config[name], name)
     for host, port in found:
         try:
@@ -57,7 +57,7 @@ def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
 
 
 def _servers(section: Mapping[str, Any], name: str) -> list[tuple[str, int]]:
-    """The addresses in a section, as the back end reads them."""
+    """Return the addresses in a DCS section, as its back end parses them. Only that back end's library is imported."""
     if name == "consul":
         from ...dcs.consul.settings import ConsulSettings
 
@@ -71,11 +71,11 @@ def _servers(section: Mapping[str, Any], name: str) -> list[tuple[str, int]]:
         from ...dcs.endpoints import EtcdSettings
 
         return [(server.host, server.port) for server in EtcdSettings.parse(section, name).static]
-    return []  # raft: the members themselves
+    return []  # With raft, the members are the servers.
 
 
 def leadership(cluster: Cluster) -> Iterator[CheckResult]:
-    """Check the leader, and that a member can take over."""
+    """Check that the cluster has a leader and a failover candidate."""
     if not cluster.initialized:
         yield error(
             "cluster", "the cluster is not initialized", "Start a member. If it fails, see the log of its daemon"
@@ -106,7 +106,7 @@ def leadership(cluster: Cluster) -> Iterator[CheckResult]:
 
 
 def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterator[CheckResult]:
-    """The dynamic configuration: what members refuse, adjust or ignore."""
+    """Report what the members refuse, adjust or ignore in the dynamic configuration."""
     edit = "Correct it with: patronictl edit-config"
     if cluster.config is None:
         yield error(
@@ -137,7 +137,7 @@ def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterato
 
 
 def replication(cluster: Cluster, delays: Mapping[str, int] = NO_DELAYS) -> Iterator[CheckResult]:
-    """States, timelines and lags of the members. `delays`: seconds by which a member replays late."""
+    """Check the state, timeline and lag of each member. `delays` holds their apply delays in seconds."""
     leader = cluster.leader_member
     for member in cluster.members:
         upgrade = cluster.upgrade

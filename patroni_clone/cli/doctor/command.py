@@ -1,4 +1,4 @@
-"""`doctor`: examines a cluster from where it runs, and says for each finding what to do."""
+"""Runs all checks of `patronictl doctor`, and prints the results."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from ...domain.cluster import Cluster
 from ..check import server_catalogue
 from ..members import dynamic
 from ..session import Session
-from . import cluster as of_cluster
+from . import cluster as cluster_checks
 from . import machine, members, servers
-from .facts import as_answered, collect, logins
+from .facts import collect, logins, with_current_status
 from .results import CheckResult, Severity, error, warning
 
 DOCUMENT_VERSION = 1
@@ -24,7 +24,7 @@ _COLOURS = {Severity.OK: "green", Severity.HINT: None, Severity.WARNING: "yellow
 
 
 def run(session: Session, name: str | None, group: int | None, output: str) -> int:
-    """Print what is found; gives the exit code: 0, 1 with warnings, 2 with errors."""
+    """Print the results, and return the exit code: 2 if there are errors, 1 if there are warnings, and otherwise 0."""
     found: list[CheckResult] = []
     try:
         found += examine(session, name, group)
@@ -34,25 +34,25 @@ def run(session: Session, name: str | None, group: int | None, output: str) -> i
     shown = name or session.scope or ""
     if shown:
         found = [replace(f, remedy=f.remedy.replace("CLUSTER", shlex.quote(shown))) for f in found]
-    click.echo(json.dumps(document(shown, found, worst), indent=2) if output == "json" else text(shown, found))
+    click.echo(json.dumps(as_document(shown, found, worst), indent=2) if output == "json" else as_text(shown, found))
     return worst.exit_code
 
 
 def examine(session: Session, name: str | None, group: int | None) -> Iterator[CheckResult]:
-    """All findings, good ones included. Raises ClickException when the store does not answer."""
+    """Yield the results of all checks, including those that pass. Raises ClickException if the DCS is unreachable."""
     yield from machine.examine(session.config)
     store = session.own_store(name, group)
-    yield from of_cluster.store(store)
+    yield from cluster_checks.store(store)
     cluster = store.read()
     settings, (known, complaints) = dynamic(cluster), logins(session.config)
     for sentence in complaints:
         yield warning("passwords", sentence, "The daemon needs it as well: correct the file, its rights or the command")
-    yield from of_cluster.leadership(cluster)
-    yield from of_cluster.configuration(cluster, server_catalogue(session, cluster))
+    yield from cluster_checks.leadership(cluster)
+    yield from cluster_checks.configuration(cluster, server_catalogue(session, cluster))
     facts = collect(session, cluster, known, store.name)
-    yield from of_cluster.replication(as_answered(cluster, facts), {f.name: f.delay for f in facts})
+    yield from cluster_checks.replication(with_current_status(cluster, facts), {f.name: f.delay for f in facts})
     yield from members.examine(facts, settings)
-    yield from members.room(facts, cluster.leader_name)
+    yield from members.disk_space(facts, cluster.leader_name)
     yield from members.clocks({f.name: f.clock for f in facts if f.clock})
     up = [f for f in facts if not _down_on_purpose(cluster, f.name)]
     kept = frozenset(cluster.status.retain_slots or ())
@@ -60,13 +60,13 @@ def examine(session: Session, name: str | None, group: int | None) -> Iterator[C
 
 
 def _down_on_purpose(cluster: Cluster, name: str) -> bool:
-    """Whether this member keeps the data from before an upgrade."""
+    """Return True if this member is stopped because it keeps the data for the rollback of an upgrade."""
     upgrade, member = cluster.upgrade, cluster.member(name)
     return upgrade is not None and upgrade.kept_by == name and member is not None and not member.running
 
 
-def document(name: str, found: Sequence[CheckResult], worst: Severity) -> dict[str, Any]:
-    """For programs; a change of what is here already changes `version`."""
+def as_document(name: str, found: Sequence[CheckResult], worst: Severity) -> dict[str, Any]:
+    """Return the results for JSON output. Changing an existing field requires a new `DOCUMENT_VERSION`."""
     rows = [
         {"severity": f.severity.name.lower(), "check": f.check, "member": f.member, "text": f.text, "remedy": f.remedy}
         for f in found
@@ -74,8 +74,8 @@ def document(name: str, found: Sequence[CheckResult], worst: Severity) -> dict[s
     return {"version": DOCUMENT_VERSION, "cluster": name, "severity": worst.name.lower(), "findings": rows}
 
 
-def text(name: str, found: Sequence[CheckResult]) -> str:
-    """For people, the worst last, where the eye is."""
+def as_text(name: str, found: Sequence[CheckResult]) -> str:
+    """Return the human-readable report. The most severe results come last, where they stay on the screen."""
     lines = []
     for finding in sorted(found, key=lambda f: f.severity):
         mark = click.style(f"{finding.severity.name.lower():8}", fg=_COLOURS[finding.severity])

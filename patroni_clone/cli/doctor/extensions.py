@@ -1,5 +1,7 @@
-"""Checks that every member has the files of all extensions. A standby does not use them, and serves without them until
-it is promoted."""
+"""Checks that every member has the files of all extensions.
+
+A standby can run without them, so a missing file may go unnoticed until the standby is promoted.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +13,9 @@ from ...postgresql.server.connection import QueryError, run_once
 from .results import CheckResult, warning
 
 SECONDS = 10.0
-"""For all databases of a member. What is left then is not looked at."""
+"""The timeout for all databases of one member. The databases that remain after it are not checked."""
 DATABASES = "SELECT datname::text FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY 1"
-_LACKING = (  # both views read the files of the machine that is asked
+_LACKING = (  # Both views read the files on the server's own machine.
     "SELECT extname::text, extversion, "
     "EXISTS (SELECT FROM pg_catalog.pg_available_extensions AS a WHERE a.name = extname) "
     "FROM pg_catalog.pg_extension WHERE (extname, extversion) NOT IN "
@@ -21,11 +23,14 @@ _LACKING = (  # both views read the files of the machine that is asked
 )
 
 Lacking = tuple[str, str, str, bool]
-"""Database, extension, version, and whether the machine has another version."""
+"""The database, the extension, its version, and whether the machine has another version of it."""
 
 
-def lacking(databases: Sequence[str], address: Callable[[str], Mapping[str, Any]]) -> list[Lacking]:
-    """The extensions in these databases whose files the machine lacks. `address`: how to connect to a database."""
+def find_missing(databases: Sequence[str], address: Callable[[str], Mapping[str, Any]]) -> list[Lacking]:
+    """Return the extensions whose files the server's machine lacks.
+
+    `address` returns a database's connection options.
+    """
     found: list[Lacking] = []
     deadline = Deadline(SECONDS)
     for database in databases:
@@ -34,14 +39,17 @@ def lacking(databases: Sequence[str], address: Callable[[str], Mapping[str, Any]
         try:
             rows = run_once(address(database), _LACKING, timeout=deadline.remaining())
         except QueryError:
-            continue  # it takes no connections, or has just been dropped
+            continue  # The database accepts no connections, or has just been dropped.
         found += [(database, str(name), str(version), bool(another)) for name, version, another in rows]
     return found
 
 
 def examine(members: Mapping[str, Sequence[Lacking]]) -> Iterator[CheckResult]:
-    """`members`: what each of them lacks. A version that none of them has is no fault: packages update the files first,
-    and `ALTER EXTENSION ... UPDATE` follows."""
+    """Report missing extension files. `members` maps each member to the extensions that it lacks.
+
+    A version that every member lacks is normal, because a package replaces the files before `ALTER EXTENSION ...
+    UPDATE` is run.
+    """
     for member, rows in members.items():
         where: dict[tuple[str, str], list[str]] = {}
         for row in rows:

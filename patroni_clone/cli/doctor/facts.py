@@ -1,4 +1,5 @@
-"""Collects facts from the members: from their REST APIs and, with the superuser's login, from their servers."""
+"""Collects facts from the REST API of each member and, if the superuser's login is known, from its PostgreSQL
+server."""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ from . import extensions
 REST_SECONDS, SQL_SECONDS = 3.0, 5.0
 LOGINS = ("superuser", "replication", "rewind")
 _CURRENT = ("state", "timeline", "replication_state")
-"""Fields of a member key that `GET /patroni` has, too."""
+"""The fields of a member key that `GET /patroni` also returns."""
 
 _SETTINGS = (
     *("archive_command", "archive_library", "archive_mode", "data_checksums", "full_page_writes"),
@@ -31,7 +32,7 @@ _SETTINGS = (
     *("data_directory", "recovery_min_apply_delay", "ssl_cert_file"),
 )
 _STATEMENTS: Mapping[str, str] = {
-    "slots": (  # what PostgreSQL synchronizes by itself is left out; to_jsonb gives columns that older versions lack
+    "slots": (  # Slots that PostgreSQL synchronizes are omitted. to_jsonb reads columns that older versions lack.
         "SELECT slot_name, slot_type, active, pg_catalog.to_jsonb(s)->>'wal_status', pg_catalog.pg_wal_lsn_diff(CASE "
         "WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() ELSE "
         "pg_catalog.pg_current_wal_lsn() END, restart_lsn)::bigint FROM pg_catalog.pg_replication_slots AS s "
@@ -44,7 +45,8 @@ _STATEMENTS: Mapping[str, str] = {
     "waiting": "SELECT count(*) FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready'",
     "hba": (
         "SELECT line_number, type, database, user_name, address, netmask, auth_method, error "
-        "FROM pg_catalog.pg_hba_file_rules"  # in the order in which they are tried; line_number is not, with includes
+        # The rows come in the order of evaluation; with includes, line_number does not.
+        "FROM pg_catalog.pg_hba_file_rules"
     ),
     "streaming": "SELECT DISTINCT usename::text FROM pg_catalog.pg_stat_replication WHERE state = 'streaming'",
     "connections": CONNECTIONS_QUERY,
@@ -54,42 +56,42 @@ _STATEMENTS: Mapping[str, str] = {
 
 
 class Offset(Struct, frozen=True):
-    """How far a clock is ahead of this machine's, in seconds: somewhere between the two."""
+    """The lower and upper bound, in seconds, of how far a clock is ahead of this machine's."""
 
     low: float
     high: float
 
 
 class ServerFacts(Struct, frozen=True):
-    """Facts from a PostgreSQL server."""
+    """The facts from one PostgreSQL server."""
 
     problem: str = ""
-    """Why it could not be asked; the other fields are empty then."""
+    """Why the server could not be queried. If this is set, the other fields are empty."""
     settings: Mapping[str, str] = field(default_factory=dict)
     rows: Mapping[str, Sequence[tuple[Any, ...]]] = field(default_factory=dict)
-    """Results by the names of `_STATEMENTS`, without statements that an old server does not know; and `extensions`."""
+    """The rows of each statement in `_STATEMENTS` that the server's version supports, and of `extensions`."""
     rewind_functions: Sequence[str] = ()
-    """Functions of pg_rewind that its role has no right to call."""
+    """The functions that pg_rewind needs but its role may not execute."""
     refused: Mapping[str, str] = field(default_factory=dict)
-    """Login -> why the server refused it."""
+    """Maps each login that the server refused to the reason."""
 
 
 class MemberFacts(Struct, frozen=True):
-    """Facts from a member."""
+    """The facts from one member."""
 
     member: Member
     status: Mapping[str, Any] | None = None
-    """Its GET /patroni; None: no answer, because of `problem`."""
+    """The response to `GET /patroni`. If it is None, `problem` has the reason."""
     problem: str = ""
     clock: Offset | None = None
     asked_at: float = 0.0
-    """Epoch second by this machine's clock."""
+    """The Unix time of the request, by this machine's clock."""
     server: ServerFacts | None = None
-    """None: its server was not asked."""
+    """None if the server was not queried."""
     open: bool = False
-    """Its REST API would take changes from here without a password."""
+    """The REST API accepts changes from this machine without a password."""
     remarks: Sequence[str] = ()
-    """What its daemon finds wrong with its own configuration."""
+    """The problems that the daemon reports about its own configuration."""
 
     @property
     def name(self) -> str:
@@ -97,19 +99,19 @@ class MemberFacts(Struct, frozen=True):
 
     @property
     def delay(self) -> int:
-        """Seconds by which its server replays late. PostgreSQL 12 and later report it, in milliseconds."""
+        """The server's apply delay in seconds. PostgreSQL 12 and later report it, in milliseconds."""
         settings = self.server.settings if self.server else {}
         return int(settings.get("recovery_min_apply_delay", "0")) // 1000
 
 
 def logins(config: Mapping[str, Any]) -> tuple[dict[str, Credentials], list[str]]:
-    """The logins that the configuration knows, by what they are for; and which secrets cannot be had, or had by all."""
+    """Return the configured logins by purpose, and warnings about secrets that are unreadable or world-readable."""
     given = {"postgresql": config["postgresql"]} if isinstance(config.get("postgresql"), Mapping) else {}
     found, complaints = resolved(given, lenient=("postgresql",))
-    return _read(found.get("postgresql")), complaints
+    return _read_credentials(found.get("postgresql")), complaints
 
 
-def _read(server: object) -> dict[str, Credentials]:
+def _read_credentials(server: object) -> dict[str, Credentials]:
     section = server.get("authentication") if isinstance(server, Mapping) else None
     given = {who: section.get(who) for who in LOGINS} if isinstance(section, Mapping) else {}
     found = {who: Credentials.read(part) for who, part in given.items() if isinstance(part, Mapping)}
@@ -117,19 +119,19 @@ def _read(server: object) -> dict[str, Credentials]:
 
 
 def collect(session: Session, cluster: Cluster, known: Mapping[str, Credentials], scope: str = "") -> list[MemberFacts]:
-    """Ask all members of the cluster, whose name is `scope`, side by side."""
+    """Query all members of the cluster `scope` in parallel."""
 
     def ask(member: Member) -> MemberFacts:
-        facts = _ask_rest(session, member, scope)
-        server = _ask_server(member, known, session.config) if "superuser" in known else None
-        clock = _clock_of(member, known["superuser"]) if server and not server.problem else facts.clock
+        facts = _query_api(session, member, scope)
+        server = _query_server(member, known, session.config) if "superuser" in known else None
+        clock = _measure_clock(member, known["superuser"]) if server and not server.problem else facts.clock
         return replace(facts, clock=clock or facts.clock, server=server)
 
     return map_in_parallel(ask, cluster.members)
 
 
-def as_answered(cluster: Cluster, facts: Iterable[MemberFacts]) -> Cluster:
-    """The cluster with what its members have just answered: their keys may be `loop_wait` old."""
+def with_current_status(cluster: Cluster, facts: Iterable[MemberFacts]) -> Cluster:
+    """Return the cluster updated with the members' responses, because their keys may be `loop_wait` seconds old."""
 
     def current(fact: MemberFacts) -> Member:
         if fact.status is None or fact.status.get("stale"):
@@ -140,11 +142,11 @@ def as_answered(cluster: Cluster, facts: Iterable[MemberFacts]) -> Cluster:
     return replace(cluster, members=tuple(map(current, facts)))
 
 
-def another(member: Member, scope: str, status: Mapping[str, Any]) -> str:
-    """Whose status this is, if not that of this member; else ''."""
+def wrong_member_message(member: Member, scope: str, status: Mapping[str, Any]) -> str:
+    """Return an error message if a status document comes from another member than expected, or an empty string."""
     own = status.get("patroni")
     if not isinstance(own, Mapping) or not own.get("name"):
-        return ""  # of an older version
+        return ""  # An older version does not report its name.
     name, of = str(own["name"]), str(own.get("scope") or scope)
     if (name, of) == (member.name, scope or of):
         return ""
@@ -154,7 +156,7 @@ def another(member: Member, scope: str, status: Mapping[str, Any]) -> str:
     )
 
 
-def _ask_rest(session: Session, member: Member, scope: str) -> MemberFacts:
+def _query_api(session: Session, member: Member, scope: str) -> MemberFacts:
     began = time.time()
     try:
         answer = session.request(member, "GET", "/patroni", seconds=REST_SECONDS)
@@ -163,15 +165,15 @@ def _ask_rest(session: Session, member: Member, scope: str) -> MemberFacts:
     document = answer.json()
     if not isinstance(document, dict):
         return MemberFacts(member, problem=f"status {answer.status} without a JSON document from {member.api_url}")
-    if problem := another(member, scope, document):
+    if problem := wrong_member_message(member, scope, document):
         return MemberFacts(member, problem=problem)
     clock = _offset(answer.headers.get("date"), began, time.time())
-    is_open, remarks = _is_open(session, member), _remarks(session, member)
+    is_open, remarks = _is_open(session, member), _fetch_remarks(session, member)
     return MemberFacts(member, document, "", clock, began, open=is_open, remarks=remarks)
 
 
-def _remarks(session: Session, member: Member) -> Sequence[str]:
-    """None from a member of an older version, which answers with its status."""
+def _fetch_remarks(session: Session, member: Member) -> Sequence[str]:
+    """Fetch a member's configuration warnings. An older version returns its status instead, which counts as none."""
     try:
         found = session.request(member, "GET", "/remarks", seconds=REST_SECONDS).json()
     except ApiError:
@@ -180,8 +182,10 @@ def _remarks(session: Session, member: Member) -> Sequence[str]:
 
 
 def _is_open(session: Session, member: Member) -> bool:
-    """Ask for a change of nothing, without credentials: that is refused in any case, but with 400 only if the member
-    would take a real one."""
+    """Return True if a member accepts changes without credentials.
+
+    The probe is an empty change. It is always refused, but with status 400 only if a real change would be accepted.
+    """
     try:
         return session.request(member, "PATCH", "/config", {}, REST_SECONDS, anonymous=True).status == 400
     except ApiError:
@@ -189,12 +193,12 @@ def _is_open(session: Session, member: Member) -> bool:
 
 
 def _offset(date: str | None, began: float, ended: float) -> Offset | None:
-    """From the header Date, which has no fraction."""
+    """Compute the clock offset from a Date header, which has a resolution of one second."""
     try:
-        told = parsedate_to_datetime(date or "").timestamp()
+        remote_time = parsedate_to_datetime(date or "").timestamp()
     except ValueError:
         return None
-    return Offset(told - ended, told + 1 - began)
+    return Offset(remote_time - ended, remote_time + 1 - began)
 
 
 # ---------------------------------------------------------------- SQL
@@ -210,22 +214,22 @@ def _address(member: Member, login: Credentials, **more: Any) -> dict[str, Any]:
     return {**conn, "dbname": _database_of(member), **login.conn_kwargs(), **more}
 
 
-def _clock_of(member: Member, login: Credentials) -> Offset | None:
+def _measure_clock(member: Member, login: Credentials) -> Offset | None:
     connection = Connection(lambda: _address(member, login), "Patroni ctl")
     try:
-        connection.query("SELECT 1", timeout=SQL_SECONDS)  # without the time that connecting takes
+        connection.query("SELECT 1", timeout=SQL_SECONDS)  # Connect first, so that connecting is not measured.
         began = time.time()
-        [(told,)] = connection.query(
+        [(remote_time,)] = connection.query(
             "SELECT extract(epoch FROM pg_catalog.clock_timestamp())::float8", timeout=SQL_SECONDS
         )
-        return Offset(told - time.time(), told - began)
+        return Offset(remote_time - time.time(), remote_time - began)
     except QueryError:
         return None
     finally:
         connection.close()
 
 
-def _ask_server(member: Member, known: Mapping[str, Credentials], config: Mapping[str, Any]) -> ServerFacts:
+def _query_server(member: Member, known: Mapping[str, Credentials], config: Mapping[str, Any]) -> ServerFacts:
     if not member.conn_kwargs.get("host"):
         return ServerFacts("it has not published the address of its server")
     connection = Connection(lambda: _address(member, known["superuser"]), "Patroni ctl")
@@ -238,21 +242,23 @@ def _ask_server(member: Member, known: Mapping[str, Credentials], config: Mappin
             )
         )
         found = {name: _rows(connection, sql) for name, sql in _STATEMENTS.items()}
-        missing = _missing_rights(connection, known.get("rewind"))
+        missing = _missing_privileges(connection, known.get("rewind"))
         databases = [str(name) for (name,) in connection.query(extensions.DATABASES, timeout=SQL_SECONDS)]
     except QueryError as error:
         return ServerFacts(str(error))
     finally:
         connection.close()
-    found["extensions"] = extensions.lacking(
+    found["extensions"] = extensions.find_missing(
         databases, lambda database: _address(member, known["superuser"], dbname=database)
     )
-    refused = {who: why for who, login in known.items() if who != "superuser" and (why := _refusal(member, who, login))}
+    refused = {
+        who: why for who, login in known.items() if who != "superuser" and (why := _try_login(member, who, login))
+    }
     return ServerFacts("", rows, {name: value for name, value in found.items() if value is not None}, missing, refused)
 
 
 def _rows(connection: Connection, sql: str) -> Sequence[tuple[Any, ...]] | None:
-    """None when the server does not know this statement."""
+    """Run a statement, and return its rows. Return None if the server's version does not support it."""
     try:
         return connection.query(sql, timeout=SQL_SECONDS)
     except QueryError as error:
@@ -261,7 +267,7 @@ def _rows(connection: Connection, sql: str) -> Sequence[tuple[Any, ...]] | None:
         raise
 
 
-def _missing_rights(connection: Connection, rewind: Credentials | None) -> list[str]:
+def _missing_privileges(connection: Connection, rewind: Credentials | None) -> list[str]:
     if rewind is None:
         return []
     sql = (
@@ -273,8 +279,8 @@ def _missing_rights(connection: Connection, rewind: Credentials | None) -> list[
     return [str(function) for (function,) in found]
 
 
-def _refusal(member: Member, who: str, login: Credentials) -> str:
-    """Why the server does not let this login in; '' when it does."""
+def _try_login(member: Member, who: str, login: Credentials) -> str:
+    """Try a login, and return why the server refuses it, or an empty string if it succeeds."""
     replication = who == "replication"
     conn = _address(member, login, **({"replication": "true"} if replication else {}))
     try:

@@ -1,4 +1,4 @@
-"""Whether the lines of a pg_hba.conf let a login in from an address, as the manual's chapter 21.1 says."""
+"""Evaluates pg_hba.conf rules for a client, as described in section 21.1 of the PostgreSQL manual."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ REPLICATION = "replication"
 
 
 class Rule(Struct, frozen=True):
-    """A row of `pg_hba_file_rules`; `problem` says why the server does not understand the line."""
+    """A row of `pg_hba_file_rules`. `problem` is the server's error message if it cannot parse the line."""
 
     line: int
     kind: str
@@ -32,8 +32,11 @@ class Rule(Struct, frozen=True):
 
 
 class Client(Struct, frozen=True):
-    """Who wants to connect: `host` as others know it, `addresses` that it resolves to. `database`: a name, or
-    `REPLICATION`. `tls`: whether the server offers it. `same_host`: client and server share their address."""
+    """A client that wants to connect.
+
+    `database` is a name or `REPLICATION`. `host` is the client's published name, and `addresses` are what that resolves
+    to. `tls` is True if the server offers TLS, and `same_host` if client and server have the same address.
+    """
 
     user: str
     database: str
@@ -44,15 +47,15 @@ class Client(Struct, frozen=True):
 
 
 def resolve(host: str) -> list[str]:
-    """The addresses of a host as seen from here; empty when unknown."""
+    """Return the addresses of a host as this machine resolves them, or an empty list."""
     try:
         return sorted({str(info[4][0]) for info in addresses_of(host)})
     except (OSError, UnicodeError):
         return []
 
 
-def admitted(rules: Iterable[Rule], client: Client) -> bool | None:
-    """Whether the first rule that matches lets the client in; None when that can not be told from here."""
+def is_admitted(rules: Iterable[Rule], client: Client) -> bool | None:
+    """Return whether the first matching rule admits the client, or None if that cannot be determined here."""
     if not client.addresses:
         return None
     for rule in rules:
@@ -65,17 +68,17 @@ def admitted(rules: Iterable[Rule], client: Client) -> bool | None:
 
 
 def _matches(rule: Rule, client: Client) -> bool | None:
-    """Whether a rule is for this client; None: unknown."""
+    """Return whether a rule applies to the client, or None if that cannot be determined here."""
     kinds = ("host", "hostnossl", "hostnogssenc", *(("hostssl",) if client.tls else ()))
     if rule.problem or rule.kind not in kinds:
         return False
-    found = (_database(rule, client), _user(rule, client), _address(rule, client))
+    found = (_database_matches(rule, client), _user_matches(rule, client), _address_matches(rule, client))
     if False in found:
         return False
     return None if None in found else True
 
 
-def _database(rule: Rule, client: Client) -> bool | None:
+def _database_matches(rule: Rule, client: Client) -> bool | None:
     if client.database == REPLICATION:
         return REPLICATION in rule.databases
     if "all" in rule.databases or client.database in rule.databases:
@@ -83,13 +86,13 @@ def _database(rule: Rule, client: Client) -> bool | None:
     return None if any(name.startswith(("+", "/", "same")) for name in rule.databases) else False
 
 
-def _user(rule: Rule, client: Client) -> bool | None:
+def _user_matches(rule: Rule, client: Client) -> bool | None:
     if "all" in rule.users or client.user in rule.users:
         return True
     return None if any(name.startswith(("+", "/")) for name in rule.users) else False
 
 
-def _address(rule: Rule, client: Client) -> bool | None:
+def _address_matches(rule: Rule, client: Client) -> bool | None:
     if rule.address in ("all", None):
         return rule.address == "all"
     if rule.address == "samehost":

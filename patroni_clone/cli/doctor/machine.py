@@ -1,4 +1,4 @@
-"""Checks this machine, if a member runs here: disks, watchdog, certificate files."""
+"""The checks of this machine, if a member runs on it: disk space, the watchdog, and certificate files."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _CERTIFICATES = (
 
 
 def examine(config: Mapping[str, Any]) -> Iterator[CheckResult]:
-    """`config`: the configuration in use. Other members are not checked."""
+    """Check this machine against the configuration in use. The machines of other members are not checked."""
     data_dir = lookup(config, "postgresql.data_dir")
     if isinstance(data_dir, str) and os.path.isdir(data_dir):
         yield from _disks(data_dir)
@@ -38,7 +38,7 @@ def examine(config: Mapping[str, Any]) -> Iterator[CheckResult]:
     for path in _CERTIFICATES:
         file = lookup(config, path)
         if isinstance(file, str) and file:
-            found = certificate(f"{path} {file}", partial(tls.of_file, file))
+            found = certificate(f"{path} {file}", partial(tls.file_expiry_time, file))
             yield from [found] if found else []
 
 
@@ -61,7 +61,7 @@ def _disks(data_dir: str) -> Iterator[CheckResult]:
 
 
 def space(what: str, path: str, free: int, total: int) -> CheckResult:
-    """Judge the free space of a disk, in bytes."""
+    """Rate the free space of a disk. The sizes are in bytes."""
     text = f"{what} {path}: {free >> 20} MB of {total >> 20} MB are free"
     remedy = "Make room or enlarge the disk: a server without room for WAL stops. See slots and WAL archive, too"
     if free < total * _FREE_ERROR:
@@ -92,8 +92,10 @@ def _watchdog(config: Mapping[str, Any]) -> Iterator[CheckResult]:
 
 
 def certificate(what: str, end_of: Callable[[], datetime | None], member: str | None = None) -> CheckResult | None:
-    """Judge the expiry of a certificate. `end_of()` returns it, None without TLS. Returns None if the server is
-    unreachable."""
+    """Rate the expiry of a certificate, or return None if the server is unreachable.
+
+    `end_of()` returns the expiry time, or None if the server does not use TLS.
+    """
     try:
         end = end_of()
     except (TimeoutError, ConnectionRefusedError, socket.gaierror):

@@ -1,4 +1,4 @@
-"""Checks the members by their REST APIs: reachability, versions, clocks, watchdog, their view of the store."""
+"""The checks that use the members' REST APIs: reachability, versions, clocks, the watchdog, and access to the DCS."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from .facts import MemberFacts, Offset
 from .machine import certificate
 from .results import CheckResult, error, hint, ok, warning
 
-_LITTLE = 0.1  # of a disk
+_LOW_SPACE = 0.1  # The fraction of a disk below which free space is reported.
 _OPEN = (
     "takes changes from this machine without a password, and from every client that reaches it unless "
     "restapi.allowlist is set"
 )
 CLOCK_SECONDS = 2.0
-"""Difference of two clocks that is reported: schedules go by the leader's clock."""
+"""A larger clock difference is reported, because scheduled operations follow the leader's clock."""
 
 
 def examine(facts: Sequence[MemberFacts], settings: Dynamic) -> Iterator[CheckResult]:
-    """All checks except the clocks: each member, then what must agree between them."""
+    """Check each member, and then compare their versions. `clocks` and `disk_space` are separate checks."""
     for member in facts:
         yield from _member(member, settings)
     for certificates in map_in_parallel(_certificates, facts):
@@ -55,7 +55,7 @@ def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
         yield error("watchdog", "could not be activated", remedy, name)
     seen = parse_int(status.get("dcs_last_seen"))
     if seen and facts.clock:
-        # the time of the answer by the member's own clock: both ends of this come from there
+        # Convert the time of the request to the member's clock, which also produced `seen`.
         age = facts.asked_at + facts.clock.low - seen
         if age > settings.timing.ttl + CLOCK_SECONDS:
             remedy = "Check its network and its section of the store: without the store it cannot lead"
@@ -65,7 +65,7 @@ def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
 
 
 def _remarks(facts: MemberFacts) -> Iterator[CheckResult]:
-    """The API lists the remarks on the configuration file first, and then those that the member key has, too."""
+    """Report a member's warnings. The API lists those about its file first, then those that its member key has too."""
     published = tuple(text.removesuffix("...") for text in facts.member.remarks)
     check, remedy = (
         "own configuration",
@@ -77,8 +77,8 @@ def _remarks(facts: MemberFacts) -> Iterator[CheckResult]:
         yield warning(check, text, remedy, facts.name)
 
 
-def room(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[CheckResult]:
-    """Whether each server can serve, and has room on its disks."""
+def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[CheckResult]:
+    """Check that each server is healthy and has enough free disk space."""
     free = {f.name: _sizes(f.status, "free") for f in facts if f.status}
     for member in facts:
         status = member.status or {}
@@ -89,10 +89,10 @@ def room(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[CheckResu
             remedy = "Free disk space, or repair the disk" if about_disk else "See the logs of its daemon and server"
             remedy += "; `patronictl explain` shows what follows"
             yield (error if "unable" in status else warning)("ability", text, remedy, member.name)
-        yield from _past(member)
+        yield from _recent_faults(member)
         for where, size in _sizes(status, "size").items():
             left = free[member.name].get(where, size)
-            if size and left < size * _LITTLE:
+            if size and left < size * _LOW_SPACE:
                 yield warning(
                     "disk", f"{where}: {left * 100 // size} % free", "Enlarge it, or remove files", member.name
                 )
@@ -107,8 +107,8 @@ def room(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[CheckResu
             yield warning("disk", text, "Enlarge the disk, or remove files", member.name)
 
 
-def _past(facts: MemberFacts) -> Iterator[CheckResult]:
-    """What has happened to a member that may be well again: its recent crashes, and that it gave way."""
+def _recent_faults(facts: MemberFacts) -> Iterator[CheckResult]:
+    """Report the recent crashes of a member, and whether it has stepped down. It may have recovered since."""
     crashes, gave_way = facts.member.data.get("crashes"), facts.member.data.get("gave_way")
     if isinstance(crashes, list) and crashes:
         text = f"PostgreSQL has crashed or failed to start {len(crashes)} times recently"
@@ -128,18 +128,18 @@ def _sizes(status: Mapping[str, Any] | None, key: str) -> dict[str, int]:
 
 
 def _certificates(facts: MemberFacts) -> list[CheckResult]:
-    """Certificates of its REST API and its PostgreSQL server. Unreachable servers are reported elsewhere."""
+    """Check the certificates of a member's REST API and PostgreSQL server. Other checks report unreachable servers."""
     member = facts.member
 
     def of_rest() -> datetime | None:
         parts = urlsplit(member.api_url or "")
-        return tls.of_server(parts.hostname or "", parts.port or 443) if parts.scheme == "https" else None
+        return tls.server_expiry_time(parts.hostname or "", parts.port or 443) if parts.scheme == "https" else None
 
     def of_server() -> datetime | None:
         conn = member.conn_kwargs
         if not conn.get("host"):
             return None
-        end = tls.of_server(str(conn["host"]), int(conn.get("port", 5432)), postgresql=True)
+        end = tls.server_expiry_time(str(conn["host"]), int(conn.get("port", 5432)), postgresql=True)
         if end is None and facts.server is not None and facts.server.settings.get("ssl") == "on":
             raise ValueError("ssl is on, but the server could not load its certificate, and could not start again")
         return end
@@ -149,8 +149,8 @@ def _certificates(facts: MemberFacts) -> list[CheckResult]:
 
 
 def _versions(facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
-    """Versions may differ only during an upgrade."""
-    software = {f.name: _own_version(f.status) for f in facts if f.status}
+    """Report differing versions, which are expected only during an upgrade."""
+    software = {f.name: _daemon_version(f.status) for f in facts if f.status}
     servers = {f.name: parse_int(f.status.get("server_version")) or 0 for f in facts if f.status}
     for what, found in (
         ("the daemons", software),
@@ -171,7 +171,7 @@ def _versions(facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
         yield hint("versions", f"this is patronictl {__version__}", "Use the version of the daemons")
 
 
-def _own_version(status: Any) -> str:
+def _daemon_version(status: Any) -> str:
     own = status.get("patroni")
     return str(own.get("version", "unknown")) if isinstance(own, dict) else "unknown"
 

@@ -1,4 +1,4 @@
-"""The remedy for a refused login, chosen by the server's message."""
+"""Chooses the remedy for a refused login from the server's error message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The findings of `doctor`."""
+"""The result of one check of `doctor`, and a constructor for each severity."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from msgspec import Struct
 
 
 class Severity(IntEnum):
-    """Severity of a finding. `HINT`: worth knowing, or not visible from this machine."""
+    """The severity of a result. `HINT` marks something worth knowing, or a check that cannot run on this machine."""
 
     OK = 0
     HINT = 1
@@ -17,12 +17,12 @@ class Severity(IntEnum):
 
     @property
     def exit_code(self) -> int:
-        """0, 1 for a warning, 2 for an error: as monitoring systems expect it of a probe."""
+        """2 for an error, 1 for a warning, and otherwise 0, as monitoring systems expect."""
         return max(0, self - 1)
 
 
 class CheckResult(Struct, frozen=True):
-    """`check` names the topic, `remedy` what to do; `member` None: it concerns the cluster, or this machine."""
+    """The result of a check. `check` names the topic. `member` is None if it concerns the cluster or this machine."""
 
     severity: Severity
     check: str

@@ -1,4 +1,4 @@
-"""Checks the servers: logins and pg_hba between the members, requirements of pg_rewind, slots, the WAL archive."""
+"""The checks of the PostgreSQL servers: logins, pg_hba, the requirements of pg_rewind, slots, and the WAL archive."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from ...domain.values import is_true, slot_name, sockets_inside
 from ...postgresql.server.settings import Credentials, local_host
 from . import extensions, refusals
 from .facts import MemberFacts, ServerFacts
-from .hba import REPLICATION, Client, Rule, admitted, resolve
+from .hba import REPLICATION, Client, Rule, is_admitted, resolve
 from .results import CheckResult, error, hint, ok, warning
 
 _RETAINED_BYTES = 1 << 30
 _WAITING_SEGMENTS = 10
-_MANY = 0.9  # of the connections
+_BUSY_FRACTION = 0.9  # The fraction of connections in use that causes a warning.
 _SERVER_REMEDY = (
     "If this server does not run, the log of its daemon says why. If it does, correct postgresql.connect_address, the "
     "firewall, or the login"
@@ -51,13 +51,16 @@ def examine(
     settings: Dynamic,
     kept: Set[str] = frozenset(),
 ) -> Iterator[CheckResult]:
-    """`known`: the logins of the configuration, by what they are for. `kept`: slots that the leader keeps for members,
-    also for absent ones."""
+    """Run all checks of the servers.
+
+    `known` holds the configured logins by purpose. `kept` names the slots that the leader retains for members,
+    including absent ones.
+    """
     if "superuser" not in known:
         remedy = "Name a member's own configuration with -c: the logins are in its section postgresql.authentication"
         yield hint("servers", "not checked: the configuration has no login of the superuser", remedy)
         return
-    rewinds = _rewinds(config, settings)
+    rewinds = _uses_pg_rewind(config, settings)
     asked = {m.name: m for m in facts if m.server is not None}
     working = {str(row[0]) for m in asked.values() if m.server for row in m.server.rows.get("streaming", ())}
     for member in asked.values():
@@ -74,8 +77,8 @@ def examine(
         yield from _certificate(member.name, member.server)
         yield from connections(member.name, member.server)
         if member.name != leader:
-            yield from _delayed(member)
-            if leader:  # without one the store may have lost the names of members
+            yield from _delayed_standby_tags(member)
+            if leader:  # Without a leader, the DCS may have lost the names of members.
                 wanted = _wanted_slots(member.name, facts, settings) | kept
                 yield from _unmanaged_slots(member.name, member.server, wanted)
     servers = {name: m.server for name, m in asked.items() if m.server and not m.server.problem}
@@ -90,15 +93,15 @@ def examine(
 
 
 def connections(name: str, server: ServerFacts) -> Iterator[CheckResult]:
-    """Whether applications still get connections. The superuser does, by those that are reserved."""
+    """Check that applications can still connect. The superuser's login succeeds anyway, on a reserved connection."""
     for used, limit in server.rows.get("connections", ()):
         if used >= limit:
             yield error("connections", f"all {limit} are in use: applications are refused", _CONNECTIONS_REMEDY, name)
-        elif used >= limit * _MANY:
+        elif used >= limit * _BUSY_FRACTION:
             yield warning("connections", f"{used} of {limit} are in use", _CONNECTIONS_REMEDY, name)
 
 
-def _rewinds(config: Mapping[str, Any], settings: Dynamic) -> bool:
+def _uses_pg_rewind(config: Mapping[str, Any], settings: Dynamic) -> bool:
     return is_true(lookup(settings.data, "postgresql.use_pg_rewind")) or is_true(
         lookup(config, "postgresql.use_pg_rewind")
     )
@@ -110,8 +113,10 @@ def _rewinds(config: Mapping[str, Any], settings: Dynamic) -> bool:
 def _logins(
     name: str, server: ServerFacts, known: Mapping[str, Credentials], rewinds: bool, working: Set[str]
 ) -> Iterator[CheckResult]:
-    """A refusal by pg_hba.conf is no error: this machine may not be a member's. `working`:
-    roles that standbys stream with."""
+    """Check the replication and rewind logins. `working` holds the roles with which standbys are streaming.
+
+    A rejection by pg_hba.conf is not an error, because this machine need not be a member.
+    """
     for who in ("replication", "rewind"):
         if who not in known or (who == "rewind" and not rewinds):
             continue
@@ -137,6 +142,7 @@ def _admission(
     rewinds: bool,
     config: Mapping[str, Any],
 ) -> Iterator[CheckResult]:
+    """Check that a server's pg_hba.conf is valid, and admits the other members and its own daemon."""
     server = member.server
     if server is None or "hba" not in server.rows:
         return
@@ -156,21 +162,21 @@ def _admission(
             continue
         for database, login in wanted:
             client = Client(str(login.username), database, host, resolve(host), tls, host == here)
-            if admitted(rules, client) is False:
+            if is_admitted(rules, client) is False:
                 refused = True
                 yield _not_admitted(member.name, other.name, client)
     if "replication" in known and not is_true(lookup(config, "postgresql.use_unix_socket_repl")):
         listen = server.settings.get("listen_addresses", "")
         host = local_host(listen)
         client = Client(str(known["replication"].username), REPLICATION, host, resolve(host), tls, same_host=True)
-        if listen and admitted(rules, client) is False:
+        if listen and is_admitted(rules, client) is False:
             refused = True
             yield _own_daemon_not_admitted(member.name, client)
     if not refused:
         yield ok("pg_hba", "admits the other members", member.name)
 
 
-def _line(client: Client) -> str:
+def _hba_line(client: Client) -> str:
     address = client.addresses[0]
     return f"host {client.database} {client.user} {address}/{128 if ':' in address else 32} scram-sha-256"
 
@@ -180,26 +186,31 @@ def _own_daemon_not_admitted(server: str, client: Client) -> CheckResult:
         f"does not admit its own daemon ({client.host}) as {client.user} for replication: after a failover it may not "
         "detect that it has diverged"
     )
-    return warning("pg_hba", text, f"Add to postgresql.pg_hba: {_line(client)}", server)
+    return warning("pg_hba", text, f"Add to postgresql.pg_hba: {_hba_line(client)}", server)
 
 
 def _not_admitted(server: str, other: str, client: Client) -> CheckResult:
     text = f"does not admit {other} ({client.host}) as {client.user} for {client.database}"
-    return error("pg_hba", text, f"Add to postgresql.pg_hba, before any line that rejects it: {_line(client)}", server)
+    return error(
+        "pg_hba", text, f"Add to postgresql.pg_hba, before any line that rejects it: {_hba_line(client)}", server
+    )
 
 
-# ---------------------------------------------------------------- what copies of the data directory do
+# ---------------------------------------------------------------- files that affect base backups
 
 
-def _within_data(server: ServerFacts, path: str) -> bool:
-    """Whether a path lies in the server's data directory, by its name: the server may run on another machine."""
+def _is_in_data_dir(server: ServerFacts, path: str) -> bool:
+    """Return True if a path is in the data directory.
+
+    Only names are compared, as the server may be on another machine.
+    """
     data_dir = posixpath.normpath(server.settings.get("data_directory") or "/")
     return posixpath.normpath(posixpath.join(data_dir, path)).startswith(f"{data_dir}/")
 
 
 def _certificate(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     path = server.settings.get("ssl_cert_file")
-    if server.settings.get("ssl") == "on" and path and _within_data(server, path):
+    if server.settings.get("ssl") == "on" and path and _is_in_data_dir(server, path):
         text = (
             f"ssl_cert_file {path} lies in the data directory: the next copy of the leader replaces it by the leader's"
         )
@@ -209,7 +220,7 @@ def _certificate(name: str, server: ServerFacts) -> Iterator[CheckResult]:
 
 def _tablespaces(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     for space, path in server.rows.get("tablespaces", ()):
-        if path and _within_data(server, path):
+        if path and _is_in_data_dir(server, path):
             text = (
                 f"the tablespace {space} lies in the data directory: pg_basebackup fails, so no replica can be created"
             )
@@ -251,7 +262,7 @@ def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) ->
         yield ok("pg_rewind", f"{login.username} has all privileges that it needs", name)
 
 
-def _delayed(member: MemberFacts) -> Iterator[CheckResult]:
+def _delayed_standby_tags(member: MemberFacts) -> Iterator[CheckResult]:
     tags = member.member.tags
     missing = [name for name in ("nofailover", "nosync", "noloadbalance") if not getattr(tags, name)]
     if member.delay and missing:
@@ -263,13 +274,13 @@ def _delayed(member: MemberFacts) -> Iterator[CheckResult]:
 
 
 def _wanted_slots(name: str, facts: Sequence[MemberFacts], settings: Dynamic) -> Set[str]:
-    """Slots on this member that belong to another one, or that the configuration describes."""
+    """Return the names of the slots that belong to other members, or that the configuration describes."""
     described = {str(matcher["name"]) for matcher in settings.ignore_slots if "name" in matcher}
     return {slot_name(f.name) for f in facts if f.name != name} | {str(slot) for slot in settings.slots} | described
 
 
 def _unmanaged_slots(name: str, server: ServerFacts, wanted: Set[str]) -> Iterator[CheckResult]:
-    """Slots that nobody uses and that the daemon leaves alone, as it has not made them."""
+    """Report inactive slots that retain WAL. The daemon does not drop them, because it did not create them."""
     for slot, kind, active, wal_status, retained in server.rows.get("slots", ()):
         if not active and slot not in wanted and retained is not None and wal_status != "lost":
             text = f"{kind} slot {slot} belongs to no member, is inactive and retains {retained >> 20} MB of WAL"

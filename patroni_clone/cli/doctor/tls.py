@@ -1,4 +1,4 @@
-"""Expiry of certificates, of servers and in files."""
+"""Reads the expiry time of a certificate from a server or a file."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from pathlib import Path
 from ...domain.python310 import UTC
 
 SECONDS = 5.0
-_SSL_REQUEST = bytes.fromhex("0000000804d2162f")  # the manual's chapter 55.7: length, code 80877103
+_SSL_REQUEST = bytes.fromhex("0000000804d2162f")  # SSLRequest (manual, section 55.7): the length, and code 80877103.
 _SEQUENCE, _VERSION, _UTC_TIME = 0x30, 0xA0, 0x17
 
 
-def ends_at(certificate: bytes) -> datetime:
-    """End of validity of a certificate in DER. Raises ValueError when it is none.
+def expiry_time(certificate: bytes) -> datetime:
+    """Return the expiry time of a DER certificate. Raises ValueError if the bytes are not a certificate.
 
-    `Validity` is the fifth field of the signed part, the fourth where the version is left out (RFC 5280, 4.1).
+    `Validity` is the fifth field of the signed part, or the fourth if the version is omitted (RFC 5280, section 4.1).
     """
     try:
         signed = _fields(_fields(certificate)[0][1])[0][1]
@@ -30,7 +30,7 @@ def ends_at(certificate: bytes) -> datetime:
 
 
 def _fields(data: bytes) -> list[tuple[int, bytes]]:
-    """Tag and content of the values that stand one after the other."""
+    """Split a sequence of DER values into their tags and contents."""
     result, at = [], 0
     while at < len(data):
         tag, length, at = data[at], data[at + 1], at + 2
@@ -42,20 +42,20 @@ def _fields(data: bytes) -> list[tuple[int, bytes]]:
     return result
 
 
-def of_file(path: str) -> datetime:
-    """The end of the first certificate of a PEM file. Raises OSError, ValueError."""
+def file_expiry_time(path: str) -> datetime:
+    """Return the expiry time of the first certificate in a PEM file. Raises OSError or ValueError."""
     text = Path(path).read_text(encoding="ascii", errors="replace")
     begin = text.find("-----BEGIN CERTIFICATE-----")
     end = text.find("-----END CERTIFICATE-----", begin)
     if begin < 0 or end < 0:
         raise ValueError("it holds no certificate")
-    return ends_at(ssl.PEM_cert_to_DER_cert(text[begin:end] + "-----END CERTIFICATE-----"))
+    return expiry_time(ssl.PEM_cert_to_DER_cert(text[begin:end] + "-----END CERTIFICATE-----"))
 
 
-def of_server(host: str, port: int, *, postgresql: bool = False) -> datetime | None:
-    """The end of the certificate that a server shows, whoever signed it; None when the PostgreSQL server has no TLS.
+def server_expiry_time(host: str, port: int, *, postgresql: bool = False) -> datetime | None:
+    """Return the expiry time of a server's certificate, without verifying it, or None if PostgreSQL offers no TLS.
 
-    Raises OSError (a refused handshake, too), ValueError.
+    Raises ValueError, or OSError, which includes a failed handshake.
     """
     context = ssl.create_default_context()
     context.check_hostname = False
@@ -69,4 +69,4 @@ def of_server(host: str, port: int, *, postgresql: bool = False) -> datetime | N
             certificate = wrapped.getpeercert(binary_form=True)
     if certificate is None:
         raise ValueError("it shows no certificate")
-    return ends_at(certificate)
+    return expiry_time(certificate)

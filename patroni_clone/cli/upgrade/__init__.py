@@ -1,4 +1,5 @@
-"""`patronictl upgrade`: restarts the members one after the other, the leader by a switchover.
+"""`patronictl upgrade`: a rolling restart to the installed minor version, or an upgrade to another major version.
 
-`look` reads the members, `plan` decides (pure), `rolling` does it.
+`command` parses the options, and `look` reads the state of the members. For a minor version, `plan` makes the decisions
+and `rolling` carries them out. For a major version, `major` runs the checks and `run` starts and follows the upgrade.
 """

@@ -1,4 +1,4 @@
-"""The options of `patronictl upgrade`: read, or refused with exit code 2."""
+"""Parses the options of `patronictl upgrade`. An invalid option ends the command with exit code 2."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ...rules.failover.manual import version_number
 from ..selection import parse_schedule
 from ..session import Session
 from . import major, rolling
-from . import run as another
+from . import run as major_upgrade
 from .plan import LeaderStep, Wanted
 
 
@@ -38,36 +38,36 @@ def run(
     back: bool,
     finish: bool,
 ) -> int:
-    """The exit code: 0 done or nothing to do, 1 not done. Raises UsageError."""
+    """Run the command. Return 0 if it is done or there was nothing to do, and otherwise 1. Raises UsageError."""
     if cancel + back + finish > (to is None and bin_dir is None and not dry_run):
         raise click.UsageError("--cancel, --back and --finish go alone: each ends an upgrade that has begun")
     if cancel:
-        return another.cancel(session, name, group)
+        return major_upgrade.cancel(session, name, group)
     if finish:
-        return another.finish(session, name, group, force=force)
+        return major_upgrade.finish(session, name, group, force=force)
     if back:
-        return another.back(session, name, group, major.Wish(0, as_json=output == "json"), force=force)
+        return major_upgrade.back(session, name, group, major.Wish(0, as_json=output == "json"), force=force)
     if to.isdecimal() if to is not None else bin_dir is not None:
         if pending or everybody or since or leader != "switchover" or parallel != 1:
             raise click.UsageError(
                 "--pending, --all, --since, --leader and --parallel go without another major version"
             )
         accepted = frozenset(filter(None, (accept or "").replace(" ", "").split(",")))
-        seconds = None if timeout is None else _seconds(timeout)
-        wish = major.Wish(_major(to), _absolute(bin_dir), accepted, output == "json", keep, seconds)
+        seconds = None if timeout is None else _parse_timeout(timeout)
+        wish = major.Wish(_parse_major(to), _check_absolute(bin_dir), accepted, output == "json", keep, seconds)
         if dry_run:
             return major.rehearse(session, name, group, wish)
-        return another.upgrade(session, name, group, wish, force=force)
+        return major_upgrade.upgrade(session, name, group, wish, force=force)
     if bin_dir or accept or keep != "auto":
         raise click.UsageError("--bin-dir, --accept and --keep are for another major version: --to 18, for example")
     options = rolling.Options(
-        to=None if to is None else _version(to),
-        wanted=Wanted(pending, None if since is None else _moment(since)),
+        to=None if to is None else _parse_version(to),
+        wanted=Wanted(pending, None if since is None else _parse_time(since)),
         everybody=everybody,
         leader=leader,
         parallel=parallel,
-        max_lag=_amount(max_lag, "B", "--max-lag", "a size such as 16MB"),
-        timeout=_seconds(timeout or "300"),
+        max_lag=_parse_amount(max_lag, "B", "--max-lag", "a size such as 16MB"),
+        timeout=_parse_timeout(timeout or "300"),
         dry_run=dry_run,
         force=force,
         as_json=output == "json",
@@ -75,15 +75,15 @@ def run(
     return rolling.run(session, name, group, options)
 
 
-def _version(text: str) -> int:
+def _parse_version(text: str) -> int:
     number = version_number(text) if text.isascii() and len(text) < 20 else None
     if number is not None and format_version(number) == text:
         return number
     raise click.BadParameter(f"{text!r} is no version of PostgreSQL such as 16.4", param_hint="--to")
 
 
-def _major(text: str | None) -> int:
-    """0: the programs tell it."""
+def _parse_major(text: str | None) -> int:
+    """Parse a major version. Without one, return 0, which means the version of the programs in `--bin-dir`."""
     if text is None:
         return 0
     if len(text) > 20 or not 10 <= int(text) < 1000:
@@ -91,13 +91,13 @@ def _major(text: str | None) -> int:
     return int(text) * 10000
 
 
-def _absolute(path: str | None) -> str | None:
+def _check_absolute(path: str | None) -> str | None:
     if path is not None and not path.startswith("/"):
         raise click.BadParameter(f"{path!r} is no absolute path", param_hint="--bin-dir")
     return path
 
 
-def _moment(text: str) -> datetime:
+def _parse_time(text: str) -> datetime:
     try:
         moment = parse_schedule(text)
     except click.ClickException as error:
@@ -107,11 +107,11 @@ def _moment(text: str) -> datetime:
     return moment or datetime.now().astimezone()
 
 
-def _seconds(text: str) -> int:
-    return _amount(text, "s", "--timeout", "a time such as 300 or 5min")
+def _parse_timeout(text: str) -> int:
+    return _parse_amount(text, "s", "--timeout", "a time such as 300 or 5min")
 
 
-def _amount(text: str, unit: str, option: str, example: str) -> int:
+def _parse_amount(text: str, unit: str, option: str, example: str) -> int:
     number = parse_amount(text, unit)
     if number is None or number < 0 or (unit == "s" and number == 0):
         raise click.BadParameter(f"{text!r} is not {example}", param_hint=option)

@@ -1,4 +1,4 @@
-"""What the members and the store say at one moment. The command keeps no state of its own: all follows from this."""
+"""Takes a snapshot of the DCS and the members. The command keeps no state of its own, and decides from snapshots."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ class Server(Struct, frozen=True):
 
     member: Member
     problem: str = ""
-    """Why nothing else is known: its REST API gave no answer."""
+    """Why the member's REST API did not respond. If this is set, nothing else is known."""
     state: str = "unknown"
     running: int = 0
-    """Version of the server, like `server_version_num`; 0: not known."""
+    """The version of the running server, like `server_version_num`, or 0 if it is unknown."""
     installed: int = 0
-    """Version of the installed programs; 0: not known."""
+    """The version of the installed programs, or 0 if it is unknown."""
     started: datetime | None = None
     primary: bool = False
     streaming: bool = False
     timeline: int = 0
     position: int = 0
-    """Bytes of WAL: written by a primary, replayed by a standby."""
+    """The WAL position in bytes: written on a primary, replayed on a standby."""
     pending: bool = False
-    """A parameter waits for a restart."""
+    """A parameter change needs a restart."""
 
     @property
     def name(self) -> str:
@@ -55,18 +55,18 @@ class Server(Struct, frozen=True):
 
 
 class View(Struct, frozen=True):
-    """The cluster. `servers` has every member of the store."""
+    """A snapshot of the cluster. `servers` has an entry for every member in the DCS."""
 
     name: str
     leader: str | None
     servers: tuple[Server, ...]
     settings: Dynamic
     synchronous: tuple[str, ...] = ()
-    """Members of `/sync` in lower case, without the leader. Empty unless a synchronous mode is in effect."""
+    """The standbys in `/sync`, in lower case. Empty unless a synchronous mode is in effect."""
     request: Failover | None = None
     """The switchover or failover that is scheduled or in progress."""
     upgrade: Upgrade | None = None
-    """The present or last one to another major version."""
+    """The current or the last major upgrade."""
     retained: tuple[str, ...] = ()
     """The slots that the primary retains for present and recently seen members."""
 
@@ -78,12 +78,12 @@ class View(Struct, frozen=True):
 
     @property
     def reserve(self) -> str:
-        """The member that is down as the way back from it; '' if there is none."""
+        """The member that is stopped to keep the data for a rollback, or an empty string."""
         return self.upgrade.kept_by if self.upgrade else ""
 
     @property
     def handover(self) -> str:
-        """The request as a clause; '' if there is none."""
+        """A clause that describes `request`, or an empty string if there is none."""
         if self.request is None:
             return ""
         what, at = "switchover" if self.request.leader else "failover", self.request.scheduled_at
@@ -97,19 +97,19 @@ class View(Struct, frozen=True):
         return tuple(s for s in self.servers if s.name != self.leader)
 
     def listed(self, server: Server) -> bool:
-        """Whether it is a synchronous standby."""
+        """Return True if the server is a synchronous standby."""
         return server.name.lower() in self.synchronous
 
     def lag(self, server: Server) -> int:
-        """Bytes of the leader's WAL that it has not replayed."""
+        """Return how many bytes of the leader's WAL the server has not replayed."""
         leader = self.server(self.leader)
         return max(0, leader.position - server.position) if leader else 0
 
 
 def look(store: Store) -> View:
-    """Read the store, then ask all members side by side. Raises ClickException when the store does not answer."""
+    """Read the DCS, and then query all members in parallel. Raises ClickException if the DCS is unreachable."""
     cluster = store.read()
-    servers = tuple(map_in_parallel(lambda member: _ask(store, member), cluster.members))
+    servers = tuple(map_in_parallel(lambda member: _query_member(store, member), cluster.members))
     settings = dynamic(cluster)
     active = settings.synchronous_mode != "off" and cluster.sync.active
     voters = tuple(v.lower() for v in cluster.sync.voters if v != cluster.leader_name) if active else ()
@@ -118,7 +118,7 @@ def look(store: Store) -> View:
     return View(store.name, cluster.leader_name, servers, settings, voters, request, cluster.upgrade, retained)
 
 
-def _ask(store: Store, member: Member) -> Server:
+def _query_member(store: Store, member: Member) -> Server:
     try:
         document = store.session.request(member, "GET", "/patroni", seconds=ASK_SECONDS).json()
     except ApiError as error:
@@ -129,7 +129,7 @@ def _ask(store: Store, member: Member) -> Server:
 
 
 def read_server(member: Member, document: Mapping[str, Any]) -> Server:
-    """The status document of a member, also of one of Patroni."""
+    """Parse the status document of a member, which may run Patroni."""
     positions = document.get("xlog")
     positions = positions if isinstance(positions, Mapping) else {}
     primary = "location" in positions
@@ -138,7 +138,7 @@ def read_server(member: Member, document: Mapping[str, Any]) -> Server:
         state=str(document["state"]),
         running=_number(document.get("server_version")),
         installed=_number(document.get("installed_version")),
-        started=_moment(document.get("postmaster_start_time")),
+        started=_parse_time(document.get("postmaster_start_time")),
         primary=primary,
         streaming=document.get("replication_state") == "streaming",
         timeline=_number(document.get("timeline")),
@@ -151,7 +151,7 @@ def _number(value: object) -> int:
     return (parse_int(value) or 0) if value is not None else 0
 
 
-def _moment(value: object) -> datetime | None:
+def _parse_time(value: object) -> datetime | None:
     try:
         moment = from_iso(str(value))
     except ValueError:

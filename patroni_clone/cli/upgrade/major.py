@@ -1,4 +1,7 @@
-"""Whether a cluster is ready for another major version. Each member checks itself; here the findings come together."""
+"""Checks whether a cluster is ready for a major upgrade.
+
+Each member checks itself, and this module combines the results.
+"""
 
 from __future__ import annotations
 
@@ -18,43 +21,43 @@ from . import plan
 from .look import Server, View, look
 
 CHECK_SECONDS = 1800.0
-"""pg_upgrade looks at every table."""
+"""The timeout of a member's check. It is long because pg_upgrade examines every table."""
 _LABELS = {"error": "ERROR", "accept": "ACCEPT?", "warning": "WARNING"}
 
 
 class Wish(Struct, frozen=True):
-    """What was asked for on the command line."""
+    """The command-line options of a major upgrade."""
 
     major: int
-    """180000 for 18; 0: that of the programs in `bin_dir`."""
+    """The target version, such as 180000 for 18. 0 means the version of the programs in `bin_dir`."""
     bin_dir: str | None = None
     accepted: frozenset[str] = frozenset()
-    """Names of checks whose findings do not count."""
+    """The names of the checks whose findings the user accepts."""
     as_json: bool = False
     keep: str = "auto"
-    """How the old data are kept: `clone`, `replica`, `copy`, `none`, or `auto`: the first that fits."""
+    """How the old data is kept: `clone`, `replica`, `copy` or `none`. `auto` chooses the first that is possible."""
     timeout: int | None = None
-    """Seconds for a replica to receive all WAL of the old server; None: as the leader has it."""
+    """The seconds in which a standby must receive all WAL of the old server. None means the leader's default."""
 
 
 class Report(Struct, frozen=True):
-    """The findings of all members, and how much pg_upgrade would have to do."""
+    """The findings of all members, and the amount of work for pg_upgrade."""
 
     before: int
     findings: tuple[Finding, ...]
     relations: int = 0
     databases: int = 0
     installed: int = 0
-    """Major version of the new programs, like `Wish.major`; 0: no member has them."""
+    """The major version of the new programs, like `major` in the options, or 0 if no member has them."""
 
     def in_the_way(self, accepted: frozenset[str]) -> tuple[list[str], list[str]]:
-        """Checks that found something to repair, and those that could be accepted."""
+        """Return the checks that found errors, and the checks whose findings must still be accepted."""
         errors = sorted({f.check for f in self.findings if f.level == "error"})
         return errors, sorted({f.check for f in self.findings if f.level == "accept"} - accepted)
 
 
 def rehearse(session: Session, name: str | None, group: int | None, wish: Wish) -> int:
-    """Check and print. The exit code: 0 if the cluster could be upgraded, or has the version."""
+    """Run the checks and print the results. Return 0 if the cluster can be upgraded or already has the version."""
     store = session.own_store(name, group)
     if reached(look(store), wish):
         return 0
@@ -63,7 +66,10 @@ def rehearse(session: Session, name: str | None, group: int | None, wish: Wish) 
 
 
 def reached(view: View, wish: Wish) -> bool:
-    """Whether the leader has this version already; then it is told. Raises ClickException if there is no cluster."""
+    """Return True, and print a message, if the leader already runs this version.
+
+    Raises ClickException if the cluster does not exist.
+    """
     if not view.servers:
         raise click.ClickException(f"There is no cluster {view.name} in the store, or it has no members")
     leader, to = view.server(view.leader), format_major(wish.major)
@@ -81,7 +87,7 @@ def reached(view: View, wish: Wish) -> bool:
 
 
 def check(store: Store, wish: Wish) -> tuple[View, Report]:
-    """Ask all members."""
+    """Make every member check itself, and combine the results."""
     view = look(store)
     click.echo(f"Checking {', '.join(s.name for s in view.servers)}: this takes some seconds", err=True)
     examined = map_in_parallel(lambda server: _examine(store, server, wish), view.servers)
@@ -89,7 +95,7 @@ def check(store: Store, wish: Wish) -> tuple[View, Report]:
 
 
 def show(view: View, report: Report, wish: Wish, *, quiet: bool = False) -> int:
-    """Print what the members have found; with `quiet` only what is in the way. The exit code."""
+    """Print the findings, and return the exit code. With `quiet`, JSON is printed only if the upgrade cannot start."""
     errors, to_accept = report.in_the_way(wish.accepted)
     if wish.as_json and not (quiet and not errors and not to_accept):
         document = {
@@ -106,7 +112,7 @@ def show(view: View, report: Report, wish: Wish, *, quiet: bool = False) -> int:
 
 
 def _examine(store: Store, server: Server, wish: Wish) -> Examination:
-    """What a member says; one that cannot check itself is a finding."""
+    """Return the result of a member's check. A member that cannot check itself yields a finding."""
     to = {"to": wish.major // 10000} if wish.major else {}
     body = {"action": "check", "bin_dir": wish.bin_dir, **to}
     try:
@@ -117,10 +123,10 @@ def _examine(store: Store, server: Server, wish: Wish) -> Examination:
 
 
 def combined(view: View, examined: Sequence[Examination], wish: Wish) -> Report:
-    """The findings of all members, and those that only their comparison shows; equal ones once."""
+    """Merge the findings of all members with those that only a comparison reveals. Duplicates are listed once."""
     found = [
-        *_of_the_cluster(view, wish),
-        *_way_back(view, examined, wish),
+        *_cluster_findings(view, wish),
+        *_rollback_findings(view, examined, wish),
         *(finding for one in examined for finding in one.findings),
     ]
     found += differences(examined)
@@ -138,7 +144,7 @@ def combined(view: View, examined: Sequence[Examination], wish: Wish) -> Report:
     return Report(before, findings, largest.relations, largest.databases, installed)
 
 
-def _of_the_cluster(view: View, wish: Wish) -> Iterator[Finding]:
+def _cluster_findings(view: View, wish: Wish) -> Iterator[Finding]:
     if reason := plan.permanent_obstacle(view) or plan.way_back(view):
         yield Finding("state", "error", reason)
     for reason in plan.unready(view, [view.reserve]):
@@ -146,13 +152,13 @@ def _of_the_cluster(view: View, wish: Wish) -> Iterator[Finding]:
     for name in view.absent():
         fix = "Start it first, because it may be unable to run the new version. After a day it needs a new base backup"
         yield Finding("members", "warning", "is down, so it was not checked", fix, name)
-    if slots := _for_others(view):
+    if slots := _external_slots(view):
         text = f"the permanent slots {', '.join(slots)} are for others, such as a standby cluster: it follows no longer"
         yield Finding("standby", "accept", text, "Upgrade standby clusters within a day, too. Others begin again")
 
 
-def _for_others(view: View) -> list[str]:
-    """Configured physical slots that are not for members."""
+def _external_slots(view: View) -> list[str]:
+    """Return the permanent physical slots that do not belong to members."""
     members = {slot_name(server.name) for server in view.servers}
     there = "standby" if view.settings.standby_cluster is None else "primary"
     return [
@@ -165,8 +171,8 @@ def _for_others(view: View) -> list[str]:
     ]
 
 
-def _way_back(view: View, examined: Sequence[Examination], wish: Wish) -> Iterator[Finding]:
-    """What it costs to keep the old data, or that it is not possible. The leader chooses in the same order."""
+def _rollback_findings(view: View, examined: Sequence[Examination], wish: Wish) -> Iterator[Finding]:
+    """Report what it costs to keep the old data, or that it is impossible. The leader chooses in the same order."""
     clones = bool(examined) and all(found.clones for found in examined)
     if view.settings.standby_cluster is not None or wish.keep == "none" or (clones and wish.keep in ("auto", "clone")):
         return
@@ -179,7 +185,7 @@ def _way_back(view: View, examined: Sequence[Examination], wish: Wish) -> Iterat
     room = {s.name: found.size for s, found in zip(view.servers, examined, strict=False) if s.name in able}
     largest = max(room.values(), default=0)
     strict = view.settings.synchronous_mode != "off" and view.settings.synchronous_mode_strict
-    if strict and len(able) < 2:  # commits would wait for the copy
+    if strict and len(able) < 2:  # Commits would have to wait for the copy.
         largest = 0
     if largest and (wish.keep == "copy" or (wish.keep == "auto" and len(able) < 2)):
         text = f"a replica copies its {largest >> 20} MB to keep the old data, and cannot take over meanwhile"

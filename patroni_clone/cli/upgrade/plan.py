@@ -1,4 +1,4 @@
-"""The decisions of a rolling restart, pure: who needs one, in which order, and what must not happen together."""
+"""The decisions of a rolling restart, as pure functions: which members restart, in which order, and which at once."""
 
 from __future__ import annotations
 
@@ -15,42 +15,45 @@ LeaderStep = Literal["switchover", "restart", "skip"]
 
 
 class Wanted(Struct, frozen=True):
-    """Which members are restarted besides those that run another version than is installed."""
+    """Selects the members to restart in addition to those that do not run the installed version."""
 
     pending: bool = False
-    """Those with a parameter that waits for a restart."""
+    """Restart the members with a parameter change that needs a restart."""
     since: datetime | None = None
-    """Those whose server was started before this moment."""
+    """Restart the members whose server was started before this time."""
 
     def needs(self, server: Server) -> bool:
-        """Whether the member still has to be restarted."""
+        """Return True if the member still has to be restarted."""
         old = self.since is not None and (server.started is None or server.started < self.since)
         return server.outdated or (self.pending and server.pending) or old
 
 
 class Step(Struct, frozen=True):
-    """A row of the plan."""
+    """One row of the plan."""
 
     server: Server
     text: str = ""
-    """What is done with the member, or why nothing is; '' if nothing has to be."""
+    """The action for the member, or why there is none. Empty if the member needs no action."""
     number: int = 0
-    """0: nothing is done."""
+    """The position in the sequence of actions, or 0 if there is no action."""
     successor: str = ""
-    """The member that takes over the lead first; '': none does."""
+    """The member to switch over to first, or an empty string."""
 
 
 def just_after_the_newest(view: View) -> datetime | None:
-    """A moment before which all present servers were started, by the clocks of the members: none is read but theirs."""
+    """Return a time just after the latest server start.
+
+    It depends only on the members' clocks, not on this machine's.
+    """
     newest = max((s.started for s in view.servers if s.started), default=None)
     return newest and newest.replace(microsecond=0) + timedelta(seconds=1)
 
 
-# ---------------------------------------------------------------- may it begin?
+# ---------------------------------------------------------------- preconditions
 
 
 def refusal(view: View, to: int | None) -> str:
-    """Why the installed versions forbid to begin; '' if they do not. `to`: the version that was asked for."""
+    """Return why the installed versions forbid the restart, or an empty string. `to` is the requested version."""
     known = [s for s in view.servers if s.installed]
     shown = ", ".join(f"{s.name} {format_version(s.installed) if s.installed else '?'}" for s in view.servers)
     other = [s for s in known if s.running and _major(s.running) != _major(s.installed)]
@@ -77,7 +80,7 @@ def _major(version: int) -> int:
 
 
 def permanent_obstacle(view: View) -> str:
-    """What keeps a run from beginning until somebody changes it; '' if there is nothing."""
+    """Return what prevents a run until the operator acts, or an empty string."""
     if view.settings.pause:
         return f"The cluster is paused. End that with: patronictl resume {view.name}"
     if view.request is not None and view.request.scheduled_at is not None:
@@ -86,7 +89,7 @@ def permanent_obstacle(view: View) -> str:
 
 
 def way_back(view: View) -> str:
-    """Who keeps the data from before an upgrade to another major version, and how that ends; '' if nobody does."""
+    """Return a message that names the members that keep data for a rollback and how to end that, or an empty string."""
     key = view.upgrade
     if key is None or key.phase not in ("follow", "done") or not (key.reserve or key.holders):
         return ""
@@ -96,8 +99,10 @@ def way_back(view: View) -> str:
 
 
 def unready(view: View, busy: Collection[str] = ()) -> list[str]:
-    """What is missing for the next restart, a clause each. `busy`: members that are being restarted. They do not count,
-    nor do those that follow them."""
+    """Return a clause for each reason why the next restart must wait.
+
+    The `busy` members, which are being restarted, and the standbys that cascade from them are ignored.
+    """
     leader = view.server(view.leader)
     found = [view.handover] if view.handover else []
     if leader is None:
@@ -112,7 +117,7 @@ def unready(view: View, busy: Collection[str] = ()) -> list[str]:
 
 
 def trouble(view: View, server: Server) -> str:
-    """Why a member is not as it should be: `is stopped`; '' if it is."""
+    """Return a clause such as `does not stream` if a member is unhealthy, and otherwise an empty string."""
     if server.problem:
         return f"does not answer ({server.problem})"
     if server.state != "running":
@@ -128,11 +133,11 @@ def trouble(view: View, server: Server) -> str:
     return ""
 
 
-# ---------------------------------------------------------------- who, and in which order
+# ---------------------------------------------------------------- order
 
 
 def upstreams(view: View, server: Server) -> list[str]:
-    """The members that it gets its WAL through, the nearest first, up to the leader."""
+    """Return the members through which a server receives its WAL, from the nearest up to the leader."""
     found: list[str] = []
     while server.name != view.leader:
         source = view.server(server.tags.replicatefrom)
@@ -146,7 +151,11 @@ def upstreams(view: View, server: Server) -> list[str]:
 
 
 def order(view: View) -> list[Server]:
-    """Replicas first, those that others follow after these; then those whose failure costs least. The leader last."""
+    """Return the members in the order of their restarts.
+
+    A cascading standby comes before its upstream, and the leader comes last. Otherwise the member whose failure costs
+    least comes first.
+    """
 
     def key(server: Server) -> tuple[bool, int, bool, bool, str]:
         followers = [upstreams(view, other) for other in view.replicas]
@@ -157,7 +166,7 @@ def order(view: View) -> list[Server]:
 
 
 def may_begin(view: View, server: Server, busy: Collection[str], synchronous: int) -> bool:
-    """Whether a replica may be restarted while others are. `synchronous`: names in `/sync` at the beginning."""
+    """Return True if a standby may restart while the `busy` ones do. `synchronous` is the initial size of `/sync`."""
     if any(name in busy for name in upstreams(view, server)):
         return False
     if any(server.name in upstreams(view, other) for other in view.servers if other.name in busy):
@@ -173,7 +182,7 @@ def may_begin(view: View, server: Server, busy: Collection[str], synchronous: in
 
 
 def successors(view: View) -> list[Server]:
-    """Who could take over from the leader, the best first."""
+    """Return the switchover candidates, the best first."""
     found = [s for s in view.replicas if not s.tags.nofailover and not trouble(view, s) and s.streaming]
     if view.synchronous:
         found = [s for s in found if view.listed(s)]
@@ -181,7 +190,7 @@ def successors(view: View) -> list[Server]:
 
 
 def steps(view: View, wanted: Wanted, leader: LeaderStep) -> list[Step]:
-    """What is going to happen, in this order; members with nothing to do come in their place."""
+    """Return the plan in the order of execution. Members that need no action appear in their usual position."""
     found, number = [], 0
     for server in order(view):
         if not wanted.needs(server):
@@ -200,7 +209,7 @@ def steps(view: View, wanted: Wanted, leader: LeaderStep) -> list[Step]:
 
 
 def warnings(view: View, planned: Sequence[Step]) -> list[str]:
-    """What the operator should know before saying yes."""
+    """Return what the operator should know before confirming the plan."""
     found = []
     able = [s for s in view.replicas if not s.tags.nosync]
     strict = view.settings.synchronous_mode != "off" and view.settings.synchronous_mode_strict

@@ -1,4 +1,7 @@
-"""A rolling restart. What is left to do is seen anew each second, so that the command can be repeated at any point."""
+"""Performs a rolling restart.
+
+The remaining work is recomputed every second, so the command can be repeated at any point.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +27,10 @@ from . import plan
 from .look import Server, View, look, names
 
 BEGIN_SECONDS = 60.0
-"""How long a cluster may take to become ready: an earlier run may just have ended."""
+"""How long to wait for the cluster to become ready, because an earlier run may have just ended."""
 LOOK_SECONDS = 1.0
 STEADY_SECONDS = 2.0
-"""A restarted member must be well in two looks with this distance: some servers come up, and fail a moment later."""
+"""How long a restarted member must stay healthy, because some servers start and fail a moment later."""
 RETRY_SECONDS = 3.0
 
 _DONE_ALREADY = "restart conditions are not satisfied"
@@ -36,29 +39,29 @@ _IN_PROGRESS = ("already in progress", "status unknown", "the HA loop has not an
 
 
 class Options(Struct, frozen=True):
-    """What was asked for on the command line."""
+    """The command-line options of a rolling restart."""
 
     to: int | None = None
-    """Installed version that all members must have."""
+    """The version that must be installed on all members."""
     wanted: plan.Wanted = plan.Wanted()
     everybody: bool = False
     leader: plan.LeaderStep = "switchover"
     parallel: int = 1
     max_lag: int = 16 << 20
-    """Bytes."""
+    """The replay lag, in bytes, that a restarted standby may have."""
     timeout: float = 300.0
-    """Seconds for each member."""
+    """The timeout for each member, in seconds."""
     dry_run: bool = False
     force: bool = False
     as_json: bool = False
 
 
 class NotDone(Exception):
-    """The run has ended before all was done."""
+    """The run has ended before all members were restarted."""
 
 
 def run(session: Session, name: str | None, group: int | None, options: Options) -> int:
-    """Show the plan and carry it out. The exit code."""
+    """Show the plan, carry it out, and return the exit code."""
     report = Report(options.as_json)
     try:
         _run(session.own_store(name, group), options, report)
@@ -72,7 +75,7 @@ def run(session: Session, name: str | None, group: int | None, options: Options)
 
 
 def _run(store: Store, options: Options, report: Report) -> None:
-    view = _ready(store, options)
+    view = _wait_until_ready(store, options)
     if not view.servers:
         raise NotDone(f"Cluster {store.name} has no members. Check the name of the cluster")
     if problem := plan.refusal(view, options.to):
@@ -99,7 +102,7 @@ def _run(store: Store, options: Options, report: Report) -> None:
 
 
 def no_successor(leader: Server) -> str:
-    """Why the leader stays as it is, and what can be done."""
+    """Return the message that explains why the leader is not restarted, and what the operator can do."""
     return (
         f"{leader.name} still leads with {format_version(leader.running)}, as no member can take over. "
         "With --leader restart it is restarted itself: nobody can write meanwhile"
@@ -107,7 +110,7 @@ def no_successor(leader: Server) -> str:
 
 
 def summary(view: View, left: Sequence[Server]) -> str:
-    """The last line: what the members run now. `left`: those that were not restarted."""
+    """Return the last line, which lists the running versions. `left` holds the members that were not restarted."""
     others = [s for s in view.servers if s not in left]
     shown = " and ".join(format_version(v) for v in sorted({s.running for s in others if s.running}))
     skipped = [f"{s.name} ({format_version(s.running)})" for s in left] + [f"{name} (down)" for name in view.absent()]
@@ -117,10 +120,10 @@ def summary(view: View, left: Sequence[Server]) -> str:
     return f"{names(others)} run {shown}. Not restarted: {rest}" if others else f"Not restarted: {rest}"
 
 
-def _ready(store: Store, options: Options) -> View:
-    """The cluster as soon as a restart may begin. Raises NotDone when that takes too long, or cannot come by itself."""
+def _wait_until_ready(store: Store, options: Options) -> View:
+    """Wait until a restart may begin, and return the snapshot. Raises NotDone on a timeout or a permanent obstacle."""
     end = time.monotonic() + BEGIN_SECONDS
-    told = False
+    announced = False
     while True:
         view = look(store)
         if obstacle := plan.permanent_obstacle(view):
@@ -130,17 +133,17 @@ def _ready(store: Store, options: Options) -> View:
             return view
         if time.monotonic() > end:
             raise NotDone(f"Nothing was done, because {'; '.join(missing)}. See: patronictl explain {view.name}")
-        if not told:
-            told = True
+        if not announced:
+            announced = True
             click.echo(f"Waiting up to {BEGIN_SECONDS:.0f} seconds: {'; '.join(missing)}", err=True)
         time.sleep(LOOK_SECONDS)
 
 
-# ---------------------------------------------------------------- doing it
+# ---------------------------------------------------------------- execution
 
 
 class _Restart:
-    """A member that is being restarted, and the request that does it."""
+    """A member that is being restarted, and the request that restarts it."""
 
     def __init__(self, server: Server, ask: Callable[[], tuple[int, str]], successor: str = "") -> None:
         self.name, self.before, self.successor = server.name, server, successor
@@ -161,7 +164,10 @@ class _Restart:
             self.answer = (0, str(error))
 
     def failure(self, server: Server | None) -> str:
-        """What the member said against it; '' as long as it may still come about. Repeats a request that got lost."""
+        """Return the member's refusal, or an empty string while the restart may still succeed.
+
+        Resends a lost request.
+        """
         if self.answer is None:
             return ""
         status, text = self.answer
@@ -178,6 +184,8 @@ class _Restart:
 
 
 class Rolling:
+    """The state of a rolling restart in progress."""
+
     def __init__(
         self, store: Store, options: Options, report: Report, synchronous: int, interrupted: threading.Event
     ) -> None:
@@ -190,39 +198,39 @@ class Rolling:
         self._waiting_since = time.monotonic()
 
     def carry_out(self) -> tuple[View, list[Server]]:
-        """Restart all that need it; the cluster as it is then, and who was left out. Raises NotDone."""
-        told = False
+        """Restart all members that need it. Return the final snapshot and the skipped members. Raises NotDone."""
+        announced = False
         while True:
             try:
                 view = look(self._store)
             except StoreUnreachable as error:
                 self._wait_for([f"the store gives no answer: {error.message}"])
             else:
-                self._settle(view)
+                self._check_restarts(view)
                 stopped = self._failure or self._interrupted.is_set()
                 if not stopped and not self._begin(view):
                     return view, self._left(view)
             if (self._failure or self._interrupted.is_set()) and not self._busy:
-                raise NotDone(f"{self._failure or 'Interrupted'}. {self._how_to_go_on()}")
-            if self._interrupted.is_set() and not told:
-                told = True
+                raise NotDone(f"{self._failure or 'Interrupted'}. {self._resume_advice()}")
+            if self._interrupted.is_set() and not announced:
+                announced = True
                 click.echo(f"No other restart begins. Waiting for {', '.join(self._busy)}", err=True)
             time.sleep(LOOK_SECONDS)
 
     def _left(self, view: View) -> list[Server]:
-        """Who still has to be restarted, in this order."""
+        """Return the members that still have to be restarted, in order."""
         return [s for s in plan.order(view) if s.name not in self._done and self._options.wanted.needs(s)]
 
-    def _how_to_go_on(self) -> str:
+    def _resume_advice(self) -> str:
         if not self._options.everybody:
             return "Nothing more was begun: repeat the command to go on"
         since = self._options.wanted.since
         return f"Nothing more was begun. To go on, repeat the command with --since '{since}' in place of --all"
 
-    # -- those that are under way
+    # Restarts in progress
 
-    def _settle(self, view: View) -> None:
-        """Look after the members that are being restarted: done, failed, or neither yet."""
+    def _check_restarts(self, view: View) -> None:
+        """Check whether each restart in progress has finished or failed."""
         now = time.monotonic()
         for name, restart in list(self._busy.items()):
             server = view.server(name)
@@ -230,7 +238,7 @@ class Rolling:
             if not trouble and server:
                 restart.well_since = restart.well_since or now
                 if now - restart.well_since >= STEADY_SECONDS:
-                    self._finished(view, server, restart)
+                    self._mark_finished(view, server, restart)
                 continue
             restart.well_since = None
             refused = restart.failure(server)
@@ -239,13 +247,13 @@ class Rolling:
             del self._busy[name]
             late = f"not done within {self._options.timeout:.0f} seconds"
             text = f"{refused or late}; it {trouble}"
-            self._report.tell(f"{_clock()} {name}: {text}")
+            self._report.tell(f"{_time_of_day()} {name}: {text}")
             self._report.failed = {"member": name, "text": text}
             self._failure = f"{name} was not restarted successfully"
             self._waiting_since = now
 
     def _trouble(self, view: View, server: Server | None, restart: _Restart) -> str:
-        """What a member still lacks after its restart, as a clause; '' if nothing."""
+        """Return a clause that describes why a member's restart is not complete, or an empty string."""
         if server is None:
             return "has no key in the store"
         if trouble := plan.trouble(view, server):
@@ -260,7 +268,7 @@ class Rolling:
             return f"has {view.lag(server) >> 20} MB to replay"
         return ""
 
-    def _finished(self, view: View, server: Server, restart: _Restart) -> None:
+    def _mark_finished(self, view: View, server: Server, restart: _Restart) -> None:
         del self._busy[server.name]
         self._done.add(server.name)
         self._report.done.append(server.name)
@@ -274,12 +282,12 @@ class Rolling:
             way = "streaming" if server.streaming else "running"
             behind = view.lag(server) >> 20
             text = f"{version}, {way}, {behind} MB behind ({self._waiting_since - restart.began:.0f} s)"
-        self._report.tell(f"{_clock()} {server.name}: {text}")
+        self._report.tell(f"{_time_of_day()} {server.name}: {text}")
 
-    # -- those that come next
+    # The next restarts
 
     def _begin(self, view: View) -> bool:
-        """Begin what may begin. False if nothing is left to do."""
+        """Start the restarts that are allowed now. Return False if nothing is left to do."""
         left = [s for s in self._left(view) if s.name not in self._busy]
         if self._options.leader == "skip":
             left = [s for s in left if s.name != view.leader]
@@ -294,7 +302,7 @@ class Rolling:
             if len(self._busy) >= self._options.parallel:
                 return True
             if plan.may_begin(view, server, self._busy, self._synchronous):
-                self._busy[server.name] = _Restart(server, self._restarting(server))
+                self._busy[server.name] = _Restart(server, self._restart_request(server))
         if not self._busy:
             if len(view.synchronous) < self._synchronous:
                 self._wait_for([f"/sync names {len(view.synchronous)} standbys instead of {self._synchronous}"])
@@ -303,13 +311,13 @@ class Rolling:
         return True
 
     def _wait_for(self, missing: Sequence[str]) -> None:
-        """Nothing may begin at the moment. Give up when that has lasted too long."""
+        """Note that no restart can begin now, and give up if that has lasted too long."""
         if not self._busy and time.monotonic() - self._waiting_since > self._options.timeout:
             self._failure = f"The next restart could not begin, because {'; '.join(missing)}"
 
     def _begin_leader(self, view: View, leader: Server) -> None:
         if self._options.leader == "restart":
-            self._busy[leader.name] = _Restart(leader, self._restarting(leader))
+            self._busy[leader.name] = _Restart(leader, self._restart_request(leader))
             return
         if self._handed_over:
             self._failure = f"{leader.name} has become the leader meanwhile, and one switchover was done already"
@@ -319,19 +327,19 @@ class Rolling:
         if not able:
             raise NotDone(no_successor(leader))
         self._handed_over = True
-        self._busy[leader.name] = _Restart(leader, self._handing_over(leader, able[0]), able[0].name)
+        self._busy[leader.name] = _Restart(leader, self._switchover_request(leader, able[0]), able[0].name)
 
     # -- requests
 
-    def _restarting(self, server: Server) -> Callable[[], tuple[int, str]]:
-        body: dict[str, Any] = {}  # with a condition a second request does nothing
+    def _restart_request(self, server: Server) -> Callable[[], tuple[int, str]]:
+        body: dict[str, Any] = {}  # A condition makes a repeated request harmless.
         if server.installed > server.running:
             body = {"postgres_version": format_version(server.installed)}
         elif server.pending:
             body = {"restart_pending": True}
         return lambda: self._request(server, "/restart", body)
 
-    def _handing_over(self, leader: Server, successor: Server) -> Callable[[], tuple[int, str]]:
+    def _switchover_request(self, leader: Server, successor: Server) -> Callable[[], tuple[int, str]]:
         return lambda: self._request(leader, "/switchover", {"leader": leader.name, "candidate": successor.name})
 
     def _request(self, server: Server, path: str, body: dict[str, Any]) -> tuple[int, str]:
@@ -339,11 +347,11 @@ class Rolling:
         return answer.status, answer.text
 
 
-# ---------------------------------------------------------------- showing it
+# ---------------------------------------------------------------- output
 
 
 class Report:
-    """What is printed: lines for people, or one JSON document at the end."""
+    """The output of the command: human-readable lines, or one JSON document at the end."""
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
@@ -361,7 +369,7 @@ class Report:
             click.echo(table.draw(list(rows[0]), rows, title=f"{view.name}: PostgreSQL {to or '?'}"))
 
     def tell(self, text: str) -> None:
-        """A line about the progress."""
+        """Print a line about the progress."""
         click.echo(text, err=self._as_json)
         sys.stdout.flush()
 
@@ -382,13 +390,13 @@ def _row(view: View, step: plan.Step) -> dict[str, str]:
     return {"Member": server.name, "Role": role, "Running": running, "Installed": installed, "Step": shown}
 
 
-def _clock() -> str:
+def _time_of_day() -> str:
     return datetime.now().strftime("%H:%M:%S")
 
 
 @contextmanager
 def _interruptible() -> Iterator[threading.Event]:
-    """The first Ctrl-C sets the event, the second ends the command."""
+    """Yield an event that the first Ctrl-C sets. The second Ctrl-C ends the command."""
     interrupted = threading.Event()
     if threading.current_thread() is not threading.main_thread():
         yield interrupted

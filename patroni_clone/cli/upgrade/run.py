@@ -1,4 +1,4 @@
-"""Another major version, from the first question to the last member. The members do it: this begins, and shows it."""
+"""Starts, cancels, rolls back or finishes a major upgrade, and shows its progress. The daemons do the actual work."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from .major import Wish
 
 LOOK_SECONDS = 1.0
 SILENT_SECONDS = 120.0
-"""How long the store may be silent while an upgrade is shown."""
+"""How long the DCS may be unreachable while the command follows an upgrade."""
 _KEEP = {"auto": True, "none": False}
-"""As the REST API has it; the other ways have their own names."""
+"""The REST API's values for these two choices of `--keep`. The other choices are sent unchanged."""
 _PHASES = {
     "prepare": "checks, and prepares an empty cluster of {to}. Writes go on",
     "stop": "writes end here. {leader} stops PostgreSQL {before}",
@@ -43,17 +43,17 @@ _OF_STANDBY_CLUSTERS = {
 
 
 def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *, force: bool) -> int:
-    """Begin, unless it has begun already, and show it until its end. The exit code: 0 if all members have it."""
+    """Start the upgrade unless it is in progress, and follow it to its end. Return 0 if all members are upgraded."""
     store = session.own_store(name, group)
     present = store.read().upgrade
-    if present is not None and _begun(present, wish):
+    if present is not None and _is_requested(present, wish):
         return _watch(store, present.id, wish)
     if major.reached(look(store), wish):
         return 0
     view, report = major.check(store, wish)
     if not wish.major and report.installed:
         wish = replace(wish, major=report.installed)
-        if present is not None and _begun(present, wish):
+        if present is not None and _is_requested(present, wish):
             return _watch(store, present.id, wish)
     if code := major.show(view, report, wish, quiet=wish.as_json):
         return code
@@ -71,10 +71,10 @@ def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *
         "bin_dir": wish.bin_dir,
         "keep": _KEEP.get(wish.keep, wish.keep),
     }
-    body |= {} if wish.timeout is None else {"timeout": wish.timeout}  # an older daemon does not know it
-    _ask(store, view, view.leader, body)
+    body |= {} if wish.timeout is None else {"timeout": wish.timeout}  # An older daemon does not know this field.
+    _send(store, view, view.leader, body)
     former = present.id if present is not None else ""
-    while True:  # the leader's next cycle writes the key
+    while True:  # The leader writes the key in its next cycle.
         key = store.read().upgrade
         if key is not None and key.id != former:
             return _watch(store, key.id, wish)
@@ -83,8 +83,8 @@ def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *
         time.sleep(LOOK_SECONDS)
 
 
-def _begun(present: Upgrade, wish: Wish) -> bool:
-    """Whether this is the upgrade that was asked for. Raises ClickException if another one is in progress."""
+def _is_requested(present: Upgrade, wish: Wish) -> bool:
+    """Return True if `present` is the requested upgrade. Raises ClickException if another one is in progress."""
     if present.phase == "given up":
         return False
     if present.to_version == format_major(wish.major) or (not wish.major and present.bin_dir == wish.bin_dir):
@@ -95,7 +95,7 @@ def _begun(present: Upgrade, wish: Wish) -> bool:
 
 
 def cancel(session: Session, name: str | None, group: int | None) -> int:
-    """As long as the old version is the cluster's."""
+    """Cancel an upgrade that is not committed yet, or a rollback whose first leader is lost."""
     store = session.own_store(name, group)
     present, view = store.read().upgrade, look(store)
     lost = present is not None and present.phase == "back" and view.leader is None
@@ -103,22 +103,25 @@ def cancel(session: Session, name: str | None, group: int | None) -> int:
         raise click.ClickException("No upgrade is in progress that could be cancelled. To go back after it: --back")
     if lost:
         _expect_no_pause(view)
-    # of a way back that did not come about: the member that has most of the new version's data
+    # To cancel a failed rollback, prefer the member with the most WAL of the new version.
     there = sorted((s for s in view.servers if s.member.upgrade and not s.problem), key=lambda s: -s.position)
     able = [s.name for s in there] if lost else [present.leader]
-    click.echo(_ask_one(store, view, able or [present.leader], {"action": "cancel"}))
+    click.echo(_send_to_any(store, view, able or [present.leader], {"action": "cancel"}))
     return 0
 
 
 def back(session: Session, name: str | None, group: int | None, wish: Wish, *, force: bool) -> int:
-    """To the data from before the upgrade, which one member has kept. Repeated, it shows how far they are; or names
-    another member, if the first one is lost before it leads."""
+    """Roll back to the data that a member has kept from before the upgrade.
+
+    If the command is repeated, it shows the progress. If the first member was lost before it became the leader, it
+    chooses another one.
+    """
     store = session.own_store(name, group)
     present, view = store.read().upgrade, look(store)
     begun = present is not None and present.phase == "back"
     if not begun or view.leader is None:
         _expect_no_pause(view)
-    if present is not None and begun and _goes_back(view, present):
+    if present is not None and begun and _rollback_in_progress(view, present):
         return _watch(store, present.id, wish)
     able = _holders(view, present) if present is not None and present.committed else []
     if present is not None and begun and view.leader is None and not able:
@@ -128,11 +131,11 @@ def back(session: Session, name: str | None, group: int | None, wish: Wish, *, f
         )
     if present is None or not able:
         raise click.ClickException("No member has kept the data from before an upgrade, so there is no way back")
-    since = "the upgrade" if begun else _moment(present.opened or present.stopped)
+    since = "the upgrade" if begun else _format_time(present.opened or present.stopped)
     click.echo(f"Everything written since {since} will be lost", err=True)
     if begun and present.opened:
         text = f"Also what {present.leader} has written with PostgreSQL {present.to_version}, since"
-        click.echo(f"{text} {_moment(present.opened)}", err=True)
+        click.echo(f"{text} {_format_time(present.opened)}", err=True)
     if _may_have_logical_slots(view):
         click.echo("All logical replication slots will be dropped, and their consumers must start over", err=True)
     if present.subscriptions:
@@ -140,7 +143,8 @@ def back(session: Session, name: str | None, group: int | None, wish: Wish, *, f
     old = present.to_version if begun else present.from_version
     if not force and (typed := click.prompt(f"Type {view.name} to go back to PostgreSQL {old}")) != view.name:
         raise click.ClickException(f"Nothing was done: {typed!r} is not the name of the cluster, {view.name}")
-    click.echo(_ask_one(store, view, able, {"action": "back"}), err=wish.as_json)  # one may have got a new copy since
+    # A member may have been cloned again since, so several are tried.
+    click.echo(_send_to_any(store, view, able, {"action": "back"}), err=wish.as_json)
     return _watch(store, present.id, wish, [*view.absent(), *(server.name for server in view.servers)])
 
 
@@ -152,19 +156,20 @@ def _may_have_logical_slots(view: View) -> bool:
 
 
 def _expect_no_pause(view: View) -> None:
-    """Another member must lead now, and in pause none begins to."""
+    """Raise ClickException if the cluster is paused, because no member would then become the new leader."""
     if view.settings.pause:
         raise click.ClickException(
             f"The cluster is paused, and nobody would lead. Nothing was done. First: patronictl resume {view.name}"
         )
 
 
-def _moment(seconds: float) -> str:
+def _format_time(seconds: float) -> str:
     return f"{datetime.fromtimestamp(seconds):%Y-%m-%d %H:%M:%S}"
 
 
-def _goes_back(view: View, key: Upgrade) -> bool:
-    """Whether the way back is in progress: its first leader is there, or leads and others follow."""
+def _rollback_in_progress(view: View, key: Upgrade) -> bool:
+    """Return True if the rollback is progressing: its first leader is up, or the other members are following a
+    leader."""
     first = view.server(key.leader)
     if view.leader is None:
         return first is not None and not first.problem
@@ -172,9 +177,11 @@ def _goes_back(view: View, key: Upgrade) -> bool:
 
 
 def _holders(view: View, key: Upgrade) -> list[str]:
-    """Who has the data from before the upgrade, the best first: the members that keep them. If the new leader is lost
-    before others had its version, also these. Where all have them, the former leader goes first: its data are the
-    longest. A member that must not lead is the last."""
+    """Return the members that have the data from before the upgrade, the best first.
+
+    These are the members that keep the old data and, if the new leader is lost, those that are not upgraded yet. The
+    former leader comes first, because it has the most WAL. A `nofailover` member comes last.
+    """
     if key.phase == "back" and view.leader is not None:
         return []
     there = [s for s in view.servers if not s.problem]
@@ -183,7 +190,7 @@ def _holders(view: View, key: Upgrade) -> list[str]:
         kept = view.server(key.reserve)
         if view.leader is not None or (kept is not None and not kept.problem):
             return [key.reserve]
-    # in the phase `back` the new version is the outdated one
+    # In the phase `back`, the members with the new version count as outdated.
     old = [s for s in there if bool(s.member.upgrade) != (key.phase == "back")] if view.leader is None else []
     names = [*beside, *(s.name for s in sorted(old, key=lambda s: -s.position) if s.name not in beside)]
     barred = {s.name for s in there if s.tags.nofailover}
@@ -191,7 +198,7 @@ def _holders(view: View, key: Upgrade) -> list[str]:
 
 
 def finish(session: Session, name: str | None, group: int | None, *, force: bool) -> int:
-    """The way back is not needed any more."""
+    """Give up the possibility of a rollback."""
     store = session.own_store(name, group)
     view = look(store)
     if view.upgrade is not None and plan.way_back(view):
@@ -201,23 +208,26 @@ def finish(session: Session, name: str | None, group: int | None, *, force: bool
         slots = ", ".join(view.upgrade.slots)
         question = f"Have the consumers of the slots {slots} been reset? Otherwise they will skip commits"
         confirm(question, "Nothing was done", force)
-    click.echo(_ask(store, view, view.leader, {"action": "finish"}))
+    click.echo(_send(store, view, view.leader, {"action": "finish"}))
     return 0
 
 
-def _ask_one(store: Store, view: View, names: Sequence[str], body: Mapping[str, object]) -> str:
-    """The first of these members that obeys. Raises ClickException if none does, with what each one says."""
+def _send_to_any(store: Store, view: View, names: Sequence[str], body: Mapping[str, object]) -> str:
+    """Send a request to each member in turn until one accepts it.
+
+    Raises ClickException with all refusals if none does.
+    """
     refused = []
     for name in names:
         try:
-            return _ask(store, view, name, body)
+            return _send(store, view, name, body)
         except click.ClickException as error:
             refused.append(error.message)
     raise click.ClickException("; ".join(refused))
 
 
-def _ask(store: Store, view: View, name: str | None, body: Mapping[str, object]) -> str:
-    """What the member answers to the order. Raises ClickException unless it obeys."""
+def _send(store: Store, view: View, name: str | None, body: Mapping[str, object]) -> str:
+    """Send a request to a member, and return its response. Raises ClickException unless the member accepts it."""
     server = view.server(name)
     if server is None:
         raise click.ClickException(
@@ -232,13 +242,15 @@ def _ask(store: Store, view: View, name: str | None, body: Mapping[str, object])
     return f"{name}: {answer.text}"
 
 
-# ---------------------------------------------------------------- showing it
+# ---------------------------------------------------------------- output
 
 
 def _watch(store: Store, known: str, wish: Wish, members: Collection[str] = ()) -> int:
-    """Show the upgrade with the id `known` until it ends. Ctrl-C stops only the display. `members`: those that were
-    seen before."""
-    told: set[str] = set()
+    """Show the upgrade with the ID `known` until it ends. Ctrl-C stops only the display.
+
+    `members` names the members that the caller has already seen.
+    """
+    printed: set[str] = set()
     seen = set(members)
     heard = time.monotonic()
     try:
@@ -255,8 +267,8 @@ def _watch(store: Store, known: str, wish: Wish, members: Collection[str] = ()) 
                 raise click.ClickException("Another upgrade has begun meanwhile. Repeat the command to see it")
             seen.update(server.name for server in view.servers)
             for line in _news(view, key):
-                if line not in told:
-                    told.add(line)
+                if line not in printed:
+                    printed.add(line)
                     click.echo(f"{datetime.now():%H:%M:%S} {line}", err=wish.as_json)
             if key.phase == "given up" and not (view.settings.pause and view.leader is None):
                 return _ended(view, key, wish, seen)
@@ -269,7 +281,7 @@ def _watch(store: Store, known: str, wish: Wish, members: Collection[str] = ()) 
 
 
 def _news(view: View, key: Upgrade) -> list[str]:
-    """What is true now, a line each."""
+    """Return lines that describe the current state of the upgrade."""
     if view.settings.pause and view.leader is None:
         return [f"Nobody leads, and in pause nobody will. To go on: patronictl resume {view.name}"]
     if key.phase == "given up":
@@ -279,15 +291,20 @@ def _news(view: View, key: Upgrade) -> list[str]:
     phase = _OF_STANDBY_CLUSTERS.get(key.phase, _PHASES[key.phase]) if standby else _PHASES[key.phase]
     lines = [f"{key.leader}: {phase.format(**words)}"]
     first = view.server(key.leader)
-    if key.phase == "follow" and not standby and not (first and first.primary and _has(first.running, key)):
+    if key.phase == "follow" and not standby and not (first and first.primary and _runs_target(first.running, key)):
         state = first.state if first else "down"
         failed = f"PostgreSQL {key.to_version} is not running ({state}). See the log of this member"
         lines = [f"{key.leader}: {failed}"] if "failed" in state or state in ("crashed", "down") else []
     if key.phase == "done" and key.why:
         lines = [f"{key.leader}: {key.why}"]
-    if key.phase == "back" and (leader := view.server(view.leader)) and leader.primary and _has(leader.running, key):
+    if (
+        key.phase == "back"
+        and (leader := view.server(view.leader))
+        and leader.primary
+        and _runs_target(leader.running, key)
+    ):
         lines = [f"{leader.name}: leads with PostgreSQL {key.to_version} again"]
-    elif key.phase == "back" and not _goes_back(view, key):
+    elif key.phase == "back" and not _rollback_in_progress(view, key):
         text = f"No member leads: {key.leader} has the data of {key.to_version}, and gives no answer"
         return [f"{text}. If it is lost: repeat --back for another member that has them, or --cancel"]
     if key.phase != "back" and key.committed and view.leader is None and all(s.member.upgrade for s in view.servers):
@@ -296,7 +313,7 @@ def _news(view: View, key: Upgrade) -> list[str]:
         lines += [
             f"{server.name}: {key.to_version}, streaming"
             for server in view.replicas
-            if server.streaming and _has(server.running, key)
+            if server.streaming and _runs_target(server.running, key)
         ]
         lines += [
             f"{server.name}: could not get PostgreSQL {key.to_version}, and tries again. See the log of this member"
@@ -306,19 +323,19 @@ def _news(view: View, key: Upgrade) -> list[str]:
     return lines
 
 
-def _has(running: int, key: Upgrade) -> bool:
+def _runs_target(running: int, key: Upgrade) -> bool:
     return running // 10000 == int(key.to_version)
 
 
 def _left(view: View, key: Upgrade) -> list[str]:
-    """Members that do not have the version yet."""
-    left = [s.name for s in view.servers if s.name != key.reserve and not _has(s.running, key)]
+    """Return the members that do not run the target version yet, and the reasons why the cluster is not ready."""
+    left = [s.name for s in view.servers if s.name != key.reserve and not _runs_target(s.running, key)]
     busy = [key.reserve] if key.reserve else []
     return left + plan.unready(view, busy)
 
 
 def _ended(view: View, key: Upgrade, wish: Wish, seen: Collection[str] = ()) -> int:
-    """Print the last lines, and return the exit code. `seen`: the members that were in the DCS during the command."""
+    """Print the summary, and return the exit code. `seen` names the members that were in the DCS during the command."""
     changed = key.phase != "given up"
     pause = round(key.opened - key.stopped, 1) if key.opened else None
     down = view.absent([*key.members, *seen])

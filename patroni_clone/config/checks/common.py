@@ -26,19 +26,19 @@ _MESSAGES: Mapping[schema.Kind, str] = {
 
 
 def invalid_value_message(key: schema.Key, value: object) -> str:
-    """What `--validate-config` says, in Patroni's words."""
+    """Return the message of `--validate-config` for an invalid value, in Patroni's words."""
     if key.choices or (key.kind in ("integer", "number") and parse_int(value, key.unit) is not None):
         return WRONG_VALUE
     return _MESSAGES.get(key.kind, WRONG_VALUE)
 
 
 def value_unless_string(value: object) -> object:
-    """Not the value of an unknown text: it may be a secret under a mistyped name."""
+    """Return the value of an unknown key, or None for a string, which may be a secret under a misspelled name."""
     return None if isinstance(value, str) else value
 
 
 def dotted_names(data: Mapping[str, Any], table: Mapping[str, schema.Key]) -> Iterator[Finding]:
-    """`postgresql.parameters.work_mem` as one name. The log writes keys so, and nothing reads them so."""
+    """Report keys such as `postgresql.parameters.work_mem`. The log prints paths that way, but nothing reads them."""
     for prefix, section in (("", data), ("postgresql.", data.get("postgresql"))):
         for name, value in section.items() if isinstance(section, Mapping) else ():
             first, *others = str(name).split(".")

@@ -18,13 +18,13 @@ from .common import dotted_names, invalid_value_message, value_unless_string
 from .parameters import own_parameter_findings, parameter_findings
 
 _SLOT_NAME = "a-z, 0-9 and _, at most 63 characters"
-_SLOTS = ("slots", "permanent_slots", "permanent_replication_slots")
+_SLOT_SECTIONS = ("slots", "permanent_slots", "permanent_replication_slots")
 _LONG_TTL = 3600
-_STANDBY_NEEDS = ("host", "port", "restore_command")
+_STANDBY_SOURCES = ("host", "port", "restore_command")
 
 
 def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
-    """The file of a member in place of the dynamic configuration, in whole or in part."""
+    """Report sections of a member's own file, which appear if that file is used as the dynamic configuration."""
     sections = [str(name) for name in data if name in schema.LOCAL and name not in schema.DYNAMIC]
     login = schema.lookup(data, "postgresql.authentication")
     if login is not None:
@@ -51,17 +51,17 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
     reported = {finding.path for finding in dotted}
     suggest = schema.Suggestions()
     for path, key, value in schema.walk(data, schema.DYNAMIC):
-        if path in reported or (key is None and path.partition(".")[0] in _SLOTS and path.count(".") == 1):
-            continue  # a slot is looked at as a whole
-        home = _home(path, catalogue) if key is None or key.path == "postgresql.*" else ""
+        if path in reported or (key is None and path.partition(".")[0] in _SLOT_SECTIONS and path.count(".") == 1):
+            continue  # `permanent_slots` checks each slot as a whole.
+        home = _correct_path(path, catalogue) if key is None or key.path == "postgresql.*" else ""
         if home:
             text = f"{path}: no effect in this section. Did you mean {home}?"
-            hint, refused = f"did you mean {{}}{home}?", home not in _SLOTS  # playbooks write postgresql.slots
+            hint, refused = f"did you mean {{}}{home}?", home not in _SLOT_SECTIONS  # Playbooks write postgresql.slots.
             yield Finding(
                 path, value_unless_string(value), text, "has no effect here", hint, refused=refused, meant=home
             )
         elif key is None:
-            yield from _unknown_dynamic(path, value, suggest)
+            yield from _unknown_key(path, value, suggest)
         elif path in MINIMA:
             if value is None or parse_amount(value, "s") is None:
                 text = (
@@ -82,8 +82,8 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
             yield Finding(path, value, text, invalid_value_message(key, value), hint, whole=whole)
 
 
-def _home(path: str, catalogue: Catalogue) -> str:
-    """Where a name belongs that is right, but stands in the wrong section; empty if it is unknown everywhere."""
+def _correct_path(path: str, catalogue: Catalogue) -> str:
+    """Return the correct path of a known key that is in the wrong section, or an empty string."""
     section, _, name = path.rpartition(".")
     if section not in ("", "postgresql"):
         return ""
@@ -95,10 +95,10 @@ def _home(path: str, catalogue: Catalogue) -> str:
     return f"postgresql.parameters.{name}" if shared and name not in SET_BY_DAEMON else ""
 
 
-def _unknown_dynamic(path: str, value: object, suggest: schema.Suggestions) -> Iterator[Finding]:
+def _unknown_key(path: str, value: object, suggest: schema.Suggestions) -> Iterator[Finding]:
     top, _, below = path.partition(".")
     if top in schema.LOCAL and top not in schema.DYNAMIC:
-        return  # reported as a section
+        return  # `member_sections` reports the whole section.
     if below in schema.LOCAL_ONLY_POSTGRESQL or path in schema.LOCAL:
         if below != "authentication":
             text = f"{path}: no effect here, belongs to the configuration file of each member"
@@ -106,7 +106,7 @@ def _unknown_dynamic(path: str, value: object, suggest: schema.Suggestions) -> I
             yield Finding(path, value, text, message, refused=False, misplaced=True)
         return
     similar = suggest.nearest(path, schema.DYNAMIC)
-    if similar and schema.mistyped(path, similar):
+    if similar and schema.is_typo_of(path, similar):
         text = f"{path}: unknown, no member would use it. Did you mean {similar}?"
         yield Finding(path, value_unless_string(value), text, "is no known key", f"did you mean {{}}{similar}?")
     else:
@@ -121,12 +121,12 @@ def _unknown_dynamic(path: str, value: object, suggest: schema.Suggestions) -> I
 def standby_cluster(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
     """Check that `standby_cluster` names a source, and that its hosts and ports match."""
     standby = data.get("standby_cluster")
-    if isinstance(standby, Mapping) and standby and not any(standby.get(name) for name in _STANDBY_NEEDS):
+    if isinstance(standby, Mapping) and standby and not any(standby.get(name) for name in _STANDBY_SOURCES):
         text = (
             "standby_cluster: none of host, port and restore_command is set. The cluster would not follow another one, "
             "but accept writes of its own"
         )
-        yield Finding(f"standby_cluster.({' or '.join(_STANDBY_NEEDS)})", None, text, "is not defined.")
+        yield Finding(f"standby_cluster.({' or '.join(_STANDBY_SOURCES)})", None, text, "is not defined.")
     elif isinstance(standby, Mapping):
         hosts, ports = (str(standby.get(name) or "").count(",") + 1 for name in ("host", "port"))
         if ports not in (1, hosts):
@@ -138,13 +138,13 @@ def standby_cluster(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
 
 def permanent_slots(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
     """Check the name and the definition of each permanent replication slot."""
-    for path in _SLOTS:
+    for path in _SLOT_SECTIONS:
         slots = data.get(path)
         for name, slot in slots.items() if isinstance(slots, Mapping) else ():
-            yield from _slot(f"{path}.{name}", str(name), slot)
+            yield from _check_slot(f"{path}.{name}", str(name), slot)
 
 
-def _slot(path: str, name: str, slot: object) -> Iterator[Finding]:
+def _check_slot(path: str, name: str, slot: object) -> Iterator[Finding]:
     if slot is not None and not isinstance(slot, Mapping):
         text = (
             f"{path}: {describe_value(slot, path)} is not a mapping. The slot is not created. "
@@ -180,7 +180,7 @@ def timers(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
     try:
         adjustments = adjusted(data)[1]
     except ValueError:
-        return  # reported with the value
+        return  # `keys_and_values` reports the invalid timer.
     for text in adjustments:
         name = text.partition("=")[0]
         single = name in MINIMA

@@ -12,33 +12,33 @@ from .. import environment, schema
 from ..finding import Finding, describe_value
 
 _PUBLISHED = ("restapi.connect_address", "postgresql.connect_address", "postgresql.proxy_address")
-"""Addresses that only others use. Without them those of `listen` are published."""
+"""The addresses that only other machines use. If they are not set, the `listen` addresses are published."""
 _WITHOUT_NUL = (
     *("scope", "name", "journal_dir", "log.dir"),
     *(f"postgresql.{name}" for name in ("data_dir", "config_dir", "bin_dir", "pgpass")),
 )
 """Names and paths that the daemon passes to the operating system."""
-_WITHOUT_MEANING_ONCE = ("postgresql.upgrade", "bootstrap.users")
-"""Sections that earlier versions, or Patroni, ignore, whatever stands there. One that cannot be read is left out with a
-remark."""
+_FORMERLY_IGNORED = ("postgresql.upgrade", "bootstrap.users")
+"""The sections that Patroni or earlier versions ignore. If one is invalid, it is left out with a warning."""
 
 
 def local_errors(local: Mapping[str, Any]) -> list[Finding]:
     """Return the errors that prevent the daemon from starting with, or reloading, a local configuration."""
-    return [Finding(path, None, text, text, whole=True) for path, text in _unusable(local)]
+    return [Finding(path, None, text, text, whole=True) for path, text in _errors(local)]
 
 
-def _unusable(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the path and the message of each fatal error."""
     for path, key in schema.LOCAL.items():
         value = schema.lookup(local, path)
         parent = path.rpartition(".")[0]
         if value is None:
             needed = key.required and path != "restapi.connect_address"
             if needed and (not parent or isinstance(schema.lookup(local, parent), Mapping)):
-                yield path, _missing(key)
+                yield path, _missing_key_message(key)
         elif path in _PUBLISHED and re.search("://|:[0-9]+,", str(value)):
-            continue  # earlier versions start with it, too: what cannot be used is left out with a remark
-        elif path in _WITHOUT_MEANING_ONCE:
+            continue  # Earlier versions start with such an address, so it is only left out with a warning.
+        elif path in _FORMERLY_IGNORED:
             continue
         elif key.kind in ("mapping", "list", "options", "address", "hosts", "names") and not key.is_valid(value):
             mistake = key.mistake(value)
@@ -46,7 +46,7 @@ def _unusable(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             remedy = f" {mistake[0].upper()}{mistake[1:]}." if mistake else ""
             yield path, f"{path} is {given}, but must be {key.expected}.{remedy}"
         elif key.required and not str(value).strip():
-            yield path, _missing(key)
+            yield path, _missing_key_message(key)
         elif path in _WITHOUT_NUL and "\0" in str(value):
             yield path, f"{path} contains a NUL character. Remove that character."
     path = "postgresql.authentication.replication.username"
@@ -55,7 +55,7 @@ def _unusable(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield path, f"{path} is not defined. Name the role members replicate as."
 
 
-def _missing(key: schema.Key) -> str:
+def _missing_key_message(key: schema.Key) -> str:
     if key.path == "restapi.listen":
         return 'Can not find "restapi.listen" config. Add it, for example: listen: 127.0.0.1:8008'
     variable = f", or set {environment.PREFIX}{key.environment_name}" if key.environment else ""
@@ -63,7 +63,10 @@ def _missing(key: schema.Key) -> str:
 
 
 def check_dynamic(data: object) -> tuple[Timing, list[str]]:
-    """The timers of a dynamic configuration and the adjustments made. Raises ValueError: do not use it."""
+    """Return the timers of a dynamic configuration, and a message for each adjustment to them.
+
+    Raises ValueError if the configuration must not be used.
+    """
     if not isinstance(data, Mapping):
         raise ValueError("the dynamic configuration is not a JSON object")
     parameters = schema.lookup(data, "postgresql.parameters")
@@ -76,7 +79,7 @@ def check_dynamic(data: object) -> tuple[Timing, list[str]]:
 
 
 def refusal_reason(data: Mapping[str, Any]) -> str | None:
-    """Why no member would use this configuration; None if they do."""
+    """Return why the members refuse this dynamic configuration as a whole, or None if they accept it."""
     try:
         check_dynamic(data)
     except ValueError as error:

@@ -19,13 +19,18 @@ from .parameters import NO_SERVER, own_parameter_findings
 
 USING_DEFAULT = "Using the default: "
 _INVISIBLE = re.compile("^ | $|[\x00-\x1f\x7f-\u00a0\u00ad\u2000-\u200f\u2028-\u202f\u205f-\u2064\u3000\ufeff]")
-_CURLY = ("\u201c\u201d", "\u201e\u201c", "\u201e\u201d", "\u2018\u2019", "\u201a\u2018")
-"""Pairs of quotes that word processors make."""
+_CURLY_QUOTES = ("\u201c\u201d", "\u201e\u201c", "\u201e\u201d", "\u2018\u2019", "\u201a\u2018")
+"""The pairs of quotation marks that word processors insert."""
 _PLACEHOLDER = re.compile(r"\$\{\w+[^}]*\}|\{\{[^{}]*\}\}|%\(\w+\)s")
-"""Of envsubst or docker compose, of Jinja or Go, and of Python."""
-_SHORT_PLACEHOLDER = re.compile(rf"{_PLACEHOLDER.pattern}|\$\w+|\$\(\w+\)|<[\w .-]+>")
-"""Also of a shell, of Kubernetes and of manuals. A password may look like that."""
-_PLACES = ("scope", "name", "namespace", *(f"postgresql.{name}" for name in ("data_dir", "config_dir", "bin_dir")))
+"""The placeholders of envsubst, Docker Compose, Jinja, Go and Python."""
+_ANY_PLACEHOLDER = re.compile(rf"{_PLACEHOLDER.pattern}|\$\w+|\$\(\w+\)|<[\w .-]+>")
+"""Also matches the placeholders of shells, Kubernetes and manuals. A real password may look like one of these."""
+_NAMES_AND_DIRECTORIES = (
+    "scope",
+    "name",
+    "namespace",
+    *(f"postgresql.{name}" for name in ("data_dir", "config_dir", "bin_dir")),
+)
 
 
 def values(data: Mapping[str, Any]) -> Iterator[Finding]:
@@ -37,23 +42,25 @@ def values(data: Mapping[str, Any]) -> Iterator[Finding]:
             reason = f"{key.expected}{f': {mistake}' if mistake else ''}"
             text = f"{path}: {describe_value(value, path)} is not {reason}. {USING_DEFAULT}{default}"
             yield Finding(path, value, text, invalid_value_message(key, value), f"expected {reason}")
-        elif isinstance(value, str) and len(value) > 1 and value[0] + value[-1] in _CURLY:
+        elif isinstance(value, str) and len(value) > 1 and value[0] + value[-1] in _CURLY_QUOTES:
             text = f"{path}: the curly quotes belong to the value. YAML knows only ' and \""
             yield Finding(path, value, text, "holds curly quotes", "they belong to the value", refused=False)
-        elif key is not None and unfilled(key, value):
+        elif key is not None and has_placeholder(key, value):
             variable = f", or set {PREFIX}{key.environment_name}" if key.environment else ""
             remedy = f"nothing replaces it in this file: write the value{variable}"
             text = f"{path}: {describe_value(value, path)} holds a placeholder, and {remedy}"
             yield Finding(path, value, text, "holds a placeholder", remedy, refused=False, strict=True)
 
 
-def unfilled(key: schema.Key, value: object) -> bool:
-    """Whether a template was not filled in. Only where no program or shell would replace the placeholder."""
+def has_placeholder(key: schema.Key, value: object) -> bool:
+    """Return True if a value contains a template placeholder. Commands are exempt, because a shell may replace it."""
     if key.secret:
         return isinstance(value, str) and _PLACEHOLDER.fullmatch(value) is not None
-    looked_at = key.kind in ("address", "host", "hosts") or key.path in _PLACES or key.path.endswith(".username")
+    looked_at = (
+        key.kind in ("address", "host", "hosts") or key.path in _NAMES_AND_DIRECTORIES or key.path.endswith(".username")
+    )
     texts = value if isinstance(value, list) else [value]
-    return looked_at and any(isinstance(text, str) and _SHORT_PLACEHOLDER.search(text) for text in texts)
+    return looked_at and any(isinstance(text, str) and _ANY_PLACEHOLDER.search(text) for text in texts)
 
 
 def server_parameters(data: Mapping[str, Any]) -> Iterator[Finding]:
@@ -78,7 +85,7 @@ def names(data: Mapping[str, Any]) -> Iterator[Finding]:
     for path in ("scope", "name", "namespace"):
         given = str(data.get(path) or "")
         hidden = _INVISIBLE.search(given)
-        if hidden and hidden[0] not in "\0\r\n":  # these have findings of their own
+        if hidden and hidden[0] not in "\0\r\n":  # `storable_values` reports these three.
             what = unicodedata.name(hidden[0], "a control character").lower()
             text = f"{path} holds an invisible character ({what}): it is another name than the same text without it"
             yield Finding(path, data[path], text, f"holds an invisible character ({what})", refused=False)

@@ -1,6 +1,6 @@
-"""The parameters of PostgreSQL in a configuration, judged by the server's own catalogue (`pg_settings`).
+"""Checks the PostgreSQL parameters of a configuration against the catalogue of a server (`pg_settings`).
 
-Without a server only names that no parameter can have, and the parameters that all members share, are result.
+Without a server, only the syntax of the names and the parameters that all members share can be checked.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from ..keys.server import CONTROLLED_BY_NAME, SET_BY_DAEMON
 NO_SERVER: Catalogue = {}
 """The catalogue to use if no server could be queried."""
 NAME = re.compile(r"[^\W\d][\w$]*(\.[^\W\d][\w$]*)*")
-"""What a parameter can be called."""
-_OWN = frozenset((*CONTROLLED_BY_NAME, *SET_BY_DAEMON))
+"""The syntax of a parameter name."""
+_CONTROLLED = frozenset((*CONTROLLED_BY_NAME, *SET_BY_DAEMON))
 _LISTS = frozenset(
     (
         *("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries", "search_path"),
@@ -29,49 +29,56 @@ _LISTS = frozenset(
         *("createrole_self_grant", "restrict_nonsystem_relation_kind"),
     )
 )
-"""Parameters whose value is a list with commas."""
+"""The parameters whose value is a comma-separated list."""
 MOST_CUSTOM = 4000
-"""Parameters with a dot in their names. PostgreSQL takes any such name, and before 16 needs time that grows with the
-square of their number, at each start and reload. Nobody can connect meanwhile: this many take less than a second, and
-50,000 take minutes."""
+"""The maximum number of custom parameters, which have a dot in their names.
+
+PostgreSQL accepts any such name. Before version 16, each start and reload takes time that is quadratic in their number,
+and no client can connect meanwhile. This many take less than a second, whereas 50,000 take minutes.
+"""
 TOO_MANY = f"at most {MOST_CUSTOM} parameters may have a dot in their names"
 
 
 def surplus(names: Iterable[str]) -> list[str]:
-    """The names beyond `MOST_CUSTOM`. They are those of the most frequent prefix, so that the few settings of an
-    extension stay."""
+    """Return the custom parameters that exceed `MOST_CUSTOM`.
+
+    They are taken from the most frequent prefix, so that the few settings of an extension are kept.
+    """
     prefixes = {name: name.partition(".")[0].lower() for name in names if "." in name}
     counts = Counter(prefixes.values())
     return sorted(prefixes, key=lambda name: (counts[prefixes[name]], name))[MOST_CUSTOM:]
 
 
-def joined(name: str, value: list[Any]) -> str | None:
-    """A YAML list as the value of a parameter that takes a list; None for other parameters and for nested lists."""
+def join_list(name: str, value: list[Any]) -> str | None:
+    """Return a YAML list as the string that PostgreSQL expects.
+
+    Return None if it is nested or the parameter takes no list.
+    """
     if name.lower() not in {known.lower() for known in _LISTS}:
         return None
     if not all(isinstance(item, (str, int, float)) for item in value):
         return None
-    return ", ".join(_quoted(str(item)) for item in value)
+    return ", ".join(_quote(str(item)) for item in value)
 
 
-def _quoted(item: str) -> str:
+def _quote(item: str) -> str:
     if item.startswith('"') or re.fullmatch(r"[a-z0-9_.*/:$]+", item):
         return item
     return '"' + item.replace('"', '""') + '"'
 
 
 def own_parameter_findings(server: object, catalogue: Catalogue) -> Iterator[Finding]:
-    """The findings on what the section `postgresql` says of parameters that members may have for themselves."""
+    """Check the parameters in a `postgresql` section, except those that all members must share."""
     for name, parameters in server.items() if isinstance(server, Mapping) else ():
         if str(name).startswith("parameters") and isinstance(parameters, Mapping):
-            own = {key: value for key, value in parameters.items() if str(key).lower() not in _OWN}
+            own = {key: value for key, value in parameters.items() if str(key).lower() not in _CONTROLLED}
             yield from parameter_findings(own, catalogue, f"postgresql.{name}")
 
 
 def parameter_findings(
     parameters: object, catalogue: Catalogue, section: str = "postgresql.parameters"
 ) -> Iterator[Finding]:
-    """The findings on parameters, `postgresql.parameters` of the dynamic configuration if not said otherwise."""
+    """Check a mapping of parameters. `section` is its path."""
     suggest = schema.Suggestions()
     extensions = {name.partition(".")[0] for name in catalogue if "." in name}
     given = {name: v for name, v in parameters.items() if v is not None} if isinstance(parameters, Mapping) else {}
@@ -87,20 +94,20 @@ def parameter_findings(
             message, hint = "is no parameter of PostgreSQL", f"did you mean {home}?"
             yield Finding(f"{section}.{name}", value, text, message, hint, meant=home)
             continue
-        stranger = lower not in catalogue and lower not in _OWN and NAME.fullmatch(lower)
+        stranger = lower not in catalogue and lower not in _CONTROLLED and NAME.fullmatch(lower)
         if stranger and (catalogue or not isinstance(value, (dict, list))):
-            # a name with another prefix belongs to an extension that is not loaded, or to the users themselves
+            # A name with another prefix belongs to an extension that is not loaded, or is user-defined.
             if catalogue and ("." not in lower or lower.partition(".")[0] in extensions):
-                yield _unknown(f"{section}.{name}", value, catalogue, suggest)
+                yield _unknown_parameter(f"{section}.{name}", value, catalogue, suggest)
         else:
-            yield from _judged(section, str(name), value, catalogue)
+            yield from _check_parameter(section, str(name), value, catalogue)
 
 
-def _judged(section: str, name: str, value: object, catalogue: Catalogue) -> Iterator[Finding]:
+def _check_parameter(section: str, name: str, value: object, catalogue: Catalogue) -> Iterator[Finding]:
     path, lower = f"{section}.{name}", name.lower()
     known = catalogue.get(lower)
     shared = CONTROLLED_BY_NAME.get(lower)
-    if isinstance(value, list) and joined(name, value) is not None:
+    if isinstance(value, list) and join_list(name, value) is not None:
         return
     if isinstance(value, (Mapping, list)):
         kind = "a mapping" if isinstance(value, Mapping) else "a list"
@@ -127,23 +134,23 @@ def _judged(section: str, name: str, value: object, catalogue: Catalogue) -> Ite
             )
             yield Finding(path, value, text + "would apply", message, f"expected {shared.expected}")
     elif known is not None:
-        yield from _value(path, value, known, catalogue)
+        yield from _check_value(path, value, known, catalogue)
 
 
-def _unknown(path: str, value: object, catalogue: Catalogue, suggest: schema.Suggestions) -> Finding:
+def _unknown_parameter(path: str, value: object, catalogue: Catalogue, suggest: schema.Suggestions) -> Finding:
     name = path.partition(".parameters")[2].partition(".")[2]
     meant = suggest.among(name.lower(), catalogue, 0.8)
     hint = f"did you mean {meant}?" if meant else "check its name, and the version of the server"
     text = f"{path}: this PostgreSQL has no such parameter, it would be left out. {hint[0].upper()}{hint[1:]}"
-    # one list of parameters often serves servers of several versions
+    # A name without a close match is accepted, because one list often serves several PostgreSQL versions.
     refused = meant is not None and similar(name.lower(), (meant,), 0.85) is not None
     return Finding(path, value, text, "is no parameter of this server", hint, refused=refused)
 
 
-def _value(path: str, value: object, known: Parameter, catalogue: Catalogue) -> Iterator[Finding]:
-    """Whether the server can read a value, and whether it takes it as it is."""
+def _check_value(path: str, value: object, known: Parameter, catalogue: Catalogue) -> Iterator[Finding]:
+    """Report a value that the server cannot parse, or that is outside the range of its parameter."""
     text, wanted = str(value).strip(), ""
-    if known.vartype == "bool" and not _is_switch(text.lower()):
+    if known.vartype == "bool" and not _is_boolean(text.lower()):
         wanted = "on or off"
     elif known.vartype in ("integer", "real"):
         number = parse_real(value, known.unit)
@@ -164,21 +171,21 @@ def _value(path: str, value: object, known: Parameter, catalogue: Catalogue) -> 
 
 def _all_choices(known: Parameter, catalogue: Catalogue) -> Set[str]:
     choices = {choice.lower() for choice in known.choices or ()}
-    if known.name == "password_encryption" and "operator_precedence_warning" in catalogue:  # before PostgreSQL 14
+    if known.name == "password_encryption" and "operator_precedence_warning" in catalogue:  # Before PostgreSQL 14.
         return choices | {"on", "true", "yes", "1"}
     return choices
 
 
 def _is_choice(text: str, choices: Set[str]) -> bool:
-    """PostgreSQL takes some values that its catalogue does not list."""
-    if text in choices or ({"on", "off"} & choices and text in _SWITCHES):
+    """Return True if an enum parameter accepts the value. PostgreSQL accepts some values that it does not list."""
+    if text in choices or ({"on", "off"} & choices and text in _BOOLEANS):
         return True
     return "debug1" in choices and text in ("debug", "info", "fatal", "panic")
 
 
-_SWITCHES = ("true", "false", "yes", "no", "on", "off", "1", "0")
+_BOOLEANS = ("true", "false", "yes", "no", "on", "off", "1", "0")
 
 
-def _is_switch(text: str) -> bool:
-    """PostgreSQL takes any beginning that has one meaning."""
-    return text not in ("", "o") and any(word.startswith(text) for word in _SWITCHES)
+def _is_boolean(text: str) -> bool:
+    """Return True if the value is a Boolean for PostgreSQL, which accepts any unambiguous prefix."""
+    return text not in ("", "o") and any(word.startswith(text) for word in _BOOLEANS)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from .. import environment, schema
-from ..document import Document, Retyped, stands_twice
+from ..document import Document, Retyped, duplicate_messages
 from ..finding import Finding, Level, error, report, warning
 from ..redact import is_secret
 
 
 def file_findings(file: Document) -> Iterator[Finding]:
     """Report duplicate keys, and values that YAML does not read as they were typed. Each `text` names the place."""
-    for (path, first, _), text in zip(file.duplicates, stands_twice(file), strict=True):
+    for (path, first, _), text in zip(file.duplicates, duplicate_messages(file), strict=True):
         yield error(path, None, "is set twice", f"without effect: line {first.line}, column {first.column}", text)
     for path, place in file.cut:
         text = f"{place}: {path}: a part of it is not read as text. Put it in quotes"
@@ -21,11 +21,11 @@ def file_findings(file: Document) -> Iterator[Finding]:
         reading = "another text" if is_secret(found.path) else f"{found.read}, and others know it by that"
         hint = f"put it in quotes: YAML reads {reading}"
         level: Level = "warning" if found.path.startswith("tags.") else "error"
-        yield report(level, found.path, found.typed, "is not a string", hint, two_readings(found))
+        yield report(level, found.path, found.typed, "is not a string", hint, retyped_message(found))
 
 
-def two_readings(found: Retyped) -> str:
-    """The remark on a name or a secret of which YAML makes another text."""
+def retyped_message(found: Retyped) -> str:
+    """Return the warning about a name or a secret that YAML does not read as it was typed."""
     if is_secret(found.path):
         reading = "another text than was typed"
         remedy = "In a running cluster also set it again where it is checked: the role, the store, the other members"
@@ -39,7 +39,7 @@ def two_readings(found: Retyped) -> str:
     )
 
 
-def variable_findings(variables: environment.Spelled) -> Iterator[Finding]:
+def variable_findings(variables: environment.Variables) -> Iterator[Finding]:
     """Report the `PATRONI_*` variables that cannot be read, have no effect, or are probably a mistake."""
     for text in variables.complaints:
         name = next((word for word in text.replace(":", " ").split() if word.startswith(environment.PREFIX)), "")

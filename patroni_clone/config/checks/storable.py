@@ -1,4 +1,4 @@
-"""Find values that the file, DCS key or list for which they are destined cannot hold."""
+"""Finds values that cannot be written to the file, DCS key or list for which they are meant."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _BREAK_REMEDY = "remove it. `key: |` in YAML and `echo` without -n add one at th
 
 
 def unstorable(data: object, path: str = "") -> Iterator[Finding]:
-    """Return a refusal for each value or name, at any depth, that JSON or a C string cannot represent."""
+    """Yield a refusal for each value or name, at any depth, that JSON or a C string cannot represent."""
     if isinstance(data, Mapping | list | tuple):
         for name, value in data.items() if isinstance(data, Mapping) else enumerate(data):
             inner = f"{path}.{name}" if path else str(name)
@@ -62,9 +62,9 @@ def _refusal(path: str, problem: str, remedy: str) -> Finding:
 
 
 def broken_lines(data: Mapping[str, Any], table: Mapping[str, schema.Key], *, refuse: bool) -> Iterator[Finding]:
-    """Return a finding for each value that does not fit into a line of its file.
+    """Yield a finding for each value that does not fit on one line of its file.
 
-    Without `refuse`, the values stay in use and only fail validation. A running cluster may not depend on them, as
+    Without `refuse`, the values stay in use and only fail validation. A running cluster might not depend on them, as
     with a password that `trust` authentication never checks.
     """
     for path, key, value in schema.walk(data, table):
@@ -89,7 +89,7 @@ def _has_line_break(value: object) -> bool:
 
 
 def member_name(name: object) -> Iterator[Finding]:
-    """Return a finding if the list of synchronous standbys in the DCS cannot hold a member's name."""
+    """Yield a finding if the list of synchronous standbys in the DCS cannot hold a member's name."""
     if isinstance(name, str) and "," in name:
         problem = "cannot be listed as a synchronous standby"
         remedy = "choose a name without a comma"

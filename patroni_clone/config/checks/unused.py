@@ -12,13 +12,14 @@ from ..finding import Finding
 from ..keys.server import SET_BY_DAEMON
 from .common import dotted_names, value_unless_string
 
-_HOMES = {"bootstrap.postgresql": "bootstrap.dcs.postgresql", "ctl.cafile": "ctl.cacert"}
+_CORRECT_PATHS = {"bootstrap.postgresql": "bootstrap.dcs.postgresql", "ctl.cafile": "ctl.cacert"}
+"""The correct paths of some keys that are often misplaced."""
 _OLD_ROLES = ("replication", "superuser", "pg_rewind")
-"""What stood in `postgresql` before there was `authentication`."""
+"""The sections that held the logins before `postgresql.authentication` existed."""
 
 
-def without_effect(data: Mapping[str, Any]) -> Iterator[Finding]:
-    """What stands in the configuration of a member and does nothing there, with the remedy."""
+def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report each key of the local configuration that has no effect there, and name the remedy."""
     suggest, compare = schema.Suggestions(), schema.Suggestions(200)
     dotted = [replace(finding, refused=False) for finding in dotted_names(data, schema.LOCAL)]
     yield from dotted
@@ -34,8 +35,8 @@ def without_effect(data: Mapping[str, Any]) -> Iterator[Finding]:
             hint = "it belongs to bootstrap.dcs, and in a running cluster to patronictl edit-config"
             yield Finding(path, value, text, "has no effect in the local configuration", hint, refused=False)
         elif is_unknown(path, key, data, compare):
-            home = f"bootstrap.users.{path[10:]}" if _describes_role(path, value) else _local_home(path)
-            similar = home or suggest.nearest(path, schema.LOCAL) or _parameter_home(path, value, data)
+            home = f"bootstrap.users.{path[10:]}" if _describes_role(path, value) else _correct_path(path)
+            similar = home or suggest.nearest(path, schema.LOCAL) or _correct_parameter_path(path, value, data)
             more = f" Did you mean {similar}?" if similar else ""
             text = f"Unknown key {path} in the configuration is ignored.{more}"
             hint = f"did you mean {similar}?" if similar else ""
@@ -57,42 +58,43 @@ def without_effect(data: Mapping[str, Any]) -> Iterator[Finding]:
 def is_unknown(
     path: str, key: schema.Key | None, local: Mapping[str, Any], compare: schema.Suggestions | None = None
 ) -> bool:
-    """Whether a key of the local configuration means nothing: not in the table, and no method that another names."""
+    """Return True if a key is neither in the table of keys nor the section of a bootstrap or replica creation
+    method."""
     name = path.rpartition(".")[2]
     if key is None:
         known = (*schema.FOREIGN_SECTIONS, "postgresql.name")
         return path not in known and not path.startswith("x-") and name not in _OLD_ROLES
     if key.path == "postgresql.*":
-        in_use = (*copy_methods(local), *_OLD_ROLES)
+        in_use = (*replica_methods(local), *_OLD_ROLES)
     elif key.path == "bootstrap.*":
         in_use = (str(schema.lookup(local, "bootstrap.method")),)
     else:
         return False
     if name not in in_use and _describes_role(path, schema.lookup(local, path)):
         return True
-    return name not in in_use and bool(_local_home(path) or (compare or schema).nearest(path, schema.LOCAL))
+    return name not in in_use and bool(_correct_path(path) or (compare or schema).nearest(path, schema.LOCAL))
 
 
 def _describes_role(path: str, value: object) -> bool:
-    """Whether a role stands beside `bootstrap.users`, not below it: it is not indented."""
+    """Return True if a role is defined beside `bootstrap.users` instead of under it, because it is not indented."""
     content = {*value} if isinstance(value, Mapping) else set()
     return path.startswith("bootstrap.") and bool(content) and content <= {"password", "options"}
 
 
-def _local_home(path: str) -> str:
-    """Where a name belongs that is right, but stands in the wrong section of a member's file; else empty."""
+def _correct_path(path: str) -> str:
+    """Return the correct path of a known key that is in the wrong section of a member's file, or an empty string."""
     name = path.rpartition(".")[2]
     if name in schema.DYNAMIC and name not in schema.LOCAL:
         return f"bootstrap.dcs.{name}"
-    if path in _HOMES:
-        return _HOMES[path]
+    if path in _CORRECT_PATHS:
+        return _CORRECT_PATHS[path]
     places = (name, *(f"{section}.{name}" for section in ("postgresql", "bootstrap", "tags") if path == name))
     places = (f"{path.rpartition('.')[0]}.authentication.{name}", *places)
     return next((place for place in places if place in schema.LOCAL and place != path), "")
 
 
-def _parameter_home(path: str, value: object, local: Mapping[str, Any]) -> str:
-    """Where a parameter of PostgreSQL belongs that stands beside `postgresql.parameters`; else empty."""
+def _correct_parameter_path(path: str, value: object, local: Mapping[str, Any]) -> str:
+    """Return the correct path of a PostgreSQL parameter that is outside `postgresql.parameters`, or an empty string."""
     section, _, name = path.rpartition(".")
     if section != "postgresql" or isinstance(value, Mapping | list) or name.lower() in SET_BY_DAEMON:
         return ""
@@ -102,8 +104,8 @@ def _parameter_home(path: str, value: object, local: Mapping[str, Any]) -> str:
     return f"postgresql.parameters.{name}" if not_indented or name in ("hba_file", "ident_file") else ""
 
 
-def copy_methods(local: Mapping[str, Any]) -> tuple[str, ...]:
-    """Names of the ways to copy a replica that the configuration lists."""
+def replica_methods(local: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the names in `postgresql.create_replica_methods`."""
     names = ("postgresql.create_replica_methods", "postgresql.create_replica_method")
     given = next((value for name in names if (value := schema.lookup(local, name))), ())
     items = given.split(",") if isinstance(given, str) else given if isinstance(given, list) else ()

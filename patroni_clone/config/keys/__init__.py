@@ -1,1 +1,1 @@
-"""The tables of configuration keys, one file a topic. `schema` puts them together."""
+"""The tables of configuration keys, one file per topic. `schema` combines them."""

@@ -1,4 +1,4 @@
-"""What concerns the daemon of one member: identity, log, REST API, patronictl, watchdog, tags."""
+"""The keys for one member's daemon: its identity, log, REST API, patronictl, watchdog and tags."""
 
 from __future__ import annotations
 

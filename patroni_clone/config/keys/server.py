@@ -1,4 +1,4 @@
-"""What concerns PostgreSQL: how a cluster is made, the section `postgresql`, the parameters that members share."""
+"""The keys for PostgreSQL: the sections `bootstrap` and `postgresql`, and the parameters that all members share."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ ROLE_ATTRIBUTES = frozenset(
     for word in ("SUPERUSER", "CREATEDB", "CREATEROLE", "INHERIT", "LOGIN", "REPLICATION", "BYPASSRLS")
     for no in ("", "NO")
 )
-"""What `bootstrap.users` may give to a role."""
+"""The role attributes that `bootstrap.users` may grant."""
 INITDB_REFUSED = ("pgdata", "nosync", "pwfile", "sync-only", "version")
-"""Options of initdb that are the daemon's own."""
+"""The initdb options that only the daemon may set."""
 _METHOD = (
     ("command", "text", None, "program and arguments, split as a shell would"),
     ("no_params", "boolean", False, "the daemon's own parameters are not added"),
@@ -192,15 +192,18 @@ CONTROLLED = (
     Key("postgresql.parameters.wal_keep_size", "integer", "128MB", "WAL kept for standbys (from version 13)",
         "dynamic", minimum=16, unit="MB"),
 )  # fmt: skip
-"""Parameters that all members share. Their values here apply in the running cluster; `bootstrap.dcs` is checked less
-strictly, as there the server's own limits count."""
+"""The parameters that all members share.
+
+These limits apply in a running cluster. `bootstrap.dcs` is checked less strictly, because the server's own limits apply
+there.
+"""
 CONTROLLED_BY_NAME: Mapping[str, Key] = {key.path.rpartition(".")[2]: key for key in CONTROLLED}
 CONTROLLED_AT_START = frozenset(name for name, key in CONTROLLED_BY_NAME.items() if key.reload == "server")
-"""Those that PostgreSQL reads only when it starts."""
+"""The shared parameters that PostgreSQL reads only at startup."""
 SET_BY_DAEMON = {
     "hot_standby": "it is always on",
     "listen_addresses": "postgresql.listen sets it",
     "port": "postgresql.listen sets it",
     "cluster_name": "scope sets it",
 }
-"""Parameters that the daemon sets, and from what. Configured values are ignored."""
+"""The parameters that the daemon sets, each with the origin of its value. A configured value is ignored."""

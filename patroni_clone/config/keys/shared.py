@@ -1,4 +1,4 @@
-"""The dynamic configuration: the settings of `domain.dynamic`, and what stands inside of two of them."""
+"""The keys of the dynamic configuration: the settings of `domain.dynamic`, and the keys nested in some of them."""
 
 from __future__ import annotations
 
@@ -36,6 +36,6 @@ _INSIDE = {
             "remote primary lacks commits that this cluster has acknowledged", "dynamic"),
     ),
 }  # fmt: skip
-"""Setting: the keys below it, which follow it in the table."""
+"""Maps a setting to the keys under it, which follow it in the table."""
 
 KEYS = tuple(chain.from_iterable((key, *_INSIDE.get(key.path, ())) for key in dynamic.KEYS))

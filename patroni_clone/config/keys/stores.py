@@ -1,4 +1,4 @@
-"""One record for each store: everything the program knows of it outside its own folder in `dcs/`."""
+"""One record per DCS, with everything that the code outside its folder in `dcs/` knows about it."""
 
 from __future__ import annotations
 
@@ -9,32 +9,35 @@ from msgspec import Struct
 from ...domain.key import Key, Kind, Reload
 
 FOREIGN_SECTIONS = ("exhibitor", "kubernetes")
-"""Patroni's sections for stores that this program does not support. They are ignored."""
+"""Patroni's sections for the DCS types that patroni_clone does not support. They are ignored."""
 
 _Row = tuple[str, Kind, object, str] | tuple[str, Kind, object, str, Reload]
-"""Name, kind, default, description, and what makes a new value effective (without it: a reload)."""
+"""The name, type, default and description of a key, and what makes a new value take effect (by default a reload)."""
 
 
 class Store(Struct, frozen=True):
-    """A store. Its name is the section of the configuration, the folder in `dcs/`, and the extra of the package that
-    installs the client library."""
+    """One type of DCS.
+
+    Its name is also the name of its configuration section, of its folder in `dcs/`, and of the package extra that
+    installs its client library.
+    """
 
     name: str
     class_name: str
-    """The back end: a subclass of `Dcs` in that folder."""
+    """The name of the subclass of `Dcs` in its folder."""
     rows: tuple[_Row, ...]
-    """The keys of the section."""
+    """The keys of its section."""
     reader: str
-    """What checks the section: a module below `dcs`, and a class there whose `parse` raises DcsConfigError."""
+    """The `module:Class` under `dcs` whose method `parse` checks the section and raises DcsConfigError."""
     port: int | None = None
-    """The port of a server whose address has none. None: addresses always have a port."""
+    """The default port of a server. None if an address must always include a port."""
     one_of: tuple[str, ...] = ()
-    """Keys that say where the servers are. The configuration needs one of them."""
+    """The keys that locate the servers. The configuration must set one of them."""
     all_of: tuple[str, ...] = ()
-    """Keys that the configuration needs, even if their value is an empty list."""
+    """The keys that the configuration must set, if only to an empty list."""
 
     def has(self, key: str) -> bool:
-        """Whether the section has a key of this name."""
+        """Return True if the section has a key of this name."""
         return any(row[0] == key for row in self.rows)
 
 
@@ -110,10 +113,10 @@ KNOWN: Mapping[str, Store] = {
         Store("zookeeper", "ZooKeeper", _ZOOKEEPER, "zookeeper.settings:ZooKeeperSettings", 2181, one_of=("hosts",)),
     )
 }
-"""In alphabetical order: a configuration that has several of these sections uses the first."""
+"""The supported DCS types in alphabetical order. If a configuration names several, the first is used."""
 STORES = tuple(KNOWN)
 WITH_CERTIFICATE = tuple(name for name, store in KNOWN.items() if store.has("cert"))
-"""The stores to which this member can present a certificate (keys `cert`, `key`, `cacert`)."""
+"""The DCS types to which a member can present a client certificate (keys `cert`, `key` and `cacert`)."""
 
 _CHOICES = {
     "protocol": ("http", "https"),
