@@ -6,8 +6,8 @@ import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from json import detect_encoding
-from locale import getpreferredencoding
+import json
+import locale
 from typing import Any
 
 import click
@@ -104,10 +104,10 @@ def _decode(content: bytes) -> str:
     Raises ClickException.
     """
     try:
-        return content.decode(detect_encoding(content)).removeprefix("\ufeff")
+        return content.decode(json.detect_encoding(content)).removeprefix("\ufeff")
     except UnicodeDecodeError as error:
         with suppress(UnicodeDecodeError, LookupError):
-            return content.decode(getpreferredencoding(False))
+            return content.decode(locale.getpreferredencoding(False))
         raise click.ClickException(f"The file is not in UTF-8: {error.reason} at byte {error.start + 1}") from error
 
 
