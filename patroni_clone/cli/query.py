@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import json
+import locale
 import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-import json
-import locale
 from typing import Any
 
 import click
