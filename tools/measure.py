@@ -62,13 +62,13 @@ def counter(kind: Kind, server: Any, proxy: Proxy | None, dcs: Dcs) -> Callable[
     if proxy is not None:
         return lambda: proxy.turns
     commands = [0]
-    submit = dcs._node.submit  # type: ignore[attr-defined]
+    submit = dcs.backend._node.submit  # type: ignore[attr-defined]
 
     def counted(*args: Any, **more: Any) -> Any:
         commands[0] += 1
         return submit(*args, **more)
 
-    dcs._node.submit = counted  # type: ignore[attr-defined]
+    dcs.backend._node.submit = counted  # type: ignore[attr-defined]
     return lambda: commands[0]
 
 

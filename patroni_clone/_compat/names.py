@@ -119,6 +119,23 @@ NAMES: dict[str, dict[str, str]] = {
         "advertisable": "configtool.content:is_advertisable",
     },
     # ------------------------------------------------------------------------------------ dcs
+    "dcs.budget": {"patiently": "dcs.budget:retry_denied"},
+    "dcs.etcd.http": {"Broken": "dcs.etcd_common.servers:EndpointError"},
+    "dcs.etcd.watch_cache": {"Mirror": "dcs.etcd.watch_cache:V2WatchCache"},
+    "dcs.etcd3.http2": {"Connection.goodbye": "_compat.dcs:goodbye"},
+    "dcs.etcd3.watch_cache": {"Mirror": "dcs.etcd3.watch_cache:V3WatchCache"},
+    "dcs.etcd_common.backend": {
+        "ALMOST": "dcs.budget:EARLY_FACTOR",
+        "AnyMirror": "_compat.dcs:AnyMirror",
+        "EtcdBase": "dcs.etcd_common.backend:EtcdBackendBase",
+    },
+    "dcs.etcd_common.servers": {
+        "Late": "dcs.etcd_common.servers:EndpointTimeout",
+        "Refused": "dcs.etcd_common.servers:EndpointRefused",
+        "Unanswered": "dcs.etcd_common.servers:EndpointError",
+    },
+    "dcs.operations": {"Dcs.patience": "dcs.operations:Dcs.timeout"},
+    "dcs.reload_probe": {"Trial": "dcs.reload_probe:ReloadProbe"},
     # ------------------------------------------------------------------------------------ domain
     "domain.key": {
         "Key.fits": "domain.key:Key.is_valid",

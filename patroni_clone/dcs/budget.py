@@ -9,6 +9,9 @@ from ..domain.timing import Deadline
 
 T = TypeVar("T")
 
+EARLY_FACTOR = 0.8
+"""A lease is renewed when this share of loop_wait has passed, because a cycle can start a little early."""
+
 _TRIES = 3
 _SHORTEST_TRY = 1.0
 _DENIED_SECONDS = 0.5
@@ -26,12 +29,17 @@ class Budget(Deadline):
         self.unsure = False
         self._try = seconds if quick else max(_SHORTEST_TRY, seconds / _TRIES)
 
+    @classmethod
+    def for_quick_write(cls, timeout: float) -> Budget:
+        """Return the budget for a single attempt: a third of the timeout, but at least one second of it."""
+        return cls(min(timeout, max(1.0, timeout / 3)), quick=True)
+
     def for_one_try(self) -> float:
         """Seconds to wait for one answer, so that some remain to ask again."""
         return min(self._try, self.remaining())
 
 
-def patiently(
+def retry_denied(
     attempt: Callable[[], T], denial: type[Exception] | tuple[type[Exception], ...], until: Deadline,
     pause: Callable[[float], object],
 ) -> T:  # fmt: skip

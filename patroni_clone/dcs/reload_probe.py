@@ -10,8 +10,8 @@ import logging
 import threading
 from collections.abc import Callable
 
-from ..system.threads import Thread
-from . import DcsConfigError, DcsError
+from ..system.threads import start_thread
+from .errors import DcsConfigError, DcsError
 
 logger = logging.getLogger(__name__)
 
@@ -24,7 +24,7 @@ Attempt = Callable[[], Callable[[], None]]
 """Makes a request with the new settings, and returns what puts them to use. Raises DcsError or DcsConfigError."""
 
 
-class Trial:
+class ReloadProbe:
     """Of the newest settings; an earlier one ends when another begins."""
 
     def __init__(self, store: str) -> None:
@@ -38,7 +38,7 @@ class Trial:
         first = threading.Event()
         with self._lock:
             self._wanted = attempt
-        Thread(target=self._run, args=(attempt, first), name="new settings").start()
+        start_thread("new settings", self._run, attempt, first)
         first.wait(_FIRST_SECONDS)
 
     def cancel(self) -> None:

@@ -8,6 +8,7 @@ from functools import lru_cache, partial
 from typing import TypeVar
 
 from ..dcs import ChangeKind, Dcs, DcsError, DcsSettings, OnChange, Vacant, kind_of
+from ..dcs.backend import Backend, Grant
 from ..domain.cluster import CONFIG, LEADER, Leader, RawKey, ViewBuilder
 from ..domain.timing import Timing
 from .kernel import Host, Kernel, SimRuntime
@@ -98,16 +99,12 @@ class Store:
 
 
 class SimDcs(Dcs):
-    """A member's connection: a cache fed by a watch, requests that may be slow, lost, or lose their answer."""
+    """A member's `Dcs` together with its network link to the store, which can delay or lose requests and answers."""
+
+    backend: SimBackend
 
     def __init__(self, store: Store, host: Host, name: str, timing: Timing, random_: random.Random) -> None:
-        super().__init__(DcsSettings("sim", name, {}, timing=timing))
         self._store, self._host, self._random = store, host, random_
-        self._lease = f"{name}-{host.incarnation}"
-        self._incarnation = host.incarnation
-        self._cache: dict[str, RawKey] = dict(store.keys)
-        self._deleted: dict[tuple[int, str], int] = {}
-        """The revision at which a key was last seen to go: delayed news of it from before that do not count."""
         self.connected = True
         self.slow = 0.0
         """The longest delay of an answer, in seconds."""
@@ -118,79 +115,36 @@ class SimDcs(Dcs):
         self.watch_delay = BASE_DELAY
         self.lose_answers = 0.0
         """The share of answers that never come, though the store did what was asked."""
-        self._cut_at: float | None = None
+        self.cut_at: float | None = None
+        super().__init__(DcsSettings("sim", name, {}, timing=timing))
         self._view = store.view
-        store.watch(name, self._deliver)
+
+    def _create_backend(self) -> SimBackend:
+        return SimBackend(self._store, self._host, self, self._loop_hangs)
 
     # -- the network
 
     def cut(self) -> None:
         self.connected = False
-        self._cut_at = self._host.kernel.now
+        self.cut_at = self._host.kernel.now
 
     def mend(self) -> None:
         """End all troubles of this connection."""
         self.slow = self.steady = self.packet_loss = self.lose_answers = 0.0
         self.watch_delay = BASE_DELAY
         self.connected = True
-        self._cut_at = None
-        if self._incarnation == self._host.incarnation:
-            self._resync()
-
-    def _resync(self) -> None:
-        before, self._cache = self._cache, dict(self._store.keys)
-        for key in before.keys() | self._cache.keys():
-            if key not in self._cache:
-                self._deleted[self._store.restored, key] = self._store.revision
-            if before.get(key) != self._cache.get(key):
-                self._notify(key, _kind(before.get(key), self._cache.get(key)))
-
-    def _deliver(self, key: str, raw: RawKey | None, revision: int) -> None:
-        if self.watch_delay > BASE_DELAY:
-            self._host.kernel.after(self.watch_delay - BASE_DELAY, partial(self._arrive, key, raw, revision))
-        else:
-            self._arrive(key, raw, revision)
-
-    def _arrive(self, key: str, raw: RawKey | None, revision: int) -> None:
-        host = self._host
-        if self._incarnation != host.incarnation or not self.connected:
-            return
-        if host.frozen:
-            again = partial(self._arrive, key, raw, revision)
-            host.when_running(lambda: host.kernel.after(self.watch_delay, again))
-            return
-        before = self._cache.get(key)
-        if raw is None:
-            self._deleted[self._store.restored, key] = revision
-        elif revision < self._deleted.get((self._store.restored, key), 0):
-            return
-        if raw is not None and before is not None and before.revision >= raw.revision:
-            return
-        if raw is None and (before is None or before.revision > revision):
-            return
-        self._apply(key, raw)
-        self._notify(key, _kind(before, raw))
-
-    def _apply(self, key: str, raw: RawKey | None) -> None:
-        if raw is None:
-            self._cache.pop(key, None)
-        else:
-            self._cache[key] = raw
+        self.cut_at = None
+        self.backend.reconnect()
 
     def _monotonic(self) -> float:
         return SimRuntime(self._host).monotonic()
 
     @property
-    def missing_seconds(self) -> float:
-        return self._store.ends_early
-
-    @property
     def reachable(self) -> bool:
         return self.connected and self._store.available
 
-    def _call(self, operation: Callable[[], T], budget: float | None = None) -> T:
-        if budget is None:
-            budget = self.patience
+    def request(self, operation: Callable[[], T], budget: float) -> T:
+        """Run an operation on the store across the simulated network. Raises DcsError after `budget` seconds."""
         waited = 0.0
         while not self.reachable:
             if waited >= budget:
@@ -234,25 +188,90 @@ class SimDcs(Dcs):
                     pause *= 2
         return delay
 
+
+class SimBackend(Backend):
+    """The operations on the simulated store. Reads come from a cache that a watch keeps current."""
+
+    def __init__(self, store: Store, host: Host, link: SimDcs, loop_hangs: Callable[[], bool]) -> None:
+        super().__init__(link.settings, loop_hangs)
+        self._store, self._host, self._link = store, host, link
+        self._lease = f"{self.name}-{host.incarnation}"
+        self._incarnation = host.incarnation
+        self._cache: dict[str, RawKey] = dict(store.keys)
+        self._deleted: dict[tuple[int, str], int] = {}
+        """The revision at which each key was last deleted. Delayed events from before that revision are ignored."""
+        store.watch(self.name, self._deliver)
+
+    @property
+    def missing_seconds(self) -> float:
+        return self._store.ends_early
+
+    # -- the watch
+
+    def reconnect(self) -> None:
+        """Catch up with the store after the link has been restored, unless this daemon has exited."""
+        if self._incarnation == self._host.incarnation:
+            self._resync()
+
+    def _resync(self) -> None:
+        before, self._cache = self._cache, dict(self._store.keys)
+        for key in before.keys() | self._cache.keys():
+            if key not in self._cache:
+                self._deleted[self._store.restored, key] = self._store.revision
+            if before.get(key) != self._cache.get(key):
+                self._notify(key, _kind(before.get(key), self._cache.get(key)))
+
+    def _deliver(self, key: str, raw: RawKey | None, revision: int) -> None:
+        if self._link.watch_delay > BASE_DELAY:
+            self._host.kernel.after(self._link.watch_delay - BASE_DELAY, partial(self._arrive, key, raw, revision))
+        else:
+            self._arrive(key, raw, revision)
+
+    def _arrive(self, key: str, raw: RawKey | None, revision: int) -> None:
+        host = self._host
+        if self._incarnation != host.incarnation or not self._link.connected:
+            return
+        if host.frozen:
+            again = partial(self._arrive, key, raw, revision)
+            host.when_running(lambda: host.kernel.after(self._link.watch_delay, again))
+            return
+        before = self._cache.get(key)
+        if raw is None:
+            self._deleted[self._store.restored, key] = revision
+        elif revision < self._deleted.get((self._store.restored, key), 0):
+            return
+        if raw is not None and before is not None and before.revision >= raw.revision:
+            return
+        if raw is None and (before is None or before.revision > revision):
+            return
+        self._apply(key, raw)
+        self._notify(key, _kind(before, raw))
+
+    def _apply(self, key: str, raw: RawKey | None) -> None:
+        if raw is None:
+            self._cache.pop(key, None)
+        else:
+            self._cache[key] = raw
+
     # -- operations
 
     def start(self, on_change: OnChange | None = None) -> None:
         self._on_change = on_change
-        self._call(lambda: self._store.renew(self._lease, self.timing.ttl))
+        self._link.request(self._live_lease, self._link.timeout)
         self._resync()
 
     def close(self) -> None:
         self._incarnation = -1
 
-    def _load(self) -> Mapping[str, RawKey]:
-        if self.connected and self._store.available:
-            if not self.prompt:  # a prompt store would answer at this instant
-                self._call(lambda: self._store.renew(self._lease, self.timing.ttl))
+    def load(self, timeout: float) -> Mapping[str, RawKey]:
+        if self._link.connected and self._store.available:
+            if not self._link.prompt:  # a prompt store would answer at this instant
+                self._link.request(self._live_lease, timeout)
             return self._cache
-        since = self._cut_at
+        since = self._link.cut_at
         if since is not None and self._host.kernel.now - since < 1.0:
             return self._cache  # the watch has not noticed yet
-        self._call(lambda: None)
+        self._link.request(lambda: None, timeout)
         self._resync()
         return self._cache
 
@@ -266,7 +285,7 @@ class SimDcs(Dcs):
         self._store.renew(self._lease, self.timing.ttl)
         return self._lease
 
-    def _acquire(self) -> bool:
+    def acquire(self, timeout: float) -> Grant | None:
         def operation() -> bool:
             if LEADER in self._store.keys:
                 return False
@@ -275,9 +294,9 @@ class SimDcs(Dcs):
             self._store.on_acquired(self.name)
             return True
 
-        return self._call(operation)
+        return Grant() if self._link.request(operation, timeout) else None
 
-    def _renew(self, known: Leader | None) -> bool:
+    def renew(self, known: Leader | None, timeout: float) -> Grant | None:
         def operation() -> bool:
             held = self._store.keys.get(LEADER)
             lease = self._live_lease()
@@ -290,9 +309,9 @@ class SimDcs(Dcs):
                 return True
             return held.value == self.name
 
-        return self._call(operation)
+        return Grant() if self._link.request(operation, timeout) else None
 
-    def _release(self) -> bool:
+    def release(self, timeout: float) -> bool:
         def operation() -> bool:
             held = self._store.keys.get(LEADER)
             if held is not None and held.value == self.name:
@@ -301,9 +320,9 @@ class SimDcs(Dcs):
                 self._cache.pop(LEADER, None)
             return True
 
-        return self._call(operation)
+        return self._link.request(operation, timeout)
 
-    def _touch(self, value: str) -> bool:
+    def touch(self, value: str, timeout: float) -> bool:
         key = f"members/{self.name}"
 
         def operation() -> bool:
@@ -313,25 +332,22 @@ class SimDcs(Dcs):
                 self._write(key, value, lease)
             return True
 
-        return self._call(operation, QUICK)
+        return self._link.request(operation, QUICK)
 
-    def _create(self, key: str, value: str) -> bool:
-        return self._call(lambda: key not in self._store.keys and bool(self._write(key, value)))
+    def put(self, key: str, value: str, timeout: float) -> bool:
+        return self._link.request(lambda: bool(self._write(key, value)), QUICK)
 
-    def _put(self, key: str, value: str) -> bool:
-        return self._call(lambda: bool(self._write(key, value)), QUICK)
-
-    def _compare_and_set(self, key: str, value: str, revision: int) -> int | None:
+    def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
         def operation() -> int | None:
             held = self._store.keys.get(key)
             return self._write(key, value) if held is not None and held.revision == revision else None
 
-        return self._call(operation)
+        return self._link.request(operation, timeout)
 
-    def _create_revision(self, key: str, value: str) -> int | None:
-        return self._call(lambda: None if key in self._store.keys else self._write(key, value))
+    def create(self, key: str, value: str, timeout: float) -> int | None:
+        return self._link.request(lambda: None if key in self._store.keys else self._write(key, value), timeout)
 
-    def _delete(self, key: str, revision: int | None = None) -> bool:
+    def delete(self, key: str, revision: int | None, timeout: float) -> bool:
         def operation() -> bool:
             held = self._store.keys.get(key)
             if held is not None and revision is not None and held.revision != revision:
@@ -340,9 +356,9 @@ class SimDcs(Dcs):
             self._cache.pop(key, None)
             return True
 
-        return self._call(operation)
+        return self._link.request(operation, timeout)
 
-    def _delete_tree(self) -> bool:
+    def delete_tree(self, timeout: float) -> bool:
         for key in list(self._store.keys):
             self._store.delete(key)
         return True

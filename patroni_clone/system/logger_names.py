@@ -10,7 +10,7 @@ _DIFFERENT = {
     "api": ("api", "rest"),
     "ha": ("ha", "loop"),
     "request": ("system.peers",),
-    "dcs.etcd": ("dcs.etcd", "dcs.etcd_base", "dcs.endpoints", "dcs.servers"),
+    "dcs.etcd": ("dcs.etcd", "dcs.etcd_common"),
     "postmaster": ("postgresql.server.postmaster",),
     "postgresql.callback_executor": ("postgresql.server.callbacks",),
     "postgresql.cancellable": ("postgresql.server.commands",),

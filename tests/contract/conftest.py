@@ -70,9 +70,9 @@ STORES: dict[str, Callable[[Path], Any]] = {
 @pytest.fixture(autouse=True)
 def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some writes get one try of a second or two, as the next cycle repeats them. A test has no next cycle."""
-    monkeypatch.setattr(raft, "_QUICK", PATIENT.retry_timeout)
-    monkeypatch.setattr(raft, "_QUICKEST", PATIENT.retry_timeout)
-    monkeypatch.setattr(zookeeper, "_QUICK_SECONDS", PATIENT.retry_timeout)
+    monkeypatch.setattr(raft.backend, "_QUICK", PATIENT.retry_timeout)
+    monkeypatch.setattr(raft.backend, "_QUICKEST", PATIENT.retry_timeout)
+    monkeypatch.setattr(zookeeper.backend, "_QUICK_SECONDS", PATIENT.retry_timeout)
 
 
 @pytest.fixture(params=sorted(STORES))

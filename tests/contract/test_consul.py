@@ -47,7 +47,7 @@ def leader_of(store: ConsulStore, name: str = "n1", **more: Any) -> Consul:
 
 
 def end_session(store: ConsulStore, dcs: Consul) -> None:
-    store.server.put(f"session/destroy/{dcs._session}", None)
+    store.server.put(f"session/destroy/{dcs.backend._session}", None)
 
 
 # ------------------------------------------------------------------------------------------------ sessions
@@ -57,11 +57,11 @@ def test_the_session_is_made_as_other_members_make_it(consul: ConsulStore) -> No
     dcs = leader_of(consul, checks=["serfHealth"])
     plain = consul.client("n2")
     assert plain.touch_member({"state": "running"})
-    session = consul.server.get(f"session/info/{dcs._session}")[0]
+    session = consul.server.get(f"session/info/{dcs.backend._session}")[0]
     assert (session["Name"], session["TTL"], session["LockDelay"]) == ("batman-n1", "30.0s", 1_000_000)
     # a failed check would end the session, and free the lock, long before its owner stops taking writes
     assert (session["Behavior"], session["NodeChecks"]) == ("delete", [])
-    assert consul.server.get(f"session/info/{plain._session}")[0]["NodeChecks"] == []
+    assert consul.server.get(f"session/info/{plain.backend._session}")[0]["NodeChecks"] == []
 
 
 def test_a_new_lock_counts_from_the_last_renewal_of_the_session(consul: ConsulStore) -> None:
@@ -69,7 +69,7 @@ def test_a_new_lock_counts_from_the_last_renewal_of_the_session(consul: ConsulSt
     dcs = consul.client("n1")
     assert dcs.touch_member({"state": "running"})
     assert dcs.attempt_to_acquire_leader()
-    assert dcs.counts_from == dcs._kept_at
+    assert dcs.counts_from == dcs.backend._kept_at
 
 
 def test_a_lost_session_is_replaced_and_its_keys_come_back(consul: ConsulStore) -> None:
@@ -113,8 +113,8 @@ def test_a_restarted_daemon_takes_over_its_own_lock_without_letting_go(consul: C
     again = consul.client("n1", on_change=Changes())
     assert again.update_leader(again.get_cluster().leader)
     assert again.touch_member({"state": "running"})
-    found = again._load()
-    assert found["leader"].session == found["members/n1"].session == again._session != former._session
+    found = again.backend.load(again.timeout)
+    assert found["leader"].session == found["members/n1"].session == again.backend._session != former.backend._session
     changes.wait("leader", "changed")
     assert not observer.attempt_to_acquire_leader()
     assert ("leader", "deleted") not in changes.seen
@@ -131,7 +131,7 @@ def test_a_ttl_below_the_servers_limit_is_raised_to_it_whatever_the_agent_says(t
         assert agent.get("agent/self")["DebugConfig"]["SessionTTLMin"] == "1s"
         dcs = store.client("n1", server=1, timing=Timing(20, 10, 20))
         assert dcs.attempt_to_acquire_leader()
-        assert store.server.get(f"session/info/{dcs._session}")[0]["TTL"] == "30.0s"
+        assert store.server.get(f"session/info/{dcs.backend._session}")[0]["TTL"] == "30.0s"
     finally:
         store.close()
 
@@ -141,9 +141,9 @@ def test_a_ttl_below_the_agents_limit_is_raised_to_it(tmp_path: Path, caplog: py
     try:
         dcs = leader_of(store, timing=Timing(4, 10, 20))
         assert "Changing Session TTL from 2.0 to 10.0" in caplog.text
-        assert store.server.get(f"session/info/{dcs._session}")[0]["TTL"] == "10.0s"
+        assert store.server.get(f"session/info/{dcs.backend._session}")[0]["TTL"] == "10.0s"
         other = leader_of(store, scope="robin", timing=Timing(30, 10, 20))
-        assert store.server.get(f"session/info/{other._session}")[0]["TTL"] == "15.0s"
+        assert store.server.get(f"session/info/{other.backend._session}")[0]["TTL"] == "15.0s"
     finally:
         store.close()
 
@@ -464,7 +464,7 @@ def test_a_token_that_may_only_read_is_refused_not_unavailable(guarded: ConsulSt
     dcs = guarded.client("n2", token=new_token(guarded.server, "reader", rules)["SecretID"])
     assert dcs.attempt_to_acquire_leader() is False
     assert dcs.set_config_value({"ttl": 30}) is False
-    assert dcs._create("initialize", "") is False
+    assert dcs.backend.create("initialize", "", dcs.timeout) is None
     assert dcs.touch_member({"state": "running"}) is False
 
 
@@ -584,7 +584,7 @@ def test_the_tokens_of_the_environment_are_not_ours(consul: ConsulStore, monkeyp
     with Proxy(consul.server.port) as proxy:
         dcs = consul.client("n1", host=proxy.address)
         assert dcs.touch_member({"state": "running"})
-        assert dcs._agent(dcs._budget()).token is None
+        assert dcs.backend._agent(Budget(dcs.timeout)).token is None
 
 
 def test_the_tool_names_what_it_tried() -> None:

@@ -141,7 +141,7 @@ def test_renewal_tells_that_the_lock_has_vanished_and_who_wants_it_races_for_it(
     owner, other = store.client("n1"), store.client("n2")
     assert owner.attempt_to_acquire_leader()
     known = owner.get_cluster().leader
-    assert other._delete("leader")
+    assert other.backend.delete("leader", None, other.timeout)
 
     with pytest.raises(Vacant):
         wait_until(lambda: not owner.update_leader(known))  # a copy may not have caught up yet
@@ -155,7 +155,7 @@ def test_renewal_refuses_when_another_took_over_behind_our_back(store: Store) ->
     old, new = store.client("n1", on_change=Changes()), store.client("n2")
     assert old.attempt_to_acquire_leader()
     known = old.get_cluster().leader
-    assert new._delete("leader")
+    assert new.backend.delete("leader", None, new.timeout)
     assert new.attempt_to_acquire_leader()
     wait_until(lambda: leads(old, "n2"))
     assert not old.update_leader(known)
@@ -360,9 +360,9 @@ def test_garbage_is_reported_and_nothing_else_suffers(store: Store) -> None:
     dcs, reader = store.client("n1"), store.client("n2", on_change=Changes())
     assert dcs.touch_member({"state": "running"})
     for key in ("config", "failover", "sync", "history", "status", "failsafe", "members/odd", "members/a/b", "unknown"):
-        assert dcs._put(key, '{"half": [1, 2')
+        assert dcs.backend.put(key, '{"half": [1, 2', dcs.timeout)
     for view in (reader, dcs):
-        wait_until(lambda view=view: "unknown" in view._load())
+        wait_until(lambda view=view: "unknown" in view.backend.load(view.timeout))
         cluster = view.get_cluster()
         assert len(cluster.problems) == 7
         assert cluster.config is not None
@@ -444,8 +444,8 @@ def test_an_old_revision_is_refused_not_unavailable(store: Store) -> None:
     assert config is not None
     assert dcs.set_config_value({"a": 2}, config.revision)
     assert dcs.set_config_value({"a": 3}, config.revision) is False  # DcsError would mean: unknown
-    assert dcs._compare_and_set("absent", "x", 12345) is None
-    assert dcs._create("config", "{}") is False
+    assert dcs.backend.compare_and_set("absent", "x", 12345, dcs.timeout) is None
+    assert dcs.backend.create("config", "{}", dcs.timeout) is None
     assert dcs.get_cluster().config.data == {"a": 2}  # type: ignore[union-attr]
 
 

@@ -18,8 +18,9 @@ from typing import Any
 import pytest
 import urllib3
 
-from patroni_clone.dcs import Dcs, DcsConfigError, DcsError, create_dcs, servers
-from patroni_clone.dcs.endpoints import Endpoint
+from patroni_clone.dcs import Dcs, DcsConfigError, DcsError, create_dcs
+from patroni_clone.dcs.etcd_common import servers
+from patroni_clone.dcs.etcd_common.endpoints import Endpoint
 from patroni_clone.domain.timing import Timing
 from patroni_clone.system.addresses import Names
 from tests.contract.test_contract import BRIEF, SHORT, Changes
@@ -180,7 +181,7 @@ def test_what_changed_while_the_stream_was_broken_is_told(etcd2: Etcd2Store) -> 
     assert writer.initialize(create=True)
     changes.wait("config", "created")
     changes.wait("initialize", "created")
-    dcs._mirror.restart("the test cut it")  # type: ignore[attr-defined]
+    dcs.backend._cache.restart("the test cut it")  # type: ignore[attr-defined]
     assert writer.set_config_value({"ttl": 31})
     assert writer.cancel_initialization()
     changes.wait("config", "changed")
@@ -209,7 +210,9 @@ def test_an_event_that_happens_while_the_copy_is_built_is_not_lost(etcd2: Etcd2S
         thread.join()
     for reader in readers:
         wait_until(
-            lambda r=reader: r._mirror.get("config").value == json.dumps({"ttl": written[-1]}, separators=(",", ":"))
+            lambda r=reader: (
+                r.backend._cache.get("config").value == json.dumps({"ttl": written[-1]}, separators=(",", ":"))
+            )
         )
 
 
@@ -349,8 +352,8 @@ def test_a_server_without_version_two_is_passed_over(tmp_path: Path, link: Calla
     with cluster:
         dcs = link({"hosts": cluster.hosts})
         assert dcs.attempt_to_acquire_leader()
-        dcs._client.servers.failed(Endpoint("127.0.0.1", on.port), "as after a moment without an answer")  # type: ignore[attr-defined]
-        assert dcs._client.nodes()[0].port == off.port  # type: ignore[attr-defined]
+        dcs.backend._client.servers.failed(Endpoint("127.0.0.1", on.port), "as after a moment without an answer")  # type: ignore[attr-defined]
+        assert dcs.backend._client.nodes()[0].port == off.port  # type: ignore[attr-defined]
         assert dcs.update_leader(dcs.get_cluster().leader)
         with pytest.raises(DcsConfigError, match="does not serve the API version 2"):
             link({"hosts": [off.address], "use_proxies": True})
@@ -462,11 +465,11 @@ def test_the_other_servers_are_learnt_and_used(tmp_path: Path, link: Callable[..
 
         def learnt() -> bool:
             """A server that is busy may be asked a second time."""
-            known = {node.address for node in dcs._client.nodes()}  # type: ignore[attr-defined]
+            known = {node.address for node in dcs.backend._client.nodes()}  # type: ignore[attr-defined]
             return bool(dcs.update_leader(dcs.get_cluster().leader)) and known == set(cluster.hosts)
 
         wait_until(learnt, what="the addresses of all servers")
-        assert [node.address for node in fixed._client.nodes()] == cluster.hosts[:1]  # type: ignore[attr-defined]
+        assert [node.address for node in fixed.backend._client.nodes()] == cluster.hosts[:1]  # type: ignore[attr-defined]
         cluster.servers[0].kill()
         assert wait_until(lambda: _works(lambda: dcs.update_leader(dcs.get_cluster().leader)))
 

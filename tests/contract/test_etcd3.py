@@ -16,9 +16,11 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.dcs import DcsError, DcsSettings, Vacant, servers
+from patroni_clone.dcs import DcsError, DcsSettings, Vacant
+from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.etcd3 import Etcd3
-from patroni_clone.dcs.etcd3.mirror import Mirror
+from patroni_clone.dcs.etcd3.watch_cache import V3WatchCache
+from patroni_clone.dcs.etcd_common import servers
 from patroni_clone.domain.cluster import Cluster, Status
 from patroni_clone.domain.timing import Timing
 from tests.contract.test_contract import BRIEF, SHORT, Changes
@@ -158,8 +160,8 @@ def test_a_copy_that_was_being_read_does_not_hide_what_the_winner_must_know(
 ) -> None:
     """The daemon slept between the read of all keys and the watch that continues it."""
     other, winner = etcd.client("n1"), etcd.client("n2", on_change=Changes())
-    assert wait_until(lambda: winner._mirror.snapshot() is not None)
-    asleep, awake, stream = threading.Event(), threading.Event(), winner._client.stream
+    assert wait_until(lambda: winner.backend._cache.snapshot() is not None)
+    asleep, awake, stream = threading.Event(), threading.Event(), winner.backend._client.stream
 
     def late(*request: Any) -> Any:
         if not asleep.is_set():
@@ -167,8 +169,8 @@ def test_a_copy_that_was_being_read_does_not_hide_what_the_winner_must_know(
             assert awake.wait(60)
         return stream(*request)
 
-    monkeypatch.setattr(winner._client, "stream", late)
-    winner._mirror.doubt("the test wants it")
+    monkeypatch.setattr(winner.backend._client, "stream", late)
+    winner.backend._cache.doubt("the test wants it")
     assert asleep.wait(60)
     assert other.attempt_to_acquire_leader()
     assert other.set_history_value([[1, 4711, "no recovery target specified"]])
@@ -176,7 +178,7 @@ def test_a_copy_that_was_being_read_does_not_hide_what_the_winner_must_know(
     assert winner.attempt_to_acquire_leader()
     awake.set()
     views = [winner.get_cluster()]
-    while winner._mirror.snapshot() is None:
+    while winner.backend._cache.snapshot() is None:
         views.append(winner.get_cluster())
     views.append(winner.get_cluster())
     assert all(view.history is not None and view.leader_name == "n2" for view in views)
@@ -219,7 +221,7 @@ def test_what_changed_while_the_watch_was_broken_is_told(etcd: EtcdStore) -> Non
     assert writer.initialize(create=True)
     changes.wait("config", "created")
     changes.wait("initialize", "created")
-    dcs._client._leave(dcs._client._connection, "the test cut it")  # type: ignore[attr-defined]
+    dcs.backend._client._leave(dcs.backend._client._connection, "the test cut it")  # type: ignore[attr-defined]
     assert writer.set_config_value({"ttl": 31})
     assert writer.cancel_initialization()
     changes.wait("config", "changed")
@@ -230,8 +232,8 @@ def test_what_changes_between_the_first_view_and_the_first_copy_is_told(
     etcd: EtcdStore, connect: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a busy machine the thread that watches may begin late."""
-    begin, late, changes = Mirror.start, list[Mirror](), Changes()
-    monkeypatch.setattr(Mirror, "start", lambda mirror: late.append(mirror))
+    begin, late, changes = V3WatchCache.start, list[V3WatchCache](), Changes()
+    monkeypatch.setattr(V3WatchCache, "start", lambda cache: late.append(cache))
     dcs, other = connect({"host": etcd.server.address}, on_change=changes), etcd.client("n2")
     assert other.set_config_value({"ttl": 30})
     assert dcs.get_cluster().unlocked
@@ -298,7 +300,9 @@ def test_writes_of_others_in_a_shared_store_cost_a_look_now_and_then(etcd: EtcdS
     looks = []
     for number in range(3):
         assert stranger.set_config_value({"ttl": number})
-        assert dcs._compare_and_set("config", "x", 1) is None  # the answer shows that the store has gone on
+        assert (
+            dcs.backend.compare_and_set("config", "x", 1, dcs.timeout) is None
+        )  # the answer shows that the store has gone on
         time.sleep(0.6)  # for that long, a watch may be late
         before = proposals(etcd)
         dcs.get_cluster()
@@ -311,7 +315,7 @@ def test_a_new_lock_counts_from_the_last_renewal_of_the_lease(etcd: EtcdStore) -
     dcs: Any = etcd.client("n1")
     assert dcs.touch_member({"state": "running"})
     assert dcs.attempt_to_acquire_leader()
-    assert dcs.counts_from == dcs._kept_at
+    assert dcs.counts_from == dcs.backend._lease.renewed_at
 
 
 def test_a_leader_waits_for_a_slow_store_once_a_cycle(etcd: EtcdStore) -> None:
@@ -323,7 +327,7 @@ def test_a_leader_waits_for_a_slow_store_once_a_cycle(etcd: EtcdStore) -> None:
         dcs = etcd.client("n1", timing=timing, on_change=Changes(), section={"proxy": f"http://{line.address}"})
         assert dcs.touch_member({"state": "running"})
         assert dcs.attempt_to_acquire_leader()
-        wait_until(dcs._mirror.snapshot, what="a copy of the keys")
+        wait_until(dcs.backend._cache.snapshot, what="a copy of the keys")
         line.latency = 4.0  # a server gets a third of the time before it is asked again: a late answer must count
 
         def renewed_with_the_read() -> bool:
@@ -346,7 +350,7 @@ def test_a_leader_does_not_wait_for_the_reads_of_other_threads(etcd: EtcdStore) 
         known = dcs.get_cluster().leader  # which renews the lock
         line.hold()
         read = api.submit(dcs.get_cluster)
-        wait_until(lambda: dcs._client._connection.waiting, what="the other thread's request")
+        wait_until(lambda: dcs.backend._client._connection.waiting, what="the other thread's request")
         try:
             assert dcs.update_leader(known)
         finally:
@@ -360,10 +364,12 @@ def test_a_leader_hardly_waits_for_writes_whose_answers_would_be_late(etcd: Etcd
         dcs = etcd.client("n1", section={"proxy": f"http://{line.address}"})
         assert dcs.attempt_to_acquire_leader()
         dcs.renewal_seconds = PATIENT.retry_timeout * 0.8
-        assert dcs._budget(quick=True).seconds == PATIENT.retry_timeout / 3  # without a lease that could end
+        assert (
+            Budget.for_quick_write(dcs._quick_timeout).seconds == PATIENT.retry_timeout / 3
+        )  # without a lease that could end
         dcs.answer_by = time.monotonic() + 3600
-        assert dcs._budget(quick=True).seconds == 1
-        assert dcs._budget().seconds == PATIENT.retry_timeout
+        assert Budget.for_quick_write(dcs._quick_timeout).seconds == 1
+        assert dcs.timeout == PATIENT.retry_timeout
         line.latency = PATIENT.retry_timeout * 0.8
         assert not dcs.write_status(Status(optime=4711))
         beside = etcd.client("n2")
@@ -400,13 +406,13 @@ def test_a_wiped_store_has_lost_my_last_write_too(tmp_path: Path, connect: Any) 
         dcs, other = connect({"host": cluster.hosts[0]}, on_change=block), connect({"host": cluster.hosts[0]}, "n2")
         assert other.initialize("1", create=True)
         assert stop.wait(60)
-        dcs._mirror._stream.cancel()
+        dcs.backend._cache._stream.cancel()
         assert dcs.set_config_value({"ttl": 30})
         _wipe(cluster, tmp_path / "one")
         wait_until(lambda: other.initialize("2", create=True))  # the new store is as old as what the watch had told
         go.set()
         wait_until(lambda: _shows(dcs, lambda view: view.initialize == "2"))
-        wait_until(dcs._mirror.snapshot, what="a new copy")
+        wait_until(dcs.backend._cache.snapshot, what="a new copy")
         assert dcs.get_cluster().config is None
 
 
@@ -472,7 +478,7 @@ def test_the_cluster_survives_one_server_and_stops_with_two(three: EtcdCluster, 
     changes = Changes()
     dcs = _leader(connect, {"host": three.hosts[0]}, changes)  # the others are learnt from the first
     other = connect({"hosts": three.hosts[1:]}, "n2")
-    wait_until(lambda: _renewed(dcs) and len(dcs._client.nodes()) == 3, what="the addresses of all servers")
+    wait_until(lambda: _renewed(dcs) and len(dcs.backend._client.nodes()) == 3, what="the addresses of all servers")
     three.servers[0].kill()
     wait_until(lambda: _renewed(dcs), what="renewal through another server")
     assert other.initialize("1", create=True)
@@ -519,12 +525,12 @@ def test_a_frozen_server_is_left_for_another_within_the_budget(three: EtcdCluste
     assert dcs.attempt_to_acquire_leader()
     known = dcs.get_cluster().leader
     assert dcs.update_leader(known), "together with the read"
-    current = dcs._client.nodes()[0]
+    current = dcs.backend._client.nodes()[0]
     frozen = next(s for s in three.servers if s.port == current.port)
     frozen.freeze()
     try:
         assert dcs.update_leader(known)
-        assert dcs._client.nodes()[0] != current
+        assert dcs.backend._client.nodes()[0] != current
     finally:
         frozen.thaw()
 

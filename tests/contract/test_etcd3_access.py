@@ -22,9 +22,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from patroni_clone.dcs import DcsConfigError, DcsError, DcsSettings, servers
+from patroni_clone.dcs import DcsConfigError, DcsError, DcsSettings
 from patroni_clone.dcs.budget import Budget
-from patroni_clone.dcs.endpoints import Endpoint, EtcdSettings, begun_again, slices
 from patroni_clone.dcs.etcd3 import Etcd3
 from patroni_clone.dcs.etcd3.wire import (
     Compare,
@@ -33,7 +32,9 @@ from patroni_clone.dcs.etcd3.wire import (
     KeyValue,
     WatchResponse,
 )
-from patroni_clone.dcs.servers import Unanswered
+from patroni_clone.dcs.etcd_common import servers
+from patroni_clone.dcs.etcd_common.endpoints import Endpoint, EtcdSettings, begun_again, slices
+from patroni_clone.dcs.etcd_common.servers import EndpointError
 from patroni_clone.domain.timing import Deadline
 from tests.contract.test_contract import SHORT, Changes
 from tests.support.etcd import PATIENT, QUICK, EtcdCluster, EtcdStore, etcdctl, wait_until, with_passwords
@@ -54,9 +55,9 @@ def test_tokens_are_renewed_when_they_expire(guarded: EtcdCluster, connect: Any)
     dcs, other = connect(section, on_change=changes), connect(section, "n2")
     assert dcs.touch_member({"state": "running"})
     assert dcs.attempt_to_acquire_leader()
-    dcs._client._token = "invalid.1"
+    dcs.backend._client._token = "invalid.1"
     assert dcs.update_leader(dcs.get_cluster().leader)
-    other._client._token = "invalid.2"
+    other.backend._client._token = "invalid.2"
     assert other.set_config_value({"ttl": 30})
     changes.wait("config", "created")
     time.sleep(3.5)  # longer than a token lives
@@ -90,7 +91,7 @@ def test_a_renewal_that_is_denied_for_a_moment_succeeds_and_else_nothing_is_know
         mend = threading.Timer(patience, etcdctl, (guarded.servers[0], *root, "grant-role", *role))
         mend.start()
         try:
-            dcs._lease = 0  # as the lease is bound to the key anew, permission is asked for
+            dcs.backend._lease.id = 0  # as the lease is bound to the key anew, permission is asked for
             if expected:
                 assert dcs.update_leader(None) is expected
             else:
@@ -231,8 +232,10 @@ def test_a_server_that_takes_no_login_by_certificate_is_passed_over(tmp_path: Pa
         hosts = [f"http://{plain.address}", f"https://{guarded.address}"]
         dcs = connect({"hosts": hosts, **section})
         assert dcs.attempt_to_acquire_leader()
-        dcs._client.servers.failed(Endpoint("127.0.0.1", guarded.port, True), "as after a moment without an answer")
-        assert dcs._client.nodes()[0].port == plain.port
+        dcs.backend._client.servers.failed(
+            Endpoint("127.0.0.1", guarded.port, True), "as after a moment without an answer"
+        )
+        assert dcs.backend._client.nodes()[0].port == plain.port
         assert dcs.update_leader(dcs.get_cluster().leader)
         with pytest.raises(DcsConfigError, match="user name is empty"):
             connect({"hosts": hosts[:1], "use_proxies": True, **section})
@@ -313,7 +316,7 @@ def test_a_list_of_servers_that_did_not_come_is_asked_for_again_soon(monkeypatch
     """Else a member that was told of one server would not know the others for minutes, and have no store without it."""
 
     def late(_: Deadline) -> list[str]:
-        raise Unanswered("no answer in time")
+        raise EndpointError("no answer in time")
 
     monkeypatch.setattr(servers, "_LIST_AGAIN_SECONDS", 0.0)
     found = servers.Servers(EtcdSettings.parse({"host": "a:1"}), 600)
@@ -334,7 +337,7 @@ def test_a_silent_dns_does_not_take_the_time_of_a_request(monkeypatch: pytest.Mo
         raise dns.exception.Timeout
 
     def refuse(endpoint: Endpoint, until: Deadline) -> None:
-        raise Unanswered("it is down")
+        raise EndpointError("it is down")
 
     monkeypatch.setattr(dns.resolver, "resolve", resolve)
     found = servers.Servers(EtcdSettings.parse({"srv": "example.invalid"}), 600)
@@ -399,7 +402,7 @@ def test_a_server_that_stands_alone_by_mistake_counts_once_whatever_its_addresse
     found.check_term(first, "right", 5)
     found.refresh(first, lambda _: [f"http://{name}:1" for name in advertised.split()], Budget(60))
     for name in answer.split():
-        with contextlib.suppress(Unanswered):
+        with contextlib.suppress(EndpointError):
             found.check_term(Endpoint(name, 1), "wrong", 2)
     assert found.cluster_id == ("wrong" if again else "right")
 
@@ -411,7 +414,7 @@ def test_configured_addresses_are_kept_beside_those_that_etcd_advertises(caplog:
 
     def attempt(endpoint: Endpoint, until: Deadline) -> Endpoint:
         if endpoint.host in dead or endpoint.host.startswith("internal"):
-            raise Unanswered("no route")
+            raise EndpointError("no route")
         found.answered(endpoint)
         return endpoint
 
@@ -420,7 +423,7 @@ def test_configured_addresses_are_kept_beside_those_that_etcd_advertises(caplog:
     dead.add(first.host)
     assert found.ask_once(attempt, Budget(60)).host in {"a", "b"} - dead
     dead.update("ab")
-    with pytest.raises(Unanswered):
+    with pytest.raises(EndpointError):
         found.ask_once(attempt, Budget(60))
     assert "http://internal-a:1 failed: no route (not configured" in caplog.text
 
@@ -448,7 +451,7 @@ def test_advertised_addresses_that_swallow_requests_take_no_more_than_their_turn
     def attempt(endpoint: Endpoint, until: Deadline) -> Endpoint:
         asked.append(endpoint.host)
         if endpoint.host in dead or endpoint.host.startswith("internal"):
-            raise Unanswered("no answer")
+            raise EndpointError("no answer")
         found.answered(endpoint)
         return endpoint
 
@@ -472,9 +475,9 @@ def test_new_settings_are_used_at_once_and_bad_ones_never(etcd: EtcdStore, conne
     dcs.reload({"hosts": "a:port"})
     assert dcs.touch_member({"state": "a"})
     dcs.reload({"hosts": [etcd.server.address], "use_proxies": True})
-    wait_until(lambda: dcs._client.servers.settings.fixed)
+    wait_until(lambda: dcs.backend._client.servers.settings.fixed)
     assert dcs.touch_member({"state": "b"})
-    assert dcs._client.nodes() == (Endpoint("127.0.0.1", etcd.server.port),)
+    assert dcs.backend._client.nodes() == (Endpoint("127.0.0.1", etcd.server.port),)
 
 
 # ------------------------------------------------------------------------------------------------ on the wire

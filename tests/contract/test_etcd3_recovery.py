@@ -15,8 +15,9 @@ import grpc
 import pytest
 
 from patroni_clone.cli.endpoints import unreachable_message
-from patroni_clone.dcs import Dcs, DcsError, Vacant, servers
+from patroni_clone.dcs import Dcs, DcsError, Vacant
 from patroni_clone.dcs.etcd3.wire import AUTHENTICATE, MEMBER_LIST, RANGE, AuthenticateResponse, Header, RangeResponse
+from patroni_clone.dcs.etcd_common import servers
 from patroni_clone.domain.timing import Timing
 from tests.contract.test_contract import SHORT, Changes
 from tests.support.certificates import Authority
@@ -82,11 +83,11 @@ def await_watch(dcs: Any, server: EtcdServer, changes: Changes) -> None:
     def reported() -> bool:
         with suppress(DcsError):
             dcs.update_leader(dcs.get_cluster().leader)
-        stream, key = dcs._mirror._stream, f"probe{time.monotonic_ns()}"
+        stream, key = dcs.backend._cache._stream, f"probe{time.monotonic_ns()}"
         etcdctl(server, *ROOT, "put", f"/service/batman/{key}", "x")
         with suppress(AssertionError):
             wait_until(lambda: (key, "created") in changes.seen, 0.6)
-            return stream is dcs._mirror._stream  # otherwise the read before a new watch has found the key
+            return stream is dcs.backend._cache._stream  # otherwise the read before a new watch has found the key
         return False
 
     wait_until(reported, 30, "a working watch")
@@ -112,7 +113,7 @@ def test_a_member_outlives_what_operators_do_to_etcd(tmp_path: Path, connect: An
             etcdctl(server, "auth", "enable")
 
         def revoke_lease() -> None:
-            etcdctl(server, *ROOT, "lease", "revoke", f"{dcs._lease:x}")
+            etcdctl(server, *ROOT, "lease", "revoke", f"{dcs.backend._lease.id:x}")
 
         await_lock(dcs, server)
         for event in (switch_authentication, revoke_lease, set_up_again, server.restart):
@@ -132,7 +133,7 @@ def test_the_view_follows_an_etcd_that_was_emptied_behind_a_proxy(
         for number in range(40):
             assert dcs.set_config_value({"round": number})
         assert dcs.touch_member({"state": "running"})
-        wait_until(dcs._mirror.snapshot, what="a cached view")
+        wait_until(dcs.backend._cache.snapshot, what="a cached view")
         etcd.server.restart(empty=True)
         wait_until(lambda: dcs.get_cluster().config is None, 20, "an empty view")
 
@@ -170,7 +171,7 @@ def test_a_refused_member_list_is_no_expired_token(
         assert dcs.get_cluster().unlocked
         assert handler.calls.count(MEMBER_LIST.path) == lists
         assert handler.calls.count(AUTHENTICATE.path) == 1
-        assert {endpoint.port for endpoint in dcs._client.nodes()} == {port, other}
+        assert {endpoint.port for endpoint in dcs.backend._client.nodes()} == {port, other}
     finally:
         server.stop(None).wait()
 

@@ -105,7 +105,7 @@ def test_a_proxy_that_cannot_renew_leases_costs_neither_safety_nor_the_lock(
             return  # one variant is enough for the return to ordinary renewals
 
         as_root(server, "auth disable")
-        monkeypatch.setattr(etcd3, "_PROBE_FACTOR", 0)
+        monkeypatch.setattr(etcd3.lease, "_PROBE_FACTOR", 0)
         dcs.set_timing(Timing(30, 1, 5))
         leases = [""]
 
@@ -123,17 +123,17 @@ def test_a_late_request_does_not_bind_the_lock_to_an_older_lease(etcd: EtcdStore
     observer = etcd.client("n2")
     assert etcd.client("n1").attempt_to_acquire_leader()
     delayed = connect({"host": etcd.server.address})
-    send = delayed._transaction
+    send = delayed.backend._transaction
 
     def overtaken(*request: Any) -> Any:
-        delayed._transaction = send
+        delayed.backend._transaction = send
         assert etcd.client("n1").update_leader(None)
         newest = observer.get_cluster().leader
         send(*request)
         assert observer.get_cluster().leader == newest
         raise DcsError("the daemon has given up on this request")
 
-    delayed._transaction = overtaken
+    delayed.backend._transaction = overtaken
     with pytest.raises(DcsError, match="given up"):
         delayed.update_leader(None)
 

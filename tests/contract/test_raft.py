@@ -160,7 +160,7 @@ def test_commands_do_not_wait_for_the_next_heartbeat(tmp_path: Path) -> None:
 def test_idle_members_wake_for_heartbeats_only(three: Members, monkeypatch: pytest.MonkeyPatch) -> None:
     ticks: list[float] = []
     for dcs in three.running.values():
-        store = dcs._node._store
+        store = dcs.backend._node._store
         assert store is not None
         tick = store.doTick
         monkeypatch.setattr(store, "doTick", lambda seconds, tick=tick: (ticks.append(seconds), tick(seconds)))
@@ -188,7 +188,7 @@ def test_command_line_tool_reads_what_was_just_written(three: Members) -> None:
 def test_others_are_told_of_changes_and_not_of_renewals(three: Members) -> None:
     first, second, _ = (three.running[index] for index in range(3))
     for dcs in three.running.values():
-        dcs._node.prove(dcs.base, 60)  # it was told of all that other tests have done
+        dcs.backend._node.prove(dcs.base, 60)  # it was told of all that other tests have done
     three.changes.clear()
     assert first.attempt_to_acquire_leader()
     assert first.update_leader(None)
@@ -254,8 +254,8 @@ def test_node_without_files_gets_a_snapshot_and_tells_what_it_missed(tmp_path: P
         for number in range(50):
             assert first.set_config_value({"number": number})
         for dcs in (first, second):
-            dcs._node._store.forceLogCompaction()
-        until(lambda: all(Path(dcs._node.settings.file(".dump")).exists() for dcs in (first, second)))
+            dcs.backend._node._store.forceLogCompaction()
+        until(lambda: all(Path(dcs.backend._node.settings.file(".dump")).exists() for dcs in (first, second)))
         third = cluster.start(2)[0]
         assert config(third) == {"number": 49}
         cluster.stop()
@@ -385,13 +385,13 @@ def test_without_quorum_nothing_is_known(tmp_path: Path) -> None:
 def test_member_waits_for_the_quorum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(raft, "_WAITING_LOG_PERIOD", 0.2)
+    monkeypatch.setattr(raft.backend, "_WAITING_LOG_PERIOD", 0.2)
     with members(tmp_path) as cluster, caplog.at_level("INFO"):
         thread = threading.Thread(target=cluster.start, args=(0,))
         thread.start()
         until(lambda: caplog.messages.count("waiting on raft") >= 2)
         assert thread.is_alive()
-        monkeypatch.setattr(raft, "_WAITING_LOG_PERIOD", 20)
+        monkeypatch.setattr(raft.backend, "_WAITING_LOG_PERIOD", 20)
         cluster.start(1)
         thread.join(120)
         assert cluster.running[0].attempt_to_acquire_leader()
@@ -403,7 +403,7 @@ def test_raft_leader_that_ends_makes_way(tmp_path: Path, monkeypatch: pytest.Mon
         alone.start(0)
         assert alone.leader() == 0
     with members(tmp_path, connection_timeout=60) as cluster:
-        stores = [dcs._node._store for dcs in cluster.start(0, 1, 2)]
+        stores = [dcs.backend._node._store for dcs in cluster.start(0, 1, 2)]
         for store in stores:  # from now on nobody is elected because of a timeout
             store.conf.raftMinTimeout = store.conf.raftMaxTimeout = 600
         until(lambda: sum(s._SyncObj__raftElectionDeadline > time.monotonic() + 300 for s in stores) >= 2)
@@ -430,7 +430,7 @@ def test_lost_answer_is_no_refusal(tmp_path: Path) -> None:
         cluster.stop(gone)
         thread.join(120)
         assert results == [True] * 400
-        assert len([key for key in survivor._load() if key.startswith("test/")]) == 400
+        assert len([key for key in survivor.backend.load(survivor.timeout) if key.startswith("test/")]) == 400
 
 
 def test_a_name_that_cannot_be_looked_up_holds_nobody_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -473,7 +473,7 @@ def test_a_member_waits_for_the_network(
         return system("127.0.0.1", *arguments, **more)
 
     monkeypatch.setattr(socket, "getaddrinfo", lookup)
-    monkeypatch.setattr(raft, "_WAITING_LOG_PERIOD", 0.2)
+    monkeypatch.setattr(raft.backend, "_WAITING_LOG_PERIOD", 0.2)
     cluster = Members(tmp_path, 1)
     cluster.addresses[0] = cluster.addresses[0].replace("127.0.0.1", "db1.example")
     try:
@@ -634,7 +634,7 @@ def test_nothing_is_left_open(tmp_path: Path) -> None:
 
 
 def test_members_forget_observers_that_left(three: Members) -> None:
-    transports = [dcs._node._store._SyncObj__transport for dcs in three.running.values()]
+    transports = [dcs.backend._node._store._SyncObj__transport for dcs in three.running.values()]
     for _ in range(3):
         client = three.client()
         client.start()

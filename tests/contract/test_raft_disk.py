@@ -80,7 +80,7 @@ def test_power_cuts_at_any_moment(tmp_path: Path, disk: Disk) -> None:
                 confirmed = number
                 if number == 3 * turn:
                     for dcs in cluster.running.values():
-                        dcs._node._store.forceLogCompaction()
+                        dcs.backend._node._store.forceLogCompaction()
                     break
             left = disk.state()
             cluster.stop()
@@ -478,7 +478,7 @@ def wrote(client: Raft, value: dict[str, int]) -> bool:
 
 
 def store_of(dcs: Raft) -> Any:
-    return dcs._node._store
+    return dcs.backend._node._store
 
 
 def connected(client: Raft) -> set[str]:

@@ -96,7 +96,7 @@ def raft_leader(directory: Path) -> Iterator[tuple[Dcs, Dcs, Frozen]]:
     owner, other = (KINDS["raft"].client(addresses, name, TIMING) for name in ("n1", "n2"))
 
     def freeze() -> None:
-        store = owner._node._store  # type: ignore[attr-defined]
+        store = owner.backend._node._store  # type: ignore[attr-defined]
         found = wait_until(lambda: [row["addr"] for row in store.members() if row["leader"]], what="a raft leader")
         voters.servers[addresses.index(found[0])].freeze()
 

@@ -85,7 +85,7 @@ def settled_leader_of(store: ZooKeeperStore, **more: Any) -> ZooKeeper:
 
 def end_session(store: ZooKeeperStore, dcs: ZooKeeper) -> None:
     """As when it expired: another client of the same session closes it."""
-    kazoo = dcs._session._client
+    kazoo = dcs.backend._session._client
     assert kazoo is not None
     double = KazooClient(store.server.address, client_id=kazoo.client_id)
     double.start()
@@ -94,7 +94,7 @@ def end_session(store: ZooKeeperStore, dcs: ZooKeeper) -> None:
 
 
 def session_of(dcs: ZooKeeper, key: str = "leader") -> str:
-    return dcs._load()[key].session
+    return dcs.backend.load(dcs.timeout)[key].session
 
 
 # ------------------------------------------------------------------------------------------------ sessions
@@ -148,16 +148,21 @@ def test_a_restarted_daemon_takes_over_its_own_lock_without_letting_go(zookeeper
 
 def test_a_lock_that_changed_hands_while_it_was_taken_over_belongs_to_nobody(zookeeper: ZooKeeperStore) -> None:
     dcs, other = leader_of(zookeeper), zookeeper.client("n2")
-    stale = wait_until(lambda: dcs._tree.get(f"{base(zookeeper)}/leader"))
+    stale = wait_until(lambda: dcs.backend._tree.get(f"{base(zookeeper)}/leader"))
     assert isinstance(stale, Node)
     assert dcs.delete_leader()
     assert other.attempt_to_acquire_leader()  # a new znode, of the same version
-    assert dcs._decided(lambda link: dcs._take_over(link, "leader", "n1", stale), None) is False
+    assert (
+        dcs.backend._decided(lambda link: dcs.backend._take_over(link, "leader", "n1", stale), None, dcs.timeout)
+        is False
+    )
     assert dcs.get_cluster().unlocked
     with pytest.raises(Vacant):
         other.update_leader(None)
     late = replace(stale, version=7)
-    assert dcs._decided(lambda link: dcs._take_over(link, "leader", "n1", late), None) is None
+    assert (
+        dcs.backend._decided(lambda link: dcs.backend._take_over(link, "leader", "n1", late), None, dcs.timeout) is None
+    )
 
 
 def test_a_new_ttl_moves_the_lock_to_a_new_session_without_letting_go(zookeeper: ZooKeeperStore) -> None:
@@ -166,7 +171,7 @@ def test_a_new_ttl_moves_the_lock_to_a_new_session_without_letting_go(zookeeper:
     dcs = leader_of(zookeeper)
     before = session_of(dcs)
     dcs.set_timing(Timing(40, 10, 20))
-    wait_until(lambda: dcs._session.seconds == 40, what="a new session")
+    wait_until(lambda: dcs.backend._session.seconds == 40, what="a new session")
     assert dcs.update_leader(None)
     assert session_of(dcs) != before
     assert leads(dcs, "n1")
@@ -179,7 +184,7 @@ def test_the_lock_lives_for_the_new_ttl_also_after_a_restart_of_the_servers(own:
     longer = Timing(3 * BRIEF.ttl, BRIEF.loop_wait, BRIEF.retry_timeout)
     dcs, other = leader_of(own, timing=BRIEF), own.client("n2")
     dcs.set_timing(longer)
-    wait_until(lambda: dcs._session.seconds == longer.ttl, what="the new ttl")
+    wait_until(lambda: dcs.backend._session.seconds == longer.ttl, what="the new ttl")
     renewed = renewal(dcs)
     dcs.close()
     own.server.kill()
@@ -212,7 +217,7 @@ def test_a_shorter_life_than_the_ttl_is_warned_of(zookeeper: ZooKeeperStore, cap
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_when_kazoo_gives_up_it_is_started_anew(zookeeper: ZooKeeperStore) -> None:
     dcs = leader_of(zookeeper)
-    kazoo = dcs._session._client
+    kazoo = dcs.backend._session._client
     assert kazoo is not None
     kazoo._queue.append((object(), None))  # nothing that can be sent: kazoo's thread ends with an error
     kazoo._connection._write_sock.send(b"\0")
@@ -227,7 +232,7 @@ def test_when_kazoo_gives_up_it_is_started_anew(zookeeper: ZooKeeperStore) -> No
 def test_a_disconnected_client_fails_at_once_and_leaves_nothing_to_be_sent_later(own: ZooKeeperStore) -> None:
     dcs, other = own.client("n1", on_change=Changes()), own.client("n2")
     own.server.kill()
-    wait_until(lambda: not dcs._session.connected, 60, "loss of the connection")
+    wait_until(lambda: not dcs.backend._session.connected, 60, "loss of the connection")
     with Stopwatch() as watch:
         assert not dcs.touch_member({"state": "running"})
         assert not dcs.write_status(Status(5))
@@ -237,7 +242,7 @@ def test_a_disconnected_client_fails_at_once_and_leaves_nothing_to_be_sent_later
         dcs.attempt_to_acquire_leader()
     own.server.start()
     own.server.wait_ready()
-    wait_until(lambda: dcs._session.connected and other._session.connected, 60, "connections")
+    wait_until(lambda: dcs.backend._session.connected and other.backend._session.connected, 60, "connections")
     cluster = other.get_cluster()
     assert cluster.unlocked
     assert cluster.members == ()
@@ -342,24 +347,24 @@ def test_an_absent_synchronization_state_is_stored_as_an_empty_one(zookeeper: Zo
 
 def test_revisions_do_not_repeat_when_a_key_is_made_anew(zookeeper: ZooKeeperStore) -> None:
     dcs = zookeeper.client("n1")
-    assert dcs._create("config", '{"ttl":30}')
-    first = dcs._load()["config"].revision
-    assert dcs._delete("config")
-    assert dcs._create("config", '{"ttl":31}')  # version 0, as before
+    assert dcs.backend.create("config", '{"ttl":30}', dcs.timeout)
+    first = dcs.backend.load(dcs.timeout)["config"].revision
+    assert dcs.backend.delete("config", None, dcs.timeout)
+    assert dcs.backend.create("config", '{"ttl":31}', dcs.timeout)  # version 0, as before
     assert dcs.set_config_value({"ttl": 32}, first) is False
-    assert dcs._load()["config"].value == '{"ttl":31}'
+    assert dcs.backend.load(dcs.timeout)["config"].value == '{"ttl":31}'
 
 
 def test_bytes_that_are_no_text_and_foreign_nodes_harm_nobody(zookeeper: ZooKeeperStore, plain: Any) -> None:
     dcs = zookeeper.client("n1", on_change=Changes())
     plain.create(f"{base(zookeeper)}/config", b"\xff\xfe{", makepath=True)
     plain.create(f"{base(zookeeper)}/members/n9/deep/er", b"x", makepath=True)
-    wait_until(lambda: "members/n9/deep/er" in dcs._load())
+    wait_until(lambda: "members/n9/deep/er" in dcs.backend.load(dcs.timeout))
     cluster = dcs.get_cluster()
     assert cluster.config is not None
     assert not cluster.config.valid
     plain.delete(f"{base(zookeeper)}/members/n9", recursive=True)
-    wait_until(lambda: "members/n9/deep/er" not in dcs._load())
+    wait_until(lambda: "members/n9/deep/er" not in dcs.backend.load(dcs.timeout))
     plain.create(f"{base(zookeeper)}/members/n9", b'{"state":"running"}')
     wait_until(lambda: dcs.get_cluster().member("n9") is not None)
 
@@ -368,11 +373,11 @@ def test_a_path_that_is_seen_half_made_is_seen_whole_later(zookeeper: ZooKeeperS
     dcs = zookeeper.client("n1", on_change=Changes())
     above = f"{base(zookeeper)}/members/n9"
     plain.create(above, b"", makepath=True)
-    wait_until(lambda: "members/n9" in dcs._load())
+    wait_until(lambda: "members/n9" in dcs.backend.load(dcs.timeout))
     plain.create(f"{above}/odd", b"x")
-    assert dcs._load().keys() == {"members/n9/odd"}
+    assert dcs.backend.load(dcs.timeout).keys() == {"members/n9/odd"}
     plain.delete(f"{above}/odd")
-    assert dcs._load().keys() == {"members/n9"}
+    assert dcs.backend.load(dcs.timeout).keys() == {"members/n9"}
 
 
 def test_everything_may_vanish_while_it_is_read(zookeeper: ZooKeeperStore, plain: Any) -> None:
@@ -401,12 +406,14 @@ def test_everything_may_vanish_while_it_is_read(zookeeper: ZooKeeperStore, plain
 def test_a_key_that_is_made_anew_between_two_events_is_read(zookeeper: ZooKeeperStore, plain: Any) -> None:
     """Its end is told on itself and on its parent, and it is looked for after each of them."""
     dcs = zookeeper.client("n1")
-    tree = Tree(base(zookeeper), dcs._session, lambda: 3.0, OwnWrites(), Changes())  # not started: nobody else reads
+    tree = Tree(
+        base(zookeeper), dcs.backend._session, lambda: 3.0, OwnWrites(), Changes()
+    )  # not started: nobody else reads
     events: list[Any] = []
     tree._watch = events.append  # they arrive when this test wants
 
     def shown() -> str | None:
-        key = dcs._session.run(tree.load, Budget(30)).get("leader")
+        key = dcs.backend._session.run(tree.load, Budget(30)).get("leader")
         return key.value if key else None
 
     path = f"{base(zookeeper)}/leader"

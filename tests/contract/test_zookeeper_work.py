@@ -70,10 +70,10 @@ def test_a_session_that_servers_hold_for_moved_gets_a_new_connection(
     store = ZooKeeperStore(tmp_path, shared=True)
     dcs, call = store.client("n1"), KazooClient._call
     assert dcs.attempt_to_acquire_leader()
-    moved = dcs._session.epoch
+    moved = dcs.backend._session.epoch
 
     def refused(client: KazooClient, request: object, answer: Any) -> Any:
-        if dcs._session.epoch > moved or not isinstance(request, Transaction):
+        if dcs.backend._session.epoch > moved or not isinstance(request, Transaction):
             return call(client, request, answer)
         answer.set_exception(SessionMovedError())
         return None

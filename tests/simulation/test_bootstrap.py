@@ -13,7 +13,7 @@ from patroni_clone.domain.ports import CriticalTask
 from patroni_clone.domain.values import compact_json
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.server import SimServer
-from patroni_clone.simulate.store import SimDcs
+from patroni_clone.simulate.store import SimBackend
 from patroni_clone.simulate.world import World
 
 from .test_planned_operations import settled, until_led
@@ -123,16 +123,18 @@ def test_who_never_heard_that_it_may_create_the_cluster_begins_anew(
 @pytest.mark.parametrize("lost", ["before", "after", "late"])
 def test_one_cluster_comes_of_many_lost_requests_to_create_it(lost: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever does not know whether the empty initialize key is its own leaves it to a living creator."""
-    create, bootstrap, created = SimDcs._create, SimServer.bootstrap, list[str]()
+    create, bootstrap, created = SimBackend.create, SimServer.bootstrap, list[str]()
     for seed in range(40):
         world, chance = World(seed), random.Random(seed)
         created.clear()
 
-        def creating(dcs: SimDcs, key: str, value: str, world: World = world, chance: random.Random = chance) -> bool:
+        def creating(
+            dcs: SimBackend, key: str, value: str, timeout: float, world: World = world, chance: random.Random = chance
+        ) -> int | None:
             if key != INITIALIZE or world.kernel.now > 20.0 or chance.random() < 0.5:
-                return create(dcs, key, value)
+                return create(dcs, key, value, timeout)
             if lost == "after":
-                create(dcs, key, value)
+                create(dcs, key, value, timeout)
             if lost == "late":
                 world.after(0.0, 15.0, lambda: key in world.store.keys or world.store.put(key, value))
             dcs._host.sleep(3 * chance.random())
@@ -142,7 +144,7 @@ def test_one_cluster_comes_of_many_lost_requests_to_create_it(lost: str, monkeyp
             created.append(server._node.name)
             return bootstrap(server, task)
 
-        monkeypatch.setattr(SimDcs, "_create", creating)
+        monkeypatch.setattr(SimBackend, "create", creating)
         monkeypatch.setattr(SimServer, "bootstrap", made)
         world.start()
         world.settle(300.0)
@@ -178,14 +180,14 @@ def test_who_begins_anew_leaves_the_key_to_whoever_was_quicker(monkeypatch: pyte
 
 def test_a_creator_that_is_cut_off_takes_no_writes_beside_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody hears of it, and somebody who may have created the initialize key itself removes that in the end."""
-    create, post_bootstrap, world = SimDcs._create, SimServer.post_bootstrap, World(1)
+    create, post_bootstrap, world = SimBackend.create, SimServer.post_bootstrap, World(1)
     doubting, cut = list[str](), list[SimNode]()
 
-    def creating(dcs: SimDcs, key: str, value: str) -> bool:
+    def creating(dcs: SimBackend, key: str, value: str, timeout: float) -> int | None:
         if key == INITIALIZE and not doubting:
             doubting.append(dcs.name)
             raise DcsError("no answer")
-        return create(dcs, key, value)
+        return create(dcs, key, value, timeout)
 
     def made(server: SimServer) -> bool:
         done = post_bootstrap(server)
@@ -194,7 +196,7 @@ def test_a_creator_that_is_cut_off_takes_no_writes_beside_the_next_one(monkeypat
             world.cut({server._node.name}, store=True)
         return done
 
-    monkeypatch.setattr(SimDcs, "_create", creating)
+    monkeypatch.setattr(SimBackend, "create", creating)
     monkeypatch.setattr(SimServer, "post_bootstrap", made)
     world.start()
     leaders = set[str]()

@@ -184,17 +184,17 @@ def test_no_sum_of_slow_calls_lets_a_primary_outlive_its_lease(seconds: float, m
     node = led(world, watchdog=False)
     assert node.dcs is not None
     assert node.loop is not None
-    call, load = node.dcs._call, node.dcs._load
+    call, load = node.dcs.request, node.dcs.backend.load
 
-    def slow(operation: Any, budget: float | None = None) -> Any:
+    def slow(operation: Any, budget: float) -> Any:
         result = call(operation, budget)
-        node.host.sleep(min(seconds, budget or 10.0))
-        if seconds > (budget or 10.0):
+        node.host.sleep(min(seconds, budget))
+        if seconds > budget:
             raise DcsError("the answer came too late")
         return result
 
-    monkeypatch.setattr(node.dcs, "_call", slow)
-    monkeypatch.setattr(node.dcs, "_load", lambda: (slow(lambda: None), load())[1])
+    monkeypatch.setattr(node.dcs, "request", slow)
+    monkeypatch.setattr(node.dcs.backend, "load", lambda timeout: (slow(lambda: None, timeout), load(timeout))[1])
     renewed(world, node)
     node.loop.submit(ChangeConfig({"maximum_lag_on_failover": 1048577}))
     world.kernel.after(17.0, lambda: world.cut({node.name}, store=False))
@@ -295,10 +295,10 @@ def test_a_release_without_an_answer_counts_although_an_earlier_one_had_none_eit
     assert leader.loop is not None
     assert leader.dcs is not None
 
-    def lost() -> bool:
+    def lost(timeout: float) -> bool:
         raise DcsError("no answer")
 
-    monkeypatch.setattr(leader.dcs, "_release", lost)
+    monkeypatch.setattr(leader.dcs.backend, "release", lost)
     earlier = world.kernel.now - 2 * world.ttl
     state = LoopState(leader.loop._parts, leader.runtime.lock())
     state.lease = Lease(state.parts, state.failsafe, state.publish, state.clean_end, unreleased_since=earlier)
@@ -316,10 +316,10 @@ def test_a_promotion_is_announced_although_another_write_had_no_answer(monkeypat
     dcs = led(world, watchdog=False).dcs
     assert dcs is not None
 
-    def late(value: str) -> bool:
+    def late(value: str, timeout: float) -> bool:
         raise DcsError("the answer came too late")
 
-    monkeypatch.setattr(dcs, "_touch", late)
+    monkeypatch.setattr(dcs.backend, "touch", late)
     world.store.latency = 0.0
     assert not dcs.touch_member({})
     assert dcs.announce(2, dcs.get_cluster().status.announced, 1)
@@ -357,7 +357,7 @@ def test_a_lower_ttl_counts_for_the_watchdog_before_the_store_knows_of_it(seed: 
     assert leader.dcs is not None
     leader.loop.submit(ChangeConfig({"ttl": 20}))
     world.run(0.1)
-    lease = leader.dcs._lease
+    lease = leader.dcs.backend._lease
     while leader.config.timing.ttl > 20 or world.store._leases[lease] > world.kernel.now + 20:
         world.kernel.run_until(world.kernel.now + 0.01)
     leader.kill_daemon()
@@ -392,12 +392,12 @@ def test_a_lock_that_was_renewed_in_time_counts_before_the_status_is_written(mon
     world.run(11.5)
     world.store.available = True
 
-    def late(key: str, value: str) -> bool:
+    def late(key: str, value: str, timeout: float) -> bool:
         leader.host.sleep(2.0)
         raise DcsError("the answer came too late")
 
     assert leader.dcs is not None
-    monkeypatch.setattr(leader.dcs, "_put", late)
+    monkeypatch.setattr(leader.dcs.backend, "put", late)
     for _ in range(200):
         world.run(0.1, step=0.1)
         assert leader.server.writable

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.dcs import DcsError, Vacant
+from patroni_clone.dcs.backend import Grant
 from patroni_clone.domain.cluster import (
     CONFIG,
     FAILOVER,
@@ -440,15 +441,15 @@ def test_a_switchover_is_not_reported_as_failed_when_only_an_answer_of_the_store
     world: World, monkeypatch: pytest.MonkeyPatch, lost: str
 ) -> None:
     """Its own, or that to the last write before it, after which the next one is not tried."""
-    node, put = leader(world), leader(world).dcs._put
+    node, put = leader(world), leader(world).dcs.backend.put
 
-    def carried_out(key: str, value: str) -> bool:
-        if put(key, value) and key == lost:
+    def carried_out(key: str, value: str, timeout: float) -> bool:
+        if put(key, value, timeout) and key == lost:
             raise DcsError("the answer was lost")
         return True
 
     with monkeypatch.context() as silent:
-        silent.setattr(node.dcs, "_put", carried_out)
+        silent.setattr(node.dcs.backend, "put", carried_out)
         node.dcs.write_status(Status(1))
         asked = loop(node).submit(WriteFailover(node.name, None))
         world.run(0.1, 0.1)
@@ -461,14 +462,14 @@ def test_a_changed_configuration_is_not_reported_as_failed_when_only_the_answer_
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`demote-cluster` said that it had failed, and the cluster became a standby."""
-    node, write = leader(world), leader(world).dcs._compare_and_set
+    node, write = leader(world), leader(world).dcs.backend.compare_and_set
 
-    def carried_out(key: str, value: str, revision: int) -> int | None:
-        write(key, value, revision)
+    def carried_out(key: str, value: str, revision: int, timeout: float) -> int | None:
+        write(key, value, revision, timeout)
         raise DcsError("the answer was lost")
 
     with monkeypatch.context() as silent:
-        silent.setattr(node.dcs, "_compare_and_set", carried_out)
+        silent.setattr(node.dcs.backend, "compare_and_set", carried_out)
         asked = loop(node).submit(ChangeConfig({"maximum_lag_on_failover": 5}))
         world.run(0.1, 0.1)
     assert (asked.result(0).status, asked.result(0).body["maximum_lag_on_failover"]) == (200, 5)
@@ -515,11 +516,11 @@ def test_a_release_that_was_not_answered_is_repeated_and_not_followed_by_a_renew
     """The store may carry it out at any time, also under a primary that would rely on the lock again."""
     node = leader(world)
 
-    def lost() -> bool:
+    def lost(timeout: float) -> bool:
         raise DcsError("no answer")
 
     with monkeypatch.context() as silent:
-        silent.setattr(node.dcs, "_release", lost)
+        silent.setattr(node.dcs.backend, "release", lost)
         assert loop(node).submit(WriteFailover(node.name, None))
         world.run(1.0, 0.1)
         assert loop(node)._action.current.name == "switchover: demote"
@@ -534,7 +535,7 @@ def test_a_store_that_refuses_the_release_for_good_leaves_nobody_without_a_leade
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = leader(world)
-    monkeypatch.setattr(node.dcs, "_release", lambda: False)
+    monkeypatch.setattr(node.dcs.backend, "release", lambda timeout: False)
     assert loop(node).submit(WriteFailover(None, standby(world).name))
     world.run(10.0)
     assert not node.server.writable
@@ -744,10 +745,10 @@ def test_a_watchdog_acts_before_the_lock_is_free_also_after_a_slow_renewal(
     node = leader(world)
     node.watchdog.kind = kind
     node.watchdog.activate()
-    renew, feed = node.dcs._renew, node.watchdog.keepalive
+    renew, feed = node.dcs.backend.renew, node.watchdog.keepalive
 
-    def slow(known: Leader | None) -> bool:
-        renewed = renew(known)
+    def slow(known: Leader | None, timeout: float) -> Grant | None:
+        renewed = renew(known, timeout)
         node.host.sleep(9.0)  # within retry_timeout
         return renewed
 
@@ -756,7 +757,7 @@ def test_a_watchdog_acts_before_the_lock_is_free_also_after_a_slow_renewal(
         node.freeze(machine=False)
         node.host.sleep(0.001)
 
-    monkeypatch.setattr(node.dcs, "_renew", slow)
+    monkeypatch.setattr(node.dcs.backend, "renew", slow)
     monkeypatch.setattr(node.watchdog, "keepalive", fed)
     world.run(2 * world.ttl, 0.1)  # its invariants: nobody writes beside a leader who writes
     assert end in "\n".join(world.timeline)

@@ -174,16 +174,20 @@ def test_the_lock_is_not_released_before_the_end_of_the_wal_is_published(monkeyp
     """Else a member that lacks WAL could not know it."""
     world, first = settled(2)
     assert first.dcs is not None
-    put, release, refused, released = first.dcs._put, first.dcs._release, [], []
+    put, release, refused, released = first.dcs.backend.put, first.dcs.backend.release, [], []
 
-    def failing(key: str, value: str) -> bool:
+    def failing(key: str, value: str, timeout: float) -> bool:
         if "clean_stop" in value and len(refused) < 2:
             refused.append(key)
             raise DcsError("no answer")
-        return put(key, value)
+        return put(key, value, timeout)
 
-    monkeypatch.setattr(first.dcs, "_put", failing)
-    monkeypatch.setattr(first.dcs, "_release", lambda: released.append(world.store.keys[STATUS].value) or release())
+    monkeypatch.setattr(first.dcs.backend, "put", failing)
+    monkeypatch.setattr(
+        first.dcs.backend,
+        "release",
+        lambda timeout: released.append(world.store.keys[STATUS].value) or release(timeout),
+    )
     submit(first, WriteFailover(first.name, None))
     assert until_led(world, 120, but=first) is not None
     assert refused == [STATUS, STATUS]
@@ -556,7 +560,7 @@ def test_a_leader_that_only_a_restored_store_names_is_not_promoted_while_others_
         if restarted:
             node.start_daemon()
         else:
-            node.dcs._resync()
+            node.dcs.backend._resync()
     world.run(60.0)
     new = until_led(world, 60)
     assert new is not None

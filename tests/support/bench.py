@@ -64,11 +64,11 @@ def calls(dcs: Dcs) -> dict[str, Callable[[], Any]]:
         "renew": lambda: dcs.update_leader(None),
         "read": dcs.get_cluster,
         "acquire": dcs.attempt_to_acquire_leader,
-        "touch": lambda: dcs._touch(f'{{"state":"at {time.monotonic_ns()}"}}'),
-        "put": lambda: dcs._put("history", f"[{time.monotonic_ns()}]"),
-        "compare and set": lambda: dcs._compare_and_set("config", "{}", 1),
-        "create": lambda: dcs._create("initialize", "1"),
-        "delete": lambda: dcs._delete("failsafe"),
+        "touch": lambda: dcs.backend.touch(f'{{"state":"at {time.monotonic_ns()}"}}', dcs.timeout),
+        "put": lambda: dcs.backend.put("history", f"[{time.monotonic_ns()}]", dcs.timeout),
+        "compare and set": lambda: dcs.backend.compare_and_set("config", "{}", 1, dcs.timeout),
+        "create": lambda: dcs.backend.create("initialize", "1", dcs.timeout),
+        "delete": lambda: dcs.backend.delete("failsafe", None, dcs.timeout),
     }
 
 

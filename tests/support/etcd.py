@@ -379,7 +379,7 @@ class EtcdStore:
         dcs.start(on_change)
         if on_change is not None and section is None and self.back_end == "etcd3":
             # what happens before the copy is complete is no change
-            wait_until(lambda: dcs._mirror.snapshot() is not None, what="a complete copy")  # type: ignore[attr-defined]
+            wait_until(lambda: dcs.backend._cache.snapshot() is not None, what="a complete copy")  # type: ignore[attr-defined]
         return dcs
 
     def write_raw(self, key: str, value: bytes, scope: str = "batman") -> None:

@@ -169,9 +169,9 @@ def test_a_server_that_says_goodbye_still_answers() -> None:
     pair = Pair()
     stream = pair.client.begin(header_block(REQUEST))
     pair.exchange()
-    assert pair.client.goodbye is None
+    assert pair.client.goaway is None
     assert not list(pair.client.receive(b"\0\0\x0b\7\0\0\0\0\0" + b"\xff" * 4 + bytes(4) + b"old"))
-    assert pair.client.goodbye == ((1 << 31) - 1, "the server ends the connection b'old'")
+    assert pair.client.goaway == ((1 << 31) - 1, "the server ends the connection b'old'")
     pair.server.send_headers(stream, [(":status", "200")], end_stream=True)
     pair.exchange()
     assert answered(pair.at_client, stream) == ([{b":status": "200"}], b"", True)

@@ -356,7 +356,7 @@ def test_a_reload_does_not_wait_for_a_writer_that_hangs(logs: Logs, output: Outp
         ("patroni", "daemon"),
         ("patroni.ha", "ha"),
         ("patroni.api", "rest.manual"),
-        ("patroni.dcs.etcd3", "dcs.etcd3.mirror"),
+        ("patroni.dcs.etcd3", "dcs.etcd3.watch_cache"),
         ("patroni.postmaster", "postgresql.server.postmaster"),
         ("patroni.postgresql.rewind", "postgresql.copies.rewind"),
         ("patroni.postgresql.config", "postgresql.configuration.recovery"),

@@ -68,7 +68,7 @@ def _servers(section: Mapping[str, Any], name: str) -> list[tuple[str, int]]:
 
         return [split_host_port(server) for server in ZooKeeperSettings.parse(section).servers.split(",")]
     if name in ("etcd", "etcd3"):
-        from ...dcs.endpoints import EtcdSettings
+        from ...dcs.etcd_common.endpoints import EtcdSettings
 
         return [(server.host, server.port) for server in EtcdSettings.parse(section, name).static]
     return []  # With raft, the members are the servers.

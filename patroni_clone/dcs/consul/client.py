@@ -27,9 +27,10 @@ from urllib3.exceptions import (
 
 from ...domain.cluster import RawKey
 from ...system.addresses import Names, UnknownAddress
-from ...system.tls import trusting
-from .. import DcsError
+from ...system.backoff import Backoff
+from ...system.tls import client_context
 from ..budget import Budget
+from ..errors import DcsError
 from .settings import ConsulSettings
 
 T = TypeVar("T")
@@ -93,7 +94,7 @@ class Connections:
             ca_certs=settings.cacert,
             cert_file=settings.cert,
             key_file=settings.key,
-            ssl_context=trusting(settings.cacert) if settings.verify else None,
+            ssl_context=client_context(settings.cacert) if settings.verify else None,
             server_hostname=settings.host,
             assert_hostname=settings.host if settings.verify else False,
             **common,
@@ -177,7 +178,7 @@ class _Transport(HTTPClient):  # type: ignore[misc]
     def _call(self, method: str, callback: Any, path: str, params: Any, data: Any, headers: Any) -> Any:
         url = quote(path, safe="/:") + (f"?{urlencode(params)}" if params else "")
         body = data.encode() if isinstance(data, str) else data
-        budget, pause = self._budget, _PAUSE
+        budget, backoff = self._budget, Backoff(_PAUSE, _LONGEST_PAUSE)
         while True:
             failure = self._try(method, url, body, headers or {})
             if isinstance(failure, Response):
@@ -189,10 +190,9 @@ class _Transport(HTTPClient):  # type: ignore[misc]
                     budget.unsure, failure = True, _foreign(failure)
             if self._connections.closed.is_set():
                 failure = "the connections are closed"
-            if budget.quick or self._connections.closed.is_set() or budget.remaining() <= pause:
+            if budget.quick or self._connections.closed.is_set() or budget.remaining() <= backoff.pause:
                 raise DcsError(f"Consul at {self._connections.settings.address}: {failure}")
-            self._connections.closed.wait(pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            self._connections.closed.wait(backoff.next_pause())
 
     def _try(self, method: str, url: str, body: Any, headers: Mapping[str, str]) -> Response | str:
         """The decisive answer, or why there is none. Raises Rejected, InvalidSession."""

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 from msgspec import Struct
 
 from ...domain.cluster import Member
-from .. import DcsError
+from ...system.log_once import LogOnce
+from ..errors import DcsError
 from .client import Agent, InvalidSession, Rejected
 from .settings import ConsulSettings
 
@@ -48,10 +49,9 @@ class Service:
     def __init__(self, scope: str, name: str) -> None:
         self._id = f"{scope}/{name}"
         self._scope, self._name = scope, service_name(scope)
-        self._told_name = self._told_length = False
+        self._once = LogOnce(logger, debug_repeats=False)
         self._current: _Registration | None = None
         """What is registered, as far as we know."""
-        self._failing = False
         self._look_at = 0.0
         """When to look whether the agent still has the registration (monotonic seconds)."""
 
@@ -69,11 +69,9 @@ class Service:
                 self._register(wanted, agent())
                 self._current = wanted
         except (DcsError, Rejected, InvalidSession) as error:
-            if not self._failing:
-                logger.warning("Could not register service %s in Consul: %s", self._id, error)
-            self._failing = True
+            self._once.log(logging.WARNING, "Could not register service %s in Consul: %s", self._id, error, key=True)
         else:
-            self._failing = False
+            self._once.forget()
 
     def _forgotten(self, agent: Callable[[], Agent]) -> bool:
         """Whether the agent has dropped the service: after it was critical for too long, or when the agent lost its
@@ -100,12 +98,12 @@ class Service:
         return _Registration(where["host"], where["port"], tags, check, member.state, settings.token)
 
     def _register(self, wanted: _Registration, agent: Agent) -> None:
-        if self._name != self._scope and not self._told_name:
-            logger.warning("Using %s as consul service name instead of scope name %s", self._name, self._scope)
-            self._told_name = True
-        if len(self._name) > _LONGEST_LABEL and not self._told_length:
-            logger.warning("DNS cannot find the service %s: its name is longer than 63 letters", self._name)
-            self._told_length = True
+        if self._name != self._scope:
+            message = "Using %s as consul service name instead of scope name %s"
+            self._once.log(logging.WARNING, message, self._name, self._scope, topic="name")
+        if len(self._name) > _LONGEST_LABEL:
+            message = "DNS cannot find the service %s: its name is longer than 63 letters"
+            self._once.log(logging.WARNING, message, self._name, topic="length")
         self._look_at = time.monotonic() + _LOOK_SECONDS
         agent.agent.service.register(
             self._name,

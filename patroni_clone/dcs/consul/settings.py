@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ...domain.values import parse_bool, parse_int, split_host_port
-from .. import DcsConfigError
+from ..errors import DcsConfigError
 
 _PORT = 8500
 _CONSISTENCIES = ("default", "consistent", "stale")

@@ -8,8 +8,10 @@ import time
 from collections.abc import Callable, Mapping
 
 from ...domain.cluster import RawKey
+from ...system.backoff import Backoff
 from ...system.threads import Thread
-from .. import ChangeKind, DcsError, kind_of
+from ..backend import ChangeKind, kind_of
+from ..errors import DcsError
 from ..own_writes import OwnWrites
 from .client import Rejected
 
@@ -48,7 +50,7 @@ class Watch:
             self._thread.join(5)
 
     def _run(self) -> None:
-        pause = _PAUSE
+        backoff = Backoff(_PAUSE, _LONGEST_PAUSE)
         while not self._closed.is_set():
             sent = time.monotonic()
             try:
@@ -62,10 +64,9 @@ class Watch:
                 self._index = index if index >= self._index else 0
                 self._tell(keys)
                 self._own.seen_until(sent)
-                pause = _PAUSE
+                backoff.reset()
                 continue
-            self._closed.wait(pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            self._closed.wait(backoff.next_pause())
 
     def _tell(self, keys: Mapping[str, RawKey]) -> None:
         before, self.keys = self.keys, keys

@@ -11,10 +11,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...domain.timing import Deadline
-from .. import DcsError
 from ..budget import Budget
-from ..endpoints import Endpoint, EtcdSettings
-from ..servers import Refused, Servers, Unanswered
+from ..errors import DcsError
+from ..etcd_common.endpoints import Endpoint, EtcdSettings
+from ..etcd_common.servers import EndpointError, EndpointRefused, Servers
 from .http import Answer, Http, Rejected, Stream, VersionTwoIsOff
 
 
@@ -48,7 +48,7 @@ class Client:
                 self.servers.answered(endpoint)
                 raise
             except VersionTwoIsOff as error:
-                raise Refused(error) from None
+                raise EndpointRefused(error) from None
             self.servers.check_term(endpoint, answer.cluster_id, answer.term)
             self.servers.answered(endpoint)
             return endpoint, answer
@@ -64,7 +64,7 @@ class Client:
         try:
             stream = self._http.watch(endpoint, key, seconds, silence)
             self.servers.check_term(endpoint, stream.head.cluster_id, stream.head.term)
-        except Unanswered as error:
+        except EndpointError as error:
             if stream is not None:
                 stream.free()
             self.servers.failed(endpoint, str(error))

@@ -15,19 +15,19 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlencode
 
-import etcd
 import urllib3
 from msgspec import Struct
 
 from ...domain.timing import Deadline
 from ...system.addresses import Names
-from ...system.tls import trusting
-from .. import TooLarge
-from ..endpoints import Endpoint, EtcdSettings
-from ..servers import Unanswered
+from ...system.tls import client_context
+from ..errors import TooLarge
+from ..etcd_common.endpoints import Endpoint, EtcdSettings
+from ..etcd_common.servers import EndpointError
 
 KEY_NOT_FOUND, COMPARE_FAILED, KEY_EXISTS, NOT_ALLOWED = 100, 101, 105, 110
 _RAFT_INTERNAL, _LEADER_ELECTION = 300, 301
+_POOL_SIZE = 4
 _MACHINES = "/v2/machines"
 _TROUBLES = (urllib3.exceptions.HTTPError, http.client.HTTPException, OSError, ValueError)
 _LONGEST_LINE = 16 << 20  # bytes of one event
@@ -47,9 +47,6 @@ class AuthenticationFailed(Exception):
 
 class VersionTwoIsOff(Exception):
     """The server does not serve the API at all."""
-
-
-Broken = Unanswered  # its former name
 
 
 class Answer(Struct, frozen=True):
@@ -77,7 +74,7 @@ class Stream:
         self._socket: Any = getattr(response.connection, "sock", None)
 
     def events(self) -> Iterator[Mapping[str, Any]]:
-        """Until the stream ends. Raises Unanswered."""
+        """Until the stream ends. Raises EndpointError."""
         rest = b""
         try:
             for chunk in self._response.stream(None, decode_content=False):
@@ -86,9 +83,9 @@ class Stream:
                     if line:
                         yield _object(line)
                 if len(rest) > _LONGEST_LINE:
-                    raise Unanswered("an event is too long")
+                    raise EndpointError("an event is too long")
         except _TROUBLES as error:
-            raise Unanswered(_reason(error)) from None
+            raise EndpointError(_reason(error)) from None
 
     def close(self) -> None:
         """End it, from any thread."""
@@ -107,9 +104,7 @@ class Http:
     """Connections to all servers. Thread-safe."""
 
     def __init__(self, settings: EtcdSettings) -> None:
-        cert = (settings.cert, settings.key) if settings.cert and settings.key else settings.cert
-        self._library = etcd.Client(cert=cert, ca_cert=settings.cacert, per_host_pool_size=4)
-        self._authorities = settings.cacert
+        self._settings = settings
         self._headers = {"connection": "keep-alive"}
         if settings.username and settings.password:
             pair = f"{settings.username}:{settings.password}".encode()
@@ -121,7 +116,7 @@ class Http:
     def request(
         self, endpoint: Endpoint, method: str, key: str, parameters: Mapping[str, Any], until: Deadline
     ) -> Answer:
-        """Raises Rejected, AuthenticationFailed, VersionTwoIsOff or Unanswered."""
+        """Raises Rejected, AuthenticationFailed, VersionTwoIsOff or EndpointError."""
         response = self._send(endpoint, method, f"/v2/keys{quote(key)}", parameters, until.remaining())
         body = self._body(response, until)
         if response.status == 404 and body.startswith(b"404 page not found") and self._is_etcd(endpoint, until):
@@ -130,17 +125,17 @@ class Http:
 
     def _is_etcd(self, endpoint: Endpoint, until: Deadline) -> bool:
         """Whether a server without the API is etcd. A proxy that is being restarted answers the same. Raises
-        Unanswered."""
+        EndpointError."""
         response = self._send(endpoint, "GET", "/version", {}, until.remaining())
         body = self._body(response, until)
         return response.status == 200 and b"etcdserver" in body
 
     def machines(self, endpoint: Endpoint, until: Deadline) -> list[str]:
-        """The client URLs of all servers. Raises Unanswered."""
+        """The client URLs of all servers. Raises EndpointError."""
         response = self._send(endpoint, "GET", _MACHINES, {}, until.remaining())
         text = self._body(response, until).decode("utf-8", "replace")
         if response.status != 200:
-            raise Unanswered(f"HTTP status {response.status}")
+            raise EndpointError(f"HTTP status {response.status}")
         return [part.strip() for part in text.split(",") if part.strip()]
 
     def watch(self, endpoint: Endpoint, key: str, seconds: float, silence: float) -> Stream:
@@ -152,7 +147,7 @@ class Http:
         response = self._send(endpoint, "GET", f"/v2/keys{quote(key)}", wanted, seconds)
         if response.status != 200:
             _judged(response, self._body(response, Deadline(seconds)))
-            raise Unanswered(f"HTTP status {response.status}")
+            raise EndpointError(f"HTTP status {response.status}")
         stream = Stream(endpoint, response)
         if stream._socket is not None:
             stream._socket.settimeout(silence)
@@ -176,7 +171,7 @@ class Http:
             headers = headers | {"content-type": "application/x-www-form-urlencoded"}
         elif parameters:
             path = f"{path}?{urlencode(parameters)}"
-        trouble = Unanswered("its address is not known", sent=False)
+        trouble = EndpointError("its address is not known", sent=False)
         try:
             for address in self._names.lookup(endpoint.host, until.remaining()):
                 left = max(0.001, until.remaining())
@@ -187,24 +182,34 @@ class Http:
                         assert_same_host=False, preload_content=False,
                     )  # fmt: skip
                 except _UNSENT as error:
-                    trouble = Unanswered(_reason(error), sent=False)
+                    trouble = EndpointError(_reason(error), sent=False)
         except _TROUBLES as error:
-            raise Unanswered(_reason(error)) from None
+            raise EndpointError(_reason(error)) from None
         raise trouble
 
     def _pool(self, endpoint: Endpoint, address: str) -> urllib3.HTTPConnectionPool:
         with self._lock:
             pool = self._pools.get((endpoint, address))
             if pool is None:
-                named: dict[str, Any] = {}
-                if endpoint.tls:
-                    named = {"server_hostname": endpoint.host, "assert_hostname": endpoint.host}
-                    named["ssl_context"] = trusting(self._authorities)
-                manager: urllib3.PoolManager = self._library.http
-                scheme = "https" if endpoint.tls else "http"
-                pool = manager.connection_from_host(address, endpoint.port, scheme, named)
-                self._pools[endpoint, address] = pool
+                pool = self._pools[endpoint, address] = self._new_pool(endpoint, address)
         return pool
+
+    def _new_pool(self, endpoint: Endpoint, address: str) -> urllib3.HTTPConnectionPool:
+        if not endpoint.tls:
+            return urllib3.HTTPConnectionPool(address, endpoint.port, maxsize=_POOL_SIZE)
+        settings = self._settings
+        # urllib3 reads these files again for each new connection, so a renewed certificate needs no reload.
+        return urllib3.HTTPSConnectionPool(
+            address,
+            endpoint.port,
+            maxsize=_POOL_SIZE,
+            ssl_context=client_context(settings.cacert),
+            ca_certs=settings.cacert,
+            cert_file=settings.cert,
+            key_file=settings.key if settings.cert else None,
+            server_hostname=endpoint.host,
+            assert_hostname=endpoint.host,
+        )
 
     def _body(self, response: urllib3.BaseHTTPResponse, until: Deadline) -> bytes:
         """All of the answer; the connection can then be used again."""
@@ -215,7 +220,7 @@ class Http:
             data = response.read()
         except _TROUBLES as error:
             response.close()
-            raise Unanswered(_reason(error)) from None
+            raise EndpointError(_reason(error)) from None
         response.release_conn()
         return data
 
@@ -241,7 +246,7 @@ def _judged(response: urllib3.BaseHTTPResponse, body: bytes) -> Answer:
     if code == NOT_ALLOWED or response.status in (401, 403):
         raise AuthenticationFailed(text)
     if not code or code in (_RAFT_INTERNAL, _LEADER_ELECTION) or response.status >= 500:
-        raise Unanswered(text)
+        raise EndpointError(text)
     raise Rejected(code, text, _number(data.get("index")), _position(response)[1])
 
 
@@ -251,7 +256,7 @@ def _object(text: bytes) -> Mapping[str, Any]:
     except (ValueError, RecursionError):
         data = None
     if not isinstance(data, dict):
-        raise Unanswered("unreadable answer")
+        raise EndpointError("unreadable answer")
     return data
 
 

@@ -19,11 +19,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ...domain.timing import Deadline
-from ...system.threads import Thread
-from .. import DcsError
+from ...system.log_once import LogOnce
+from ...system.threads import start_thread, try_start_thread
 from ..budget import Budget
-from ..endpoints import Endpoint, EtcdSettings
-from ..servers import LIST_SECONDS, Late, Refused, Servers, Unanswered
+from ..errors import DcsError
+from ..etcd_common.endpoints import Endpoint, EtcdSettings
+from ..etcd_common.servers import LIST_SECONDS, EndpointError, EndpointRefused, EndpointTimeout, Servers
 from .grpc_connection import NOT_GREETED, CallFailed, Channel, Stream
 from .wire import (
     AUTHENTICATE,
@@ -129,7 +130,7 @@ class Sent:
         return all(stream.answers for stream in self._streams)
 
     def answers(self) -> list[bytes]:
-        """Raises Rejected or Unanswered."""
+        """Raises Rejected or EndpointError."""
         try:
             return [self.connection.channel.answer(stream) for stream in self._streams]
         except CallFailed as error:
@@ -152,7 +153,7 @@ class Connection:
         self.channel = Channel(endpoint.host, endpoint.port, _tls(settings) if endpoint.tls else None)
 
     def call(self, method: Method[Any], payload: bytes, timeout: float, token: str | None) -> bytes:
-        """One request, one answer. Raises Rejected or Unanswered."""
+        """One request, one answer. Raises Rejected or EndpointError."""
         try:
             return self.channel.call(
                 method.path, payload, _metadata(token), max(timeout, 0.001), stays_open=method.streams
@@ -161,7 +162,7 @@ class Connection:
             raise _translated(error) from None
 
     def send(self, questions: Sequence[Question], timeout: float, token: str | None) -> Sent:
-        """Send requests without waiting for their answers. Raises Rejected or Unanswered.
+        """Send requests without waiting for their answers. Raises Rejected or EndpointError.
 
         Each renewal of a lease is a call of its own: a proxy of etcd answers only the first one on a call at once, and
         the others when it renews the lease itself."""
@@ -193,29 +194,27 @@ def _metadata(token: str | None) -> tuple[tuple[str, str], ...]:
 
 
 def _tls(settings: EtcdSettings) -> ssl.SSLContext:
-    """Raises Unanswered when a PEM file has become unusable."""
-    from ...system.tls import trusting
+    """Raises EndpointError when a PEM file has become unusable."""
+    from ...system.tls import client_context
 
     try:
-        context = trusting(settings.cacert)
-        if settings.cert:
-            context.load_cert_chain(settings.cert, settings.key, "")  # without a password OpenSSL would ask for one
+        context = client_context(settings.cacert, settings.cert, settings.key)
     except OSError as error:
         files = ", ".join(path for path in (settings.cacert, settings.cert, settings.key) if path)
-        raise Unanswered(f"can not use {files}: {error}") from None
+        raise EndpointError(f"can not use {files}: {error}") from None
     context.set_alpn_protocols(["h2"])
     return context
 
 
-def _translated(error: CallFailed) -> Rejected | Unanswered:
+def _translated(error: CallFailed) -> Rejected | EndpointError:
     """What the end of a call means. Codes that are no decision of etcd are the server's trouble."""
     name, text = error.code, str(error).removeprefix("etcdserver: ").removeprefix("rpc error: ")
     if name == "CANCELLED":
-        return Unanswered("the connection was given up meanwhile")
+        return EndpointError("the connection was given up meanwhile")
     if name in _DECISIONS or any(refusal in text for refusal in _REFUSALS):
         return Rejected(name, text)
     advice = f". {_NEEDS_GRPC}" if any(symptom in text for symptom in _NO_GRPC) else ""
-    return Unanswered(f"{name}: {text[-200:]}{advice}")
+    return EndpointError(f"{name}: {text[-200:]}{advice}")
 
 
 class Client:
@@ -233,7 +232,7 @@ class Client:
         self._login = threading.Lock()
         self._next_spare_login = 0.0
         """Earliest time for the next login in the background (monotonic seconds)."""
-        self._list_refused = False
+        self._list_refusal = LogOnce(logger)
         self._revision, self._revision_at = 0, 0.0
 
     # ---------------------------------------------------------------- requests
@@ -257,10 +256,10 @@ class Client:
             connection = self._connected(endpoint) if not waiting else self._another_connection(endpoint, budget)
             try:
                 return self._first_answers(connection, questions, waiting, until, budget)
-            except Late:
+            except EndpointTimeout:
                 self._log_in_beside(connection, budget.seconds)
                 raise
-            except Unanswered:
+            except EndpointError:
                 self._drop(connection)
                 raise
 
@@ -282,8 +281,10 @@ class Client:
         self, connection: Connection, questions: Sequence[Question], waiting: list[Sent], until: Deadline,
         budget: Budget,
     ) -> tuple[list[Any], Sent]:  # fmt: skip
-        """Ask one server, and wait for its answers or those of an earlier one. Raises Late if there are none yet, else
-        as `_answers_of`. Afterwards `waiting` has those that may still answer."""
+        """Send the requests to one server, and wait for its answers or for those of a server that was asked earlier.
+
+        Raises EndpointTimeout if there are none yet, and otherwise the exceptions of `_answers_of`. Afterwards,
+        `waiting` contains the requests that may still be answered."""
         for last in (False, False, True):
             waiting.append(self._send(connection, questions, budget.remaining()))
             answered = self._first_settled(waiting, until)
@@ -292,16 +293,16 @@ class Client:
                 return self._answers_of(answered, questions), answered
             except Rejected as error:
                 if error.nameless and self._settings.username is None:
-                    raise Refused(error) from None
+                    raise EndpointRefused(error) from None
                 if not error.token_trouble or self._settings.username is None:
                     raise
                 if last and error.token_invalid:  # etcd before 3.4.19 and 3.5.5: a server that replaced another
                     self._drop(answered.connection)
-                    raise Unanswered("the server refuses the token that it has just issued") from None
+                    raise EndpointError("the server refuses the token that it has just issued") from None
                 if last:
                     raise
                 self._authenticate(connection, until, answered.token)
-            except Unanswered:
+            except EndpointError:
                 self._drop(answered.connection)
                 raise
             finally:
@@ -310,7 +311,7 @@ class Client:
 
     def _first_settled(self, waiting: list[Sent], until: Deadline) -> Sent:
         """The first of several that has its answers. The last one, which was sent just now, may also have failed.
-        Raises Late when the time is over."""
+        Raises EndpointTimeout when the time is over."""
         *earlier, newest = waiting
         while True:
             for sent in earlier:
@@ -320,7 +321,7 @@ class Client:
             if newest.settled(min(left, _LOOK_SECONDS) if earlier else left):
                 return newest
             if not left or self.servers.closed.is_set():
-                raise Late("no answer in time")
+                raise EndpointTimeout("no answer in time")
 
     def _send(self, connection: Connection, questions: Sequence[Question], seconds: float) -> Sent:
         sent = connection.send(questions, seconds, self._token)
@@ -340,7 +341,7 @@ class Client:
         self._close_if_unused(connection)
 
     def _answers_of(self, sent: Sent, questions: Sequence[Question]) -> list[Any]:
-        """The decoded answers of a server, which is preferred from now on. Raises Rejected or Unanswered."""
+        """The decoded answers of a server, which is preferred from now on. Raises Rejected or EndpointError."""
         connection, answers, restored = sent.connection, [], False
         for (method, _), data in zip(questions, sent.answers(), strict=True):
             answer = _decoded(method, data)
@@ -357,29 +358,28 @@ class Client:
         return answers
 
     def _on(self, endpoint: Endpoint, attempt: Callable[[Connection, Deadline], T], until: Deadline) -> T:
-        """An attempt on one server. If the connection is of no use, it is closed. Raises Unanswered."""
+        """An attempt on one server. If the connection is of no use, it is closed. Raises EndpointError."""
         connection = self._connected(endpoint)
         try:
             return attempt(connection, until)
-        except Unanswered:
+        except EndpointError:
             self._drop(connection)
             raise
 
     def _member_urls(self, connection: Connection, until: Deadline) -> list[str]:
-        """Return the client addresses of all servers, or none if etcd refuses to list them. Raises Unanswered.
+        """Return the client addresses of all servers, or none if etcd refuses to list them. Raises EndpointError.
 
         A request has just succeeded with the same token, so another login would not help."""
         try:
             data = connection.call(MEMBER_LIST, MemberListRequest().encode(), until.remaining(), self._token)
         except Rejected as error:
             if "permission denied" not in str(error):
-                raise Unanswered(str(error)) from None
-            logger.log(
-                logging.DEBUG if self._list_refused else logging.WARNING,
+                raise EndpointError(str(error)) from None
+            self._list_refusal.log(
+                logging.WARNING,
                 "etcd does not list its servers for this user (etcd 3.5.28 and 3.6.9 require the role root), so only "
                 "the known addresses are used. Name all servers in etcd3.hosts",
             )
-            self._list_refused = True
             return []
         return [url for member in _decoded(MEMBER_LIST, data).members for url in member.client_urls]
 
@@ -400,7 +400,7 @@ class Client:
 
         def log_in() -> None:
             try:
-                with suppress(Unanswered, AuthenticationFailed):
+                with suppress(EndpointError, AuthenticationFailed):
                     token = _new_token(connection, settings, seconds)
                     with self._lock:
                         if self._token == old:
@@ -408,15 +408,13 @@ class Client:
             finally:
                 self._release(connection)
 
-        try:
-            Thread(target=log_in, name="etcd login").start()
-        except RuntimeError:  # no thread is available
+        if try_start_thread("etcd login", log_in) is None:
             self._release(connection)
 
     def _authenticate(self, connection: Connection, until: Deadline, old: str | None) -> None:
         """Get a new token instead of `old`, unless another thread just did."""
         if not self._login.acquire(timeout=max(0.001, until.remaining())):
-            raise Unanswered("log-in takes too long")
+            raise EndpointError("log-in takes too long")
         try:
             if self._token == old:
                 self._token = _new_token(connection, self._settings, until.remaining())
@@ -433,7 +431,7 @@ class Client:
 
         try:
             self.servers.ask_once(lambda endpoint, until: self._on(endpoint, attempt, until), budget)
-        except Unanswered as error:
+        except EndpointError as error:
             raise DcsError(str(error)) from None
 
     # ---------------------------------------------------------------- the watch's stream
@@ -444,7 +442,7 @@ class Client:
         try:
             connection = self._connected(endpoint)
             return connection, connection.stream(method, request.encode(), self._token)
-        except (Unanswered, Rejected) as error:
+        except (EndpointError, Rejected) as error:
             raise DcsError(f"{endpoint}: {error}") from None
 
     def answers(self, method: Method[R], connection: Connection, stream: Stream) -> Iterator[R]:
@@ -457,10 +455,10 @@ class Client:
                 yield answer
         except CallFailed as error:
             trouble = _translated(error)
-            if isinstance(trouble, Unanswered) and error.code != "CANCELLED":
+            if isinstance(trouble, EndpointError) and error.code != "CANCELLED":
                 self._leave(connection, str(trouble))
             raise DcsError(f"{connection.endpoint}: {trouble}") from None
-        except Unanswered as error:
+        except EndpointError as error:
             self._leave(connection, str(error))
             raise DcsError(f"{connection.endpoint}: {error}") from None
 
@@ -487,7 +485,7 @@ class Client:
         """The present connection if it leads to this server and the server has not ended it; else a new one."""
         with self._lock:
             if self.servers.closed.is_set():
-                raise Unanswered("the client is closed")
+                raise EndpointError("the client is closed")
             current = self._connection
             if current is not None and current.endpoint == endpoint and current.usable():
                 return current
@@ -500,13 +498,13 @@ class Client:
         """Raises DcsError."""
         try:
             return Connection(endpoint, self._settings)
-        except Unanswered as error:  # a PEM file: it is the same for all servers
+        except EndpointError as error:  # a PEM file: it is the same for all servers
             raise DcsError(str(error)) from None
 
     def _another_connection(self, endpoint: Endpoint, budget: Budget) -> Connection:
         """Beside the present one, on which answers may still arrive: so nobody waits for its handshake."""
         connection, seconds = self._new_connection(endpoint), budget.remaining()
-        Thread(target=connection.channel.connect, args=(seconds,), name="etcd handshake").start()
+        start_thread("etcd handshake", connection.channel.connect, seconds)
         return connection
 
     def _keep(self, connection: Connection) -> None:
@@ -545,7 +543,7 @@ class Client:
         return went_back
 
     def _check_term(self, answer: Answer, connection: Connection) -> None:
-        """Raises Unanswered if the server does not keep up with the others."""
+        """Raises EndpointError if the server does not keep up with the others."""
         self.servers.check_term(connection.endpoint, str(answer.header.cluster_id), answer.header.raft_term)
 
     def reconfigure(self, settings: EtcdSettings, configured: tuple[Endpoint, ...] = ()) -> None:
@@ -569,7 +567,8 @@ class Client:
 
 
 def _new_token(connection: Connection, settings: EtcdSettings, seconds: float) -> str | None:
-    """Log in. Return None if there are no credentials or etcd needs none. Raises AuthenticationFailed, Unanswered."""
+    """Log in and return the token, or None if there are no credentials or etcd needs none. Raises AuthenticationFailed
+    or EndpointError."""
     if settings.username is None or settings.password is None:
         return None
     request = AuthenticateRequest(settings.username, settings.password)
@@ -585,4 +584,4 @@ def _decoded(method: Method[R], data: bytes) -> R:
     try:
         return decoded(method.answer, data)
     except ValueError as error:
-        raise Unanswered(f"unreadable answer: {error}") from None
+        raise EndpointError(f"unreadable answer: {error}") from None

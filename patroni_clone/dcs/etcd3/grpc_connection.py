@@ -235,8 +235,8 @@ class Channel:
             self._wait(lambda: len(http2.streams) < http2.max_streams, deadline)
         if self._broken is not None:
             raise CallFailed(*self._broken)
-        if http2.goodbye is not None:
-            raise CallFailed("UNAVAILABLE", http2.goodbye[1])
+        if http2.goaway is not None:
+            raise CallFailed("UNAVAILABLE", http2.goaway[1])
         headers = (
             (":method", "POST"),
             (":scheme", "https" if self._tls else "http"),
@@ -276,7 +276,7 @@ class Channel:
         with suppress(CallFailed), self._locked:
             if self._connected and not self._reading:
                 self._receive()
-        return self._broken is None and self._http2.goodbye is None
+        return self._broken is None and self._http2.goaway is None
 
     def close(self) -> None:
         """End all calls."""
@@ -425,8 +425,8 @@ class Channel:
             for event in self._http2.receive(data):
                 self._take(event)
         self._send()
-        if self._http2.goodbye is not None:
-            self._part(*self._http2.goodbye)
+        if self._http2.goaway is not None:
+            self._part(*self._http2.goaway)
         if any(done() for done in self._waiting):
             self._changed.notify_all()  # at the end, because the threads that wake up need the lock
 

@@ -13,34 +13,36 @@ from struct import Struct as Layout
 from hpack import Decoder, Encoder, HPACKError, NeverIndexedHeaderTuple
 from msgspec import Struct
 
-_DATA, _HEADERS, _RESET, _SETTINGS, _PUSH, _PING, _GOODBYE, _WINDOW_UPDATE, _CONTINUATION = 0, 1, 3, 4, 5, 6, 7, 8, 9
-_LAST, _CONFIRMED, _WHOLE, _PADDED, _RANKED = (
-    0x01,
-    0x01,
-    0x04,
-    0x08,
-    0x20,
-)  # flags; the first two are of different frames
-_MAX_STREAMS, _FIRST_WINDOW, _LONGEST_FRAME, _LONGEST_HEADERS = 3, 4, 5, 6  # settings
-_ENABLE_PUSH = 2
-_NO_ERROR, _CANCEL = 0, 8
+# Frame types (section 6)
+_DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PUSH_PROMISE = 0x0, 0x1, 0x3, 0x4, 0x5
+_PING, _GOAWAY, _WINDOW_UPDATE, _CONTINUATION = 0x6, 0x7, 0x8, 0x9
+
+# Flags
+_END_STREAM, _END_HEADERS, _PADDED, _PRIORITY = 0x01, 0x04, 0x08, 0x20
+_ACK = 0x01  # Used by SETTINGS and PING, which have no END_STREAM.
+
+# Settings (section 6.5.2)
+_ENABLE_PUSH, _MAX_CONCURRENT_STREAMS, _INITIAL_WINDOW_SIZE, _MAX_FRAME_SIZE, _MAX_HEADER_LIST_SIZE = 2, 3, 4, 5, 6
+
+# Error codes (section 7)
+_NO_ERROR, _CANCEL = 0x0, 0x8
 _ERRORS = (
     *("NO_ERROR", "PROTOCOL_ERROR", "INTERNAL_ERROR", "FLOW_CONTROL_ERROR", "SETTINGS_TIMEOUT", "STREAM_CLOSED"),
     *("FRAME_SIZE_ERROR", "REFUSED_STREAM", "CANCEL", "COMPRESSION_ERROR", "CONNECT_ERROR", "ENHANCE_YOUR_CALM"),
     *("INADEQUATE_SECURITY", "HTTP_1_1_REQUIRED"),
 )
-_USUAL_WINDOW = 65_535
+_DEFAULT_WINDOW_SIZE = 65_535
 """Bytes that either side may send before it hears of the other's settings."""
-_USUAL_FRAME = 16_384
+_DEFAULT_FRAME_SIZE = 16_384
 """Bytes. The server may not send longer ones, as we do not allow it."""
-_MOST_HEADERS = 65_536
+_HEADER_LIMIT = 65_536
 """Bytes of the headers of one answer."""
-_HIGHEST = (1 << 31) - 1
+_MAX_31_BITS = (1 << 31) - 1
 """Number of a stream."""
-_NO_TABLE = b"\x20"
+_TABLE_SIZE_ZERO = b"\x20"
 """Tells the server before the first header that its compression table stays empty."""
 
-_head = Layout(">HBBBI")
+_frame_header = Layout(">HBBBI")
 """Before each frame: its length in three bytes, kind, flags, stream."""
 _setting = Layout(">HI")
 
@@ -73,23 +75,23 @@ class Reset(Struct, frozen=True):
 Event = Headers | Data | Reset
 
 
-class _Windows:
+class _FlowControl:
     """Of one stream or of the connection, in bytes."""
 
-    __slots__ = ("complete", "room", "taken")
+    __slots__ = ("end_stream_sent", "received", "send_window")
 
-    def __init__(self, room: int) -> None:
-        self.room = room
+    def __init__(self, send_window: int) -> None:
+        self.send_window = send_window
         """What may still be sent."""
-        self.taken = 0
+        self.received = 0
         """What has arrived since the server was last told to go on."""
-        self.complete = False
+        self.end_stream_sent = False
         """Whether the server knows that it has the whole request."""
 
 
 def _frame(kind: int, flags: int, stream: int, content: bytes = b"") -> bytes:
     size = len(content)
-    return _head.pack(size >> 8, size & 0xFF, kind, flags, stream) + content
+    return _frame_header.pack(size >> 8, size & 0xFF, kind, flags, stream) + content
 
 
 @lru_cache(maxsize=64)
@@ -105,27 +107,27 @@ class Connection:
 
     def __init__(self, window: int) -> None:
         """`window`: how many bytes the server may send on each stream before it waits for an acknowledgement."""
-        settings = ((_ENABLE_PUSH, 0), (_FIRST_WINDOW, window), (_LONGEST_HEADERS, _MOST_HEADERS))
+        settings = ((_ENABLE_PUSH, 0), (_INITIAL_WINDOW_SIZE, window), (_MAX_HEADER_LIST_SIZE, _HEADER_LIMIT))
         self.outgoing = bytearray(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
         """What is to be sent; the caller takes it out."""
         self.outgoing += _frame(_SETTINGS, 0, 0, b"".join(_setting.pack(*pair) for pair in settings))
         self.outgoing += _frame(_WINDOW_UPDATE, 0, 0, window.to_bytes(4, "big"))
-        self.max_streams = _HIGHEST
+        self.max_streams = _MAX_31_BITS
         """How many streams the server allows at the same time. etcd names no limit unless it is told to."""
-        self.goodbye: tuple[int, str] | None = None
+        self.goaway: tuple[int, str] | None = None
         """The last stream that the server still answers, and its words. It takes no new ones."""
-        self.streams: dict[int, _Windows] = {}
+        self.streams: dict[int, _FlowControl] = {}
         """The open ones."""
         self._window = window
-        self._whole = _Windows(_USUAL_WINDOW)
+        self._connection_window = _FlowControl(_DEFAULT_WINDOW_SIZE)
         self._last_stream = -1
-        self._first_room, self._longest = _USUAL_WINDOW, _USUAL_FRAME
-        self._unread = b""
+        self._initial_window, self._max_frame_size = _DEFAULT_WINDOW_SIZE, _DEFAULT_FRAME_SIZE
+        self._partial_frame = b""
         """The begin of a frame."""
-        self._unfinished: tuple[int, int, bytes] | None = None
+        self._partial_headers: tuple[int, int, bytes] | None = None
         """Stream, flags and begin of headers that go on in the next frame."""
         self._decoder = Decoder()
-        self._known: dict[bytes, dict[bytes, str]] = {}
+        self._decoded_blocks: dict[bytes, dict[bytes, str]] = {}
         """Headers that only point into the present compression table, which is all but the first ones."""
 
     # ---------------------------------------------------------------- sending
@@ -133,34 +135,38 @@ class Connection:
     def begin(self, block: bytes) -> int:
         """Open a stream with these headers. Returns its number."""
         if self._last_stream < 0:
-            block = _NO_TABLE + block
-        elif self._last_stream == _HIGHEST:
+            block = _TABLE_SIZE_ZERO + block
+        elif self._last_stream == _MAX_31_BITS:
             raise ProtocolError("the connection has no numbers left for streams")
         self._last_stream = number = self._last_stream + 2
-        self.streams[number] = _Windows(self._first_room)
+        self.streams[number] = _FlowControl(self._initial_window)
         kind = _HEADERS
-        while len(block) > self._longest:
-            self.outgoing += _frame(kind, 0, number, block[: self._longest])
-            kind, block = _CONTINUATION, block[self._longest :]
-        self.outgoing += _frame(kind, _WHOLE, number, block)
+        while len(block) > self._max_frame_size:
+            self.outgoing += _frame(kind, 0, number, block[: self._max_frame_size])
+            kind, block = _CONTINUATION, block[self._max_frame_size :]
+        self.outgoing += _frame(kind, _END_HEADERS, number, block)
         return number
 
     def room(self, stream: int) -> int:
         """How many bytes `send` takes now."""
         windows = self.streams.get(stream)
-        return 0 if windows is None else min(windows.room, self._whole.room, self._longest)
+        return (
+            0
+            if windows is None
+            else min(windows.send_window, self._connection_window.send_window, self._max_frame_size)
+        )
 
     def send(self, stream: int, content: bytes, *, last: bool) -> None:
         windows = self.streams.get(stream)
         if windows is not None:
-            windows.room -= len(content)
-            windows.complete = last
-            self._whole.room -= len(content)
-            self.outgoing += _frame(_DATA, _LAST if last else 0, stream, content)
+            windows.send_window -= len(content)
+            windows.end_stream_sent = last
+            self._connection_window.send_window -= len(content)
+            self.outgoing += _frame(_DATA, _END_STREAM if last else 0, stream, content)
 
     def cancel(self, stream: int) -> None:
         if self.streams.pop(stream, None) is not None:
-            self.outgoing += _frame(_RESET, 0, stream, _CANCEL.to_bytes(4, "big"))
+            self.outgoing += _frame(_RST_STREAM, 0, stream, _CANCEL.to_bytes(4, "big"))
 
     def ping(self) -> None:
         self.outgoing += _frame(_PING, 0, 0, bytes(8))
@@ -169,68 +175,70 @@ class Connection:
 
     def receive(self, data: bytes) -> Iterator[Event]:
         """What the server says about the streams. Raises ProtocolError."""
-        if self._unread:
-            data = self._unread + data
+        if self._partial_frame:
+            data = self._partial_frame + data
         begin = 0
-        while len(data) - begin >= _head.size:
-            high, low, kind, flags, stream = _head.unpack_from(data, begin)
-            end = begin + _head.size + (high << 8 | low)
-            if end - begin - _head.size > _USUAL_FRAME:  # the content may be secret
-                raise ProtocolError(f"the server speaks no HTTP/2: {data[begin : begin + _head.size]!r}")
+        while len(data) - begin >= _frame_header.size:
+            high, low, kind, flags, stream = _frame_header.unpack_from(data, begin)
+            end = begin + _frame_header.size + (high << 8 | low)
+            if end - begin - _frame_header.size > _DEFAULT_FRAME_SIZE:  # the content may be secret
+                raise ProtocolError(f"the server speaks no HTTP/2: {data[begin : begin + _frame_header.size]!r}")
             if end > len(data):
                 break
-            event = self._frame_arrived(kind, flags, stream & _HIGHEST, data[begin + _head.size : end])
+            event = self._handle_frame(kind, flags, stream & _MAX_31_BITS, data[begin + _frame_header.size : end])
             begin = end
             if event is not None:
                 yield event
-        self._unread = data[begin:]
+        self._partial_frame = data[begin:]
 
-    def _frame_arrived(self, kind: int, flags: int, stream: int, content: bytes) -> Event | None:
-        if self._unfinished is not None and (kind, stream) != (_CONTINUATION, self._unfinished[0]):
+    def _handle_frame(self, kind: int, flags: int, stream: int, content: bytes) -> Event | None:
+        if self._partial_headers is not None and (kind, stream) != (_CONTINUATION, self._partial_headers[0]):
             raise ProtocolError("the server sends something else in the middle of headers")
         if kind == _HEADERS:
-            return self._headers(stream, flags, _without_padding(flags, content)[5 if flags & _RANKED else 0 :])
-        if kind == _CONTINUATION and self._unfinished is not None:
-            _, before, begin = self._unfinished
-            return self._headers(stream, before | flags & _WHOLE, begin + content)
+            return self._handle_headers(
+                stream, flags, _without_padding(flags, content)[5 if flags & _PRIORITY else 0 :]
+            )
+        if kind == _CONTINUATION and self._partial_headers is not None:
+            _, before, begin = self._partial_headers
+            return self._handle_headers(stream, before | flags & _END_HEADERS, begin + content)
         if kind == _DATA:
-            return self._data(stream, flags, content)
+            return self._handle_data(stream, flags, content)
         if kind == _WINDOW_UPDATE:
-            windows = self.streams.get(stream) if stream else self._whole
+            windows = self.streams.get(stream) if stream else self._connection_window
             if windows is not None:
-                windows.room += int.from_bytes(content, "big") & _HIGHEST
+                windows.send_window += int.from_bytes(content, "big") & _MAX_31_BITS
         elif kind == _PING:
-            if not flags & _CONFIRMED:
-                self.outgoing += _frame(_PING, _CONFIRMED, 0, content)
+            if not flags & _ACK:
+                self.outgoing += _frame(_PING, _ACK, 0, content)
         elif kind == _SETTINGS:
-            if not flags & _CONFIRMED:
-                self._apply(content)
-        elif kind == _RESET:
+            if not flags & _ACK:
+                self._apply_settings(content)
+        elif kind == _RST_STREAM:
             if self.streams.pop(stream, None) is not None:
-                return Reset(stream, _reason(content))
-        elif kind == _GOODBYE:
+                return Reset(stream, _error_name(content))
+        elif kind == _GOAWAY:
             text = f"the server ends the connection {content[8:]!r}"
             if int.from_bytes(content[4:8], "big") != _NO_ERROR:
-                raise ProtocolError(f"{text} ({_reason(content[4:8])})")
-            self.goodbye = int.from_bytes(content[:4], "big") & _HIGHEST, text
-        elif kind in (_PUSH, _CONTINUATION):
+                raise ProtocolError(f"{text} ({_error_name(content[4:8])})")
+            self.goaway = int.from_bytes(content[:4], "big") & _MAX_31_BITS, text
+        elif kind in (_PUSH_PROMISE, _CONTINUATION):
             raise ProtocolError("the server sends what nobody has asked for")
         return None  # other frames mean nothing to us, as the protocol demands
 
-    def _headers(self, stream: int, flags: int, block: bytes) -> Headers | None:
-        if len(block) > _MOST_HEADERS:
+    def _handle_headers(self, stream: int, flags: int, block: bytes) -> Headers | None:
+        if len(block) > _HEADER_LIMIT:
             raise ProtocolError("the headers of an answer are too long")
-        if not flags & _WHOLE:
-            self._unfinished = stream, flags, block
+        if not flags & _END_HEADERS:
+            self._partial_headers = stream, flags, block
             return None
-        self._unfinished = None
-        fields = self._known.get(block)
+        self._partial_headers = None
+        fields = self._decoded_blocks.get(block)
         if fields is None:
-            fields = self._decoded(block)
-        last = bool(flags & _LAST)
-        return Headers(stream, fields, last) if self._concerns(stream, last) else None
+            fields = self._decode(block)
+        last = bool(flags & _END_STREAM)
+        return Headers(stream, fields, last) if self._check_stream(stream, last) else None
 
-    def _decoded(self, block: bytes) -> dict[bytes, str]:
+    def _decode(self, block: bytes) -> dict[bytes, str]:
         """Also those of closed streams have to be read, because they change the table."""
         try:
             fields = {
@@ -239,54 +247,54 @@ class Connection:
         except HPACKError as error:
             raise ProtocolError(f"unreadable headers: {error or type(error).__name__}") from None
         if all(0x80 < byte < 0xFF for byte in block):  # each byte is the number of a header in the table
-            self._known[block] = fields
+            self._decoded_blocks[block] = fields
         else:
-            self._known.clear()
+            self._decoded_blocks.clear()
         return fields
 
-    def _data(self, stream: int, flags: int, content: bytes) -> Data | None:
-        self._acknowledge(0, self._whole, len(content))
-        windows, last = self.streams.get(stream), bool(flags & _LAST)
-        if not self._concerns(stream, last) or windows is None:
+    def _handle_data(self, stream: int, flags: int, content: bytes) -> Data | None:
+        self._replenish_window(0, self._connection_window, len(content))
+        windows, last = self.streams.get(stream), bool(flags & _END_STREAM)
+        if not self._check_stream(stream, last) or windows is None:
             return None
         if not last:
-            self._acknowledge(stream, windows, len(content))
+            self._replenish_window(stream, windows, len(content))
         return Data(stream, _without_padding(flags, content), last)
 
-    def _acknowledge(self, stream: int, windows: _Windows, size: int) -> None:
+    def _replenish_window(self, stream: int, windows: _FlowControl, size: int) -> None:
         """Let the server go on, when half of what it may send has arrived."""
-        windows.taken += size
-        if windows.taken > self._window // 2:
-            self.outgoing += _frame(_WINDOW_UPDATE, 0, stream, windows.taken.to_bytes(4, "big"))
-            windows.taken = 0
+        windows.received += size
+        if windows.received > self._window // 2:
+            self.outgoing += _frame(_WINDOW_UPDATE, 0, stream, windows.received.to_bytes(4, "big"))
+            windows.received = 0
 
-    def _concerns(self, stream: int, last: bool) -> bool:
+    def _check_stream(self, stream: int, last: bool) -> bool:
         """Whether the stream is open. The server's end closes it: gRPC has no use for the other half then. A server
         that lacks the end of the request hears of it: otherwise it may count the stream as open indefinitely."""
         if stream > self._last_stream or not stream & 1:
             raise ProtocolError("the server answers what nobody has asked")
         known = stream in self.streams
-        if last and known and not self.streams.pop(stream).complete:
-            self.outgoing += _frame(_RESET, 0, stream, _NO_ERROR.to_bytes(4, "big"))
+        if last and known and not self.streams.pop(stream).end_stream_sent:
+            self.outgoing += _frame(_RST_STREAM, 0, stream, _NO_ERROR.to_bytes(4, "big"))
         return known
 
-    def _apply(self, content: bytes) -> None:
+    def _apply_settings(self, content: bytes) -> None:
         """The server's settings."""
         if len(content) % _setting.size:
             raise ProtocolError("unreadable settings")
         for name, value in _setting.iter_unpack(content):
-            if name == _MAX_STREAMS:
+            if name == _MAX_CONCURRENT_STREAMS:
                 self.max_streams = value
-            elif name == _LONGEST_FRAME:
-                self._longest = value
-            elif name == _FIRST_WINDOW:
+            elif name == _MAX_FRAME_SIZE:
+                self._max_frame_size = value
+            elif name == _INITIAL_WINDOW_SIZE:
                 for windows in self.streams.values():
-                    windows.room += value - self._first_room
-                self._first_room = value
-        self.outgoing += _frame(_SETTINGS, _CONFIRMED, 0)
+                    windows.send_window += value - self._initial_window
+                self._initial_window = value
+        self.outgoing += _frame(_SETTINGS, _ACK, 0)
 
 
-def _reason(content: bytes) -> str:
+def _error_name(content: bytes) -> str:
     code = int.from_bytes(content, "big")
     return _ERRORS[code] if code < len(_ERRORS) else str(code)
 

@@ -27,8 +27,10 @@ from pysyncobj.utility import TcpUtility, UtilityException
 
 from ...domain.timing import Deadline, Timing
 from ...domain.values import split_host_port
-from ...system.threads import Thread
-from .. import DcsConfigError, DcsError
+from ...system.threads import Thread, start_thread
+from ..errors import DcsConfigError, DcsError
+from ..private_attributes import require_attributes
+from .replacements import PYSYNCOBJ_ATTRIBUTES
 from .settings import RaftSettings
 from .store import Entry, KVStoreTTL, OnApplied
 from .transport import Contact
@@ -78,6 +80,7 @@ class RaftNode:
     def start(self) -> None:
         """Open the files, listen, and begin to tick. Raises DcsConfigError for what no waiting can mend, and
         NoNetworkYet."""
+        require_attributes("raft", "pysyncobj", PYSYNCOBJ_ATTRIBUTES)
         settings = self.settings
         if settings.password is not None and not HAS_CRYPTO:
             raise DcsConfigError("raft.password is set, but the package cryptography is not installed")
@@ -189,7 +192,7 @@ class RaftNode:
             answers.put(self._addresses(self._utility(partner, ["members"], limit)))
 
         for partner in partners:
-            Thread(target=ask, args=(partner,), name="raft-ask").start()
+            start_thread("raft-ask", ask, partner)
         deadline = Deadline(limit + 1)
         for _ in partners:
             with suppress(queue.Empty):

@@ -5,10 +5,33 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from pysyncobj import SyncObj
 from pysyncobj.config import SERIALIZER_STATE
+from pysyncobj.pipe_notifier import PipeNotifier
 from pysyncobj.serializer import Serializer
+from pysyncobj.tcp_server import TcpServer
+from pysyncobj.transport import TCPTransport
 
+from ..private_attributes import Attributes
 from .disk import Disk, state_of
+
+PYSYNCOBJ_ATTRIBUTES: Attributes = {
+    SyncObj: (
+        *("__doChangeCluster", "__generateRaftTimeout", "__loadDumpFile", "__parseChangeClusterRequest"),
+        *("__pipeNotifier", "__raftCommitIndex", "__raftCurrentTerm", "__raftElectionDeadline", "__raftLastApplied"),
+        *("__raftLog", "__raftMatchIndex", "__serializer", "__setCurrentTerm", "__transport", "__votedForNodeId"),
+        *("_getLeader", "_isLeader"),
+    ),
+    TCPTransport: (
+        *("_connToNode", "_connectIfNecessarySingle", "_connections", "_lastBindAttemptTime", "_lastConnectAttempt"),
+        *("_onIncomingMessageReceived", "_onMessageReceived", "_onReadonlyNodeDisconnected", "_onTick", "_server"),
+        *("_shouldConnect", "_syncObj"),
+    ),
+    Serializer: ("__inMemorySerializedData", "__pid"),
+    TcpServer: ("__fileno",),
+    PipeNotifier: ("__pipeR", "__pipeW"),
+}
+"""The private attributes of pysyncobj that this package overrides, sets or reads. A node checks them when it starts."""
 
 
 class Journal:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ...domain.values import parse_real, split_host_port
-from .. import DcsConfigError
+from ..errors import DcsConfigError
 
 TIMERS: Mapping[str, float] = {
     "append_entries_period": 0.1,

@@ -17,7 +17,7 @@ from typing import Any
 
 from pysyncobj import SyncObj, SyncObjConf, replicated
 
-from .. import DcsConfigError
+from ..errors import DcsConfigError
 from .disk import FIRST, Disk
 from .replacements import Dump, Journal, Snapshots
 from .transport import Contact, Transport

@@ -38,9 +38,11 @@ from msgspec import Struct
 
 from ...domain.timing import Timing
 from ...system.addresses import Names, UnknownAddress
-from ...system.tls import trusting
-from .. import DcsConfigError, DcsError, DcsRefused
+from ...system.backoff import Backoff
+from ...system.tls import client_context
 from ..budget import Budget
+from ..errors import DcsConfigError, DcsError, DcsRefused
+from ..private_attributes import Attributes, require_attributes
 from .settings import ZooKeeperSettings
 
 logger = logging.getLogger(__name__)
@@ -64,6 +66,17 @@ _LOST = (
     OperationTimeoutError,
     SessionExpiredError,
 )
+KAZOO_ATTRIBUTES: Attributes = {
+    ConnectionHandler: (
+        *("_authenticate_with_sasl", "_connect", "_connection_routine", "_expand_client_hosts", "_invoke", "_socket"),
+        "_submit",
+    ),
+    KazooClient: (
+        *("_call", "_conn_retry", "_connection", "_safe_close", "_session_callback", "_session_id", "_session_timeout"),
+        *("_state", "_stopped"),
+    ),
+}
+"""The private attributes of kazoo that this module overrides, sets or reads. `Session` checks that they exist."""
 
 
 class Lost(Exception):
@@ -111,13 +124,7 @@ def _secure_connection(
 ) -> Any:
     """A connection to the server of this name. kazoo's own takes any certificate that an authority of the machine has
     signed, whatever name it is for."""
-    import ssl
-
-    context = trusting(ca)  # with a file only its authorities count
-    if not verify_certs:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    if certfile:
-        context.load_cert_chain(certfile, keyfile, keyfile_password or "")
+    context = client_context(ca, certfile, keyfile, keyfile_password, verify=verify_certs)
     plain = socket.create_connection(address, timeout)
     try:
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -337,6 +344,7 @@ class Session:
         on_connected: Callable[[bool], None],
         loop_hangs: Callable[[], bool] = lambda: False,
     ) -> None:
+        require_attributes("zookeeper", "kazoo", KAZOO_ATTRIBUTES)
         self._settings, self._timing, self._on_connected = settings, timing, on_connected
         self._loop_hangs = loop_hangs
         self._changed = threading.Condition()
@@ -467,7 +475,7 @@ class Session:
 
     def run(self, operation: Callable[[Link], T], budget: Budget) -> T:
         """Carry out an operation, again when the connection breaks. Raises DcsError, KazooException."""
-        pause = _PAUSE
+        backoff = Backoff(_PAUSE, _LONGEST_PAUSE)
         while True:
             try:
                 link = self.link(budget)
@@ -477,8 +485,7 @@ class Session:
                 return operation(link)
             except Lost as error:
                 budget.unsure = True
-                if budget.quick or budget.remaining() <= pause:
+                if budget.quick or budget.remaining() <= backoff.pause:
                     raise DcsError(f"ZooKeeper at {self._settings.hosts}: {error}") from None
             with self._changed:
-                self._changed.wait(pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+                self._changed.wait(backoff.next_pause())

@@ -11,7 +11,7 @@ from typing import Any
 from kazoo.security import ACL, make_acl
 
 from ...domain.values import join_host_port, parse_bool, split_host_port
-from .. import DcsConfigError
+from ..errors import DcsConfigError
 
 _PORT = 2181
 _SCHEMES = ("auth", "digest", "host", "ip", "sasl", "super", "world", "x509")

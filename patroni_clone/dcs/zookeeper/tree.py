@@ -19,8 +19,9 @@ from msgspec import Struct
 
 from ...domain.cluster import MEMBERS, SYNC, RawKey
 from ...system.threads import Thread
-from .. import ChangeKind, DcsError, kind_of
+from ..backend import ChangeKind, kind_of
 from ..budget import Budget
+from ..errors import DcsError
 from ..own_writes import OwnWrites
 from .client import Link, Lost, Session
 

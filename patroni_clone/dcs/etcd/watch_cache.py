@@ -7,23 +7,21 @@ shows whenever a write of our own comes back by the stream: what was written bef
 from __future__ import annotations
 
 import logging
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from typing import Any
 
 from ...domain.cluster import RawKey
-from ...system.threads import Thread
-from .. import ChangeKind, DcsError, kind_of
+from ..backend import ChangeKind
 from ..budget import Budget
-from ..servers import Unanswered
+from ..errors import DcsError
+from ..etcd_common.servers import EndpointError
+from ..etcd_common.watch_cache import Changes, WatchCache, value_of
 from .client import Client
 from .http import KEY_NOT_FOUND, AuthenticationFailed, Rejected, Stream, VersionTwoIsOff
 
 logger = logging.getLogger(__name__)
 
-_LONGEST_PAUSE = 1.0  # seconds between attempts to open the stream
 _GONE = ("delete", "expire", "compareAndDelete")
 
 Tree = tuple[dict[str, RawKey], int]
@@ -57,9 +55,12 @@ def raw_key(node: Mapping[str, Any]) -> RawKey:
     return RawKey(str(node.get("value") or ""), int(node.get("modifiedIndex") or 0))
 
 
-class Mirror:
-    """The copy, and the thread that keeps it. `silence`: seconds without any event after which the stream counts as
-    broken; our own member key causes one in every cycle."""
+class V2WatchCache(WatchCache[Mapping[str, Any]]):
+    """The watch cache for API version 2."""
+
+    _logger = logger
+    _failures = (DcsError, Rejected, AuthenticationFailed, VersionTwoIsOff, EndpointError)
+    _failure_message = "The watch ended: %s"
 
     def __init__(
         self,
@@ -69,36 +70,29 @@ class Mirror:
         silence: Callable[[], float],
         notify: Callable[[str, ChangeKind], None],
     ) -> None:
-        self._client, self._base, self._notify = client, base, notify
-        self._seconds, self._silence = seconds, silence
-        self._condition = threading.Condition()
-        self._keys: dict[str, RawKey] = {}
-        self._revisions: dict[str, int] = {}
-        """Newest known revision of keys, deleted ones included, so that late news change nothing."""
+        """The stream counts as broken after `silence()` seconds without an event. The member key causes one a cycle."""
+        super().__init__(base, seconds, notify)
+        self._client, self._silence = client, silence
         self._floor = 0
         """Index of the last complete read. Events from before it are ignored."""
         self._seen = 0
         """Index of the last event of the present stream."""
-        self._in_flight: dict[str, str | None] = {}
-        self._live = self._built = False
+        self._live = False
         self._proven_at = float("-inf")
         self._expected: list[tuple[int, float]] = []
         """Revisions of own writes that have not come back yet, and when they were sent."""
         self._stream: Stream | None = None
-        self._closed = threading.Event()
-        self._thread = Thread(target=self._run, name="etcd watch")
 
     def start(self) -> None:
         """Returns when the copy is built, or that takes too long. Later changes are reported."""
-        self._thread.start()
+        super().start()
         with self._condition:
             self._condition.wait_for(lambda: self._live, self._seconds())
 
     def close(self) -> None:
         self._closed.set()
         self.restart("the store is closed")
-        if self._thread.is_alive():
-            self._thread.join(5)
+        super().close()
 
     # ---------------------------------------------------------------- readers and writers
 
@@ -108,22 +102,6 @@ class Mirror:
             if not self._live or time.monotonic() - self._proven_at >= younger_than:
                 return None
             return dict(self._keys)
-
-    def get(self, key: str) -> RawKey | None:
-        """One key of a copy that is being kept."""
-        with self._condition:
-            return self._keys.get(key) if self._live else None
-
-    @contextmanager
-    def writing(self, key: str, value: str | None) -> Iterator[None]:
-        """While I write `value` (None: delete). The stream may report it first: no reason to wake the loop."""
-        with self._condition:
-            self._in_flight[key] = value
-        try:
-            yield
-        finally:
-            with self._condition:
-                self._in_flight.pop(key, None)
 
     def wrote(self, key: str, raw: RawKey | None, revision: int, sent_at: float) -> None:
         """My write, sent at `sent_at` (monotonic seconds), succeeded: readers see it at once."""
@@ -158,7 +136,7 @@ class Mirror:
             if index < self._floor:
                 return  # another read was faster
             changes = self._replace(keys, index)
-        self._tell(changes)
+        self._report(changes)
 
     def restart(self, why: str) -> None:
         """The copy cannot be trusted: build it again."""
@@ -171,71 +149,36 @@ class Mirror:
 
     # ---------------------------------------------------------------- the copy
 
-    def _store(self, key: str, raw: RawKey | None, revision: int) -> ChangeKind | None:
-        """Apply what happened at `revision`, unless something newer is known. What it means to a reader, if anything:
-        a leader that prolongs its key is no news."""
-        if revision <= max(self._revisions.get(key, 0), self._floor):
-            return None
-        self._revisions[key] = revision
-        old = self._keys.pop(key, None)
-        if raw is None:
-            return "deleted" if old is not None else None
-        self._keys[key] = raw
-        if old is not None and old.value == raw.value:
-            return None
-        return kind_of(old.value if old else None, raw.value)
+    def _store(self, key: str, raw: RawKey | None, revision: int) -> bool:
+        return revision > self._floor and super()._store(key, raw, revision)
 
-    def _replace(self, keys: Mapping[str, RawKey], index: int) -> list[tuple[str, ChangeKind]]:
-        """The read counts for whatever is not known to be newer. What others changed since."""
+    def _is_news(self, key: str, old: RawKey | None, new: RawKey | None) -> bool:
+        """Ignore writes that only extend the TTL of a key."""
+        return value_of(old) != value_of(new) and super()._is_news(key, old, new)
+
+    def _replace(self, keys: Mapping[str, RawKey], index: int) -> Changes:
+        """Replace the cache with a complete read, except for keys that are known to have changed after it."""
         newer = {key for key, revision in self._revisions.items() if revision > index}
-        old = self._keys
+        before = self._keys
         fresh = {key: raw for key, raw in keys.items() if key not in newer}
-        fresh |= {key: raw for key, raw in old.items() if key in newer}
+        fresh |= {key: raw for key, raw in before.items() if key in newer}
         self._keys, self._floor = fresh, index
         self._revisions = {key: self._revisions[key] for key in newer}
-        if not self._built:
-            self._built = True
-            return []
-        changes: list[tuple[str, ChangeKind]] = []
-        for key in old.keys() | fresh.keys():
-            was, now = old.get(key), fresh.get(key)
-            if (was.value if was else None) == (now.value if now else None) or self._is_mine(key, now):
-                continue
-            changes.append((key, kind_of(was.value if was else None, now.value if now else None)))
-        return changes
+        return self._changes_since(before, self._is_news)
 
-    def _is_mine(self, key: str, raw: RawKey | None) -> bool:
-        return key in self._in_flight and self._in_flight[key] == (raw.value if raw else None)
+    # ---------------------------------------------------------------- the stream
 
-    def _tell(self, changes: list[tuple[str, ChangeKind]]) -> None:
-        for key, kind in changes:
-            self._notify(key, kind)
+    def _usable(self) -> bool:
+        return self._live
 
-    # ---------------------------------------------------------------- the thread
+    def _was_watching(self) -> bool:
+        return self._live
 
-    def _run(self) -> None:
-        pause, complained = 0.05, False
-        while not self._closed.is_set():
-            try:
-                for event in self._events():
-                    if complained:
-                        logger.info("The watch of %s works again", self._base)
-                    pause, complained = 0.05, False
-                    self._apply(event)
-            except (DcsError, Rejected, AuthenticationFailed, VersionTwoIsOff, Unanswered) as error:
-                if not self._closed.is_set() and self._live:
-                    logger.log(logging.DEBUG if complained else logging.WARNING, "The watch ended: %s", error)
-                    complained = True
-            except Exception:
-                logger.exception("Unexpected error in the watch of %s, starting it again", self._base)
-            with self._condition:
-                self._live, self._stream = False, None
-                self._condition.notify_all()
-            self._closed.wait(pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+    def _forget_stream(self) -> None:
+        self._live, self._stream = False, None
+        self._condition.notify_all()
 
-    def _events(self) -> Iterator[Mapping[str, Any]]:
-        """Open the stream, build the copy, then yield the events of the stream."""
+    def _watch(self) -> Iterator[Mapping[str, Any]]:
         stream = self._client.watch(self._base, self._seconds(), self._silence())
         try:
             with self._condition:
@@ -250,24 +193,19 @@ class Mirror:
         finally:
             stream.free()
 
-    def _apply(self, event: Mapping[str, Any]) -> None:
-        node = event.get("node")
+    def _apply(self, message: Mapping[str, Any]) -> Changes:
+        node = message.get("node")
         if not isinstance(node, Mapping):
-            return
+            return []
         path, revision = str(node.get("key")), int(node.get("modifiedIndex") or 0)
-        changes: list[tuple[str, ChangeKind]] = []
-        with self._condition:
-            if event.get("action") in _GONE:
-                keys, raw = [key for key in self._keys if f"{self._base}{key}/".startswith(f"{path}/")], None
-            elif node.get("dir") or not path.startswith(self._base):
-                keys, raw = [], None
-            else:
-                keys, raw = [path[len(self._base) :]], raw_key(node)
-            for key in keys:
-                kind = self._store(key, raw, revision)
-                if kind is not None and not self._is_mine(key, raw):
-                    changes.append((key, kind))
-            self._seen = max(self._seen, revision)
-            self._check_expected()
-            self._condition.notify_all()
-        self._tell(changes)
+        if message.get("action") in _GONE:
+            keys, raw = [key for key in self._keys if f"{self._base}{key}/".startswith(f"{path}/")], None
+        elif node.get("dir") or not path.startswith(self._base):
+            keys, raw = [], None
+        else:
+            keys, raw = [path[len(self._base) :]], raw_key(node)
+        changes = [change for key in keys for change in self._store_event(key, raw, revision)]
+        self._seen = max(self._seen, revision)
+        self._check_expected()
+        self._condition.notify_all()
+        return changes

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from ..domain.values import is_ipv6, is_true, join_host_port, parse_int, split_host_port
-from . import DcsConfigError
+from ...domain.values import is_ipv6, is_true, join_host_port, parse_int, split_host_port
+from ..errors import DcsConfigError
 
 logger = logging.getLogger(__name__)
 
@@ -209,11 +209,13 @@ def discover_srv(domain: str, suffix: str | None, settings: EtcdSettings | None 
 def _clients_of_peer(peer: Endpoint, settings: EtcdSettings | None) -> list[Endpoint]:
     """The client addresses of the whole cluster, as an etcd server lists them on its peer port. A server with TLS has
     to name addresses with TLS: the password goes there."""
-    import urllib3  # only this rare case needs it
+    import urllib3  # Only this rare case needs it.
 
-    cacert, cert, key = (settings.cacert, settings.cert, settings.key) if settings else (None, None, None)
+    from ...system.tls import client_context
+
+    files = (settings.cacert, settings.cert, settings.key) if settings else ()
     try:
-        with urllib3.PoolManager(cert_reqs="CERT_REQUIRED", ca_certs=cacert, cert_file=cert, key_file=key) as http:
+        with urllib3.PoolManager(ssl_context=client_context(*files) if peer.tls else None) as http:
             body = http.request("GET", f"{peer}/members", timeout=2, retries=False).data
         found = [Endpoint.parse(url) for member in json.loads(body) for url in member.get("clientURLs", ())]
     except (urllib3.exceptions.HTTPError, ValueError, TypeError, AttributeError, OSError) as error:

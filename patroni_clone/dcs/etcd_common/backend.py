@@ -10,19 +10,20 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
-from ..domain import cluster as keys
-from ..domain.timing import Timing
-from . import Dcs, DcsConfigError, DcsError, DcsSettings, OnChange
-from .budget import Budget
+from ...domain import cluster as keys
+from ...domain.timing import Timing
+from ..backend import Backend, DcsSettings, OnChange
+from ..budget import Budget
+from ..errors import DcsConfigError, DcsError
+from ..reload_probe import ReloadProbe
 from .endpoints import Endpoint, EtcdSettings
-from .reload_probe import Trial
 from .servers import Servers
+from .watch_cache import WatchCache
 
 logger = logging.getLogger(__name__)
 
 _RETRY_SECONDS = 5.0  # between attempts to reach the store at start
 _REFRESH_FACTOR = 10  # the list of servers is asked for every ttl * this
-ALMOST = 0.8  # a cycle may begin a little early and must still renew
 
 
 class AnyClient(Protocol):
@@ -35,45 +36,36 @@ class AnyClient(Protocol):
     def close(self) -> None: ...
 
 
-class AnyMirror(Protocol):
-    """The copy of the keys."""
-
-    def start(self) -> None: ...
-    def close(self) -> None: ...
-    def writing(self, key: str, value: str | None) -> AbstractContextManager[None]: ...
-
-
 C = TypeVar("C", bound=AnyClient)
-M = TypeVar("M", bound=AnyMirror)
+W = TypeVar("W", bound=WatchCache[Any])
 
 
-class EtcdBase(Dcs, Generic[C, M]):
+class EtcdBackendBase(Backend, Generic[C, W]):
     """A store that is etcd, whatever the version of its API."""
 
+    completes_abandoned_writes = True
     section: ClassVar[str]
     """Of the configuration."""
-    _kept: ClassVar[str]
+    _exclusive_purpose: ClassVar[str]
     """What `_exclusive` protects, as it is called in messages."""
 
-    def __init__(self, settings: DcsSettings) -> None:
-        super().__init__(settings)
+    def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool] = lambda: False) -> None:
+        super().__init__(settings, loop_hangs)
         self._member_key = keys.MEMBERS + self.name
         self._client = self._new_client(
             EtcdSettings.parse(settings.section, self.section), self.timing.ttl * _REFRESH_FACTOR
         )
-        self._trial = Trial("etcd")
-        self._mirror: M | None = None
+        self._reload_probe = ReloadProbe("etcd")
+        self._cache: W | None = None
         self._closed = threading.Event()
         self._lock = threading.RLock()
-        self._kept_at = float("-inf")
-        """When the request that last prolonged the life of my member key was sent (monotonic seconds)."""
 
     @abstractmethod
     def _new_client(self, settings: EtcdSettings, refresh_seconds: float) -> C:
         """Raises DcsConfigError."""
 
     @abstractmethod
-    def _new_mirror(self) -> M: ...
+    def _new_cache(self) -> W: ...
 
     @abstractmethod
     def _contact(self, client: C, *, writes: bool = False) -> None:
@@ -81,7 +73,7 @@ class EtcdBase(Dcs, Generic[C, M]):
         DcsRefused, DcsConfigError, DcsError."""
 
     @property
-    def _keeps_authorities(self) -> bool:
+    def _caches_ca_files(self) -> bool:
         """Whether the client goes on trusting the authorities that it has read, whatever their files say now."""
         return False
 
@@ -102,15 +94,15 @@ class EtcdBase(Dcs, Generic[C, M]):
                 self._closed.wait(_RETRY_SECONDS)
         if on_change is not None and not self.settings.ctl and not self._closed.is_set():
             self._on_change = on_change
-            self._mirror = self._new_mirror()
-            self._mirror.start()
+            self._cache = self._new_cache()
+            self._cache.start()
 
     def close(self) -> None:
         self._closed.set()
-        self._trial.close()
+        self._reload_probe.close()
         self._client.close()
-        if self._mirror is not None:
-            self._mirror.close()
+        if self._cache is not None:
+            self._cache.close()
 
     def set_timing(self, timing: Timing) -> None:
         changed = timing.ttl != self.timing.ttl
@@ -134,26 +126,16 @@ class EtcdBase(Dcs, Generic[C, M]):
                 self._contact(client, writes=True)
             return lambda: self._client.reconfigure(settings, client.servers.configured)
 
-        if settings == present.settings and not self._keeps_authorities:
-            self._trial.cancel()
+        if settings == present.settings and not self._caches_ca_files:
+            self._reload_probe.cancel()
         else:
-            self._trial.begin(attempt)
-
-    def _budget(self, *, quick: bool = False) -> Budget:
-        """The time of one operation; a quick one gets a third, but no less than a second. A primary whose last
-        renewal took longer than that third waits only the second: the next renewal needs the time, and the store
-        carries out a write whether or not its answer is awaited."""
-        whole = self.patience
-        if not quick:
-            return Budget(whole)
-        in_vain = self.answer_by < float("inf") and self.renewal_seconds > whole / 3
-        return Budget(min(whole, 1.0 if in_vain else max(1.0, whole / 3)), quick=True)
+            self._reload_probe.begin(attempt)
 
     @contextmanager
     def _exclusive(self, budget: Budget) -> Iterator[None]:
         """For one thread at a time. Raises DcsError when another one takes too long."""
         if not self._lock.acquire(timeout=budget.remaining()):
-            raise DcsError(f"another request still waits for etcd to {self._kept}")
+            raise DcsError(f"another request still waits for etcd to {self._exclusive_purpose}")
         try:
             yield
         finally:
@@ -161,4 +143,4 @@ class EtcdBase(Dcs, Generic[C, M]):
 
     def _writing(self, key: str, value: str | None) -> AbstractContextManager[None]:
         """Around a write: the copy expects the event."""
-        return nullcontext() if self._mirror is None else self._mirror.writing(key, value)
+        return nullcontext() if self._cache is None else self._cache.writing(key, value)

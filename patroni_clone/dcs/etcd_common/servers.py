@@ -25,10 +25,12 @@ from collections.abc import Callable, Iterable
 from itertools import zip_longest
 from typing import TypeVar
 
-from ..domain.timing import Deadline
-from ..system.threads import Thread
-from . import DcsError
-from .budget import Budget
+from ...domain.timing import Deadline
+from ...system.backoff import Backoff
+from ...system.log_once import LogOnce
+from ...system.threads import try_start_thread
+from ..budget import Budget
+from ..errors import DcsError
 from .endpoints import Endpoint, EtcdSettings, begun_again, slices, unique
 
 logger = logging.getLogger(__name__)
@@ -47,7 +49,7 @@ _SRV_SECONDS = 3.0
 """How long to wait for DNS when nothing else is known, and the caller has no time of its own."""
 
 
-class Unanswered(Exception):
+class EndpointError(Exception):
     """This server gave no usable answer. Another one may. `sent`: the server may have carried out the request."""
 
     def __init__(self, text: str, *, sent: bool = True) -> None:
@@ -55,11 +57,11 @@ class Unanswered(Exception):
         self.sent = sent
 
 
-class Late(Unanswered):
+class EndpointTimeout(EndpointError):
     """The server has not answered yet. It may be slow, and all others may be, too."""
 
 
-class Refused(Unanswered):
+class EndpointRefused(EndpointError):
     """This server refuses what others may accept, because it is set up in another way. `reason` is raised once all of
     them refuse."""
 
@@ -89,8 +91,7 @@ class Servers:
         self._looked_up.set()
         self._refresh_at = 0.0
         self._refreshing = threading.Lock()
-        self._unlisted = False
-        """That the list did not come is in the log."""
+        self._list_failures = LogOnce(logger)
         self._complained: set[Endpoint] = set()
         """Servers whose failure is in the log."""
         self._selected: Endpoint | None = None
@@ -121,27 +122,28 @@ class Servers:
     # ---------------------------------------------------------------- requests
 
     def ask(self, attempt: Callable[[Endpoint, Deadline], T], budget: Budget) -> T:
-        """The answer of any server. `attempt` sends the request to one server and raises Unanswered if that fails.
+        """The answer of any server. `attempt` sends the request to one server and raises EndpointError if that fails.
 
         Other exceptions of `attempt` end the operation. Raises DcsError when no server answered in time."""
-        pause = _FIRST_PAUSE
+        backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
         while True:
             try:
                 return self.ask_once(attempt, budget)
-            except Unanswered as error:
+            except EndpointError as error:
                 trouble = str(error)
             if budget.quick or self.closed.is_set():
                 raise DcsError(trouble)
             self._start_over()
-            nap = pause + random.random() * _JITTER
-            if nap >= budget.remaining():
+            pause = backoff.next_pause() + random.random() * _JITTER
+            if pause >= budget.remaining():
                 raise DcsError(f"etcd gave no answer within {budget.seconds:g} seconds: {trouble}")
-            self.closed.wait(nap)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            self.closed.wait(pause)
 
     def ask_once(self, attempt: Callable[[Endpoint, Deadline], T], budget: Budget) -> T:
-        """One round over the servers. Raises Unanswered with the reason of the last failure; what a server gave as the
-        reason of its refusal if all refuse."""
+        """Make one round over the servers.
+
+        Raises EndpointError with the last failure. If all servers refuse the request, raises the reason that they gave.
+        """
         known = self.known(budget.remaining())
         tries, seconds = slices(budget.remaining(), min(len(known), len(self._listed) or len(known)))
         if budget.quick:
@@ -155,17 +157,17 @@ class Servers:
             tried[endpoint] += 1
             try:
                 return attempt(endpoint, Deadline(min(seconds, budget.remaining())))
-            except Unanswered as error:
+            except EndpointError as error:
                 budget.unsure = budget.unsure or error.sent
-                if isinstance(error, Refused):
+                if isinstance(error, EndpointRefused):
                     tried[endpoint] = tries
                     refusing.add(endpoint)
                     if refusing.issuperset(self._known):
                         raise error.reason from None
-                if not (budget.quick and isinstance(error, Late)):  # the next call with more time finds out
+                if not (budget.quick and isinstance(error, EndpointTimeout)):  # the next call with more time finds out
                     self.failed(endpoint, str(error))
                 trouble = f"{endpoint}: {error}"
-        raise Unanswered(trouble)
+        raise EndpointError(trouble)
 
     def _next(self, tried: Counter[Endpoint], tries: int) -> Endpoint | None:
         """The first server that has tries left."""
@@ -207,7 +209,7 @@ class Servers:
         logger.log(level, "Reconnection allowed, looking for another server.")
 
     def check_term(self, endpoint: Endpoint, cluster_id: str, term: int) -> None:
-        """Raises Unanswered if the answer is older than one that was seen before, or another cluster's; DcsError if
+        """Raises EndpointError if the answer is older than one that was seen before, or another cluster's; DcsError if
         only one cluster counts, and this is another one. `term` 0, `cluster_id` "" or "0": the answer has none."""
         if cluster_id in ("", "0"):
             return
@@ -233,7 +235,7 @@ class Servers:
                 "Connected to Etcd node with term %d. Old known term %d. Switching to another node.", term, self._term
             )
         if trouble is not None and (few or now - self._behind_since < _LAG_SECONDS):
-            raise Unanswered(trouble)
+            raise EndpointError(trouble)
         self._cluster_id, self._term, self._behind_since, self._strangers = cluster_id, term, float("inf"), {}
 
     def _set_up_again(self, strangers: set[Endpoint]) -> bool:
@@ -253,9 +255,7 @@ class Servers:
             if not self.settings.srv or not self._looked_up.is_set():
                 return
             self._looked_up.clear()
-        try:
-            Thread(target=self._look_up, args=(self.settings,), name="lookup of etcd").start()
-        except RuntimeError:  # no thread to be had
+        if try_start_thread("lookup of etcd", self._look_up, self.settings) is None:
             self._looked_up.set()
 
     def _add_configured(self) -> None:
@@ -277,7 +277,7 @@ class Servers:
             self._looked_up.set()
 
     def refresh(self, endpoint: Endpoint, listed: Callable[[Deadline], Iterable[str]], budget: Budget) -> None:
-        """Ask `endpoint` for the addresses of all servers, if that is due. `listed` may raise Unanswered: then an
+        """Ask `endpoint` for the addresses of all servers, if that is due. `listed` may raise EndpointError: then an
         operation asks again soon."""
         if self.settings.fixed or budget.quick or time.monotonic() < self._refresh_at:
             return
@@ -286,12 +286,11 @@ class Servers:
         try:
             self._refresh_at = time.monotonic() + self.refresh_seconds
             self._learn(endpoint, listed(Deadline(min(LIST_SECONDS, budget.remaining()))))
-            self._unlisted = False
-        except Unanswered as error:
+            self._list_failures.forget()
+        except EndpointError as error:
             self._refresh_at = time.monotonic() + min(_LIST_AGAIN_SECONDS, self.refresh_seconds)
-            level = logging.DEBUG if self._unlisted else logging.WARNING
-            logger.log(level, "Could not get the list of etcd servers from %s: %s", endpoint, error)
-            self._unlisted = True
+            message = "Could not get the list of etcd servers from %s: %s"
+            self._list_failures.log(logging.WARNING, message, endpoint, error, key=True)
         finally:
             self._refreshing.release()
 

@@ -1,0 +1,28 @@
+"""The exceptions that operations on the DCS raise."""
+
+from __future__ import annotations
+
+
+class DcsError(Exception):
+    """The DCS gave no decisive answer in time. A write may or may not have been carried out."""
+
+
+class TooLarge(DcsError):
+    """The DCS does not accept a value of this size. Nothing was written, and the DCS is not down."""
+
+    @property
+    def refusal(self) -> str:
+        """The message for the user who supplied the value."""
+        return f"The value is too large for the DCS: {self}. Nothing was changed. Make the value smaller"
+
+
+class Vacant(Exception):
+    """The leader lock could not be renewed because it no longer exists. No other member holds it."""
+
+
+class DcsConfigError(Exception):
+    """The DCS cannot be used as configured. The message is meant for the operator and names the remedy."""
+
+
+class DcsRefused(DcsConfigError):
+    """The DCS rejects this member's credentials. The token or password can be corrected while the daemon runs."""

@@ -1,0 +1,287 @@
+"""The cluster state in etcd, API version 2.
+
+There are no leases here: the member key and the leader key each carry a time to live and are written in every cycle.
+These writes do two more jobs: they show up in the stream of events of every member, and the one that comes back by our
+own stream proves that our copy of the keys is current. So a replica sends one request in a quiet cycle, a leader two.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from ...domain import cluster as keys
+from ...domain.cluster import Leader, RawKey
+from ..backend import DcsSettings, Grant
+from ..budget import EARLY_FACTOR, Budget, retry_denied
+from ..errors import DcsConfigError, DcsError, DcsRefused, Vacant
+from ..etcd_common.backend import EtcdBackendBase
+from ..etcd_common.endpoints import EtcdSettings
+from ..operations import Dcs
+from .client import Client
+from .http import COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND, Answer, AuthenticationFailed, Rejected, VersionTwoIsOff
+from .watch_cache import V2WatchCache, read_tree
+
+logger = logging.getLogger(__name__)
+
+_PATIENCE = 0.5  # seconds for a write to come back by the stream, which takes a few milliseconds
+_VERSION_TWO_IS_OFF = (
+    "this etcd does not serve the API version 2. Use the section etcd3 instead of etcd. "
+    "etcd 3.4 and 3.5 also serve version 2 if started with --enable-v2; etcd 3.6 does not have it any more"
+)
+
+
+class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
+    """etcd v2 over HTTP."""
+
+    section = "etcd"
+    _exclusive_purpose = "write the member key"
+
+    def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
+        super().__init__(settings, loop_hangs)
+        self._member_value: str | None = None
+        self._member_written_at = float("-inf")
+        """When the last successful write of the member key was sent (monotonic seconds)."""
+        self._doubtful = False
+        """A condition was refused, or I have won the lock: the copy may be outdated, and is read again."""
+
+    def _why_invalid(self, part: str) -> str | None:
+        if part in (".", ".."):
+            return "etcd takes it for a directory"
+        return "etcd hides what begins with _" if part.startswith("_") else None
+
+    # ---------------------------------------------------------------- life
+
+    def _new_client(self, settings: EtcdSettings, refresh_seconds: float) -> Client:
+        try:
+            return Client(settings, refresh_seconds)
+        except (OSError, ValueError) as error:
+            raise DcsConfigError(f"etcd.cacert, cert or key can not be used: {error}") from None
+
+    def _new_cache(self) -> V2WatchCache:
+        return V2WatchCache(
+            self._client, self.base, lambda: self.timing.retry_timeout, lambda: self.timing.ttl, self._notify
+        )
+
+    def _contact(self, client: Client, *, writes: bool = False) -> None:
+        try:
+            read_tree(client, self.base, Budget(self.timing.retry_timeout))
+            if writes:
+                with suppress(Rejected):  # no key of ours has the first index of a store
+                    client.put(self.base + self._member_key, "", Budget(self.timing.retry_timeout), prevIndex=1)
+        except AuthenticationFailed as error:
+            raise DcsRefused(
+                f"etcd refuses access to {self.base}: {error}; check etcd.username, etcd.password and the user's roles"
+            ) from None
+        except Rejected as error:
+            raise DcsConfigError(f"etcd refuses to read {self.base}: {error}; check namespace and scope") from None
+        except VersionTwoIsOff:
+            raise DcsConfigError(_VERSION_TWO_IS_OFF) from None
+
+    @property
+    def _caches_ca_files(self) -> bool:
+        return any(endpoint.tls for endpoint in self._client.nodes())
+
+    def _ttl_changed(self) -> None:
+        self._member_written_at = float("-inf")
+
+    # ---------------------------------------------------------------- reading
+
+    def load(self, timeout: float) -> Mapping[str, RawKey]:
+        budget = Budget(timeout)
+        with self._decided(lambda error: DcsError(f"etcd refuses to read {self.base}: {error}")):
+            cache = self._cache
+            if cache is None:
+                return read_tree(self._client, self.base, budget)[0]
+            snapshot = None if self._doubtful else self._proven_copy(cache, budget)
+            if snapshot is not None:
+                return snapshot
+            self._doubtful = False
+            before = cache.position()
+            tree = read_tree(self._client, self.base, budget)
+            cache.absorb(tree, before)
+            return tree[0]
+
+    def _proven_copy(self, cache: V2WatchCache, budget: Budget) -> Mapping[str, RawKey] | None:
+        """The watched copy if it is current. The proof is the writing of the member key that is due anyway.
+
+        The leader may use an older one: it renews the lock in the same cycle, and acts on nothing before."""
+        leader = cache.get(keys.LEADER)
+        cycle = self.timing.loop_wait * EARLY_FACTOR
+        mine = leader is not None and leader.value == self.name
+        snapshot = cache.snapshot(self.timing.loop_wait + self.timing.retry_timeout if mine else cycle)
+        if snapshot is not None or cache.get(self._member_key) is None:
+            return snapshot
+        with self._exclusive(budget):
+            if self._member_value is None:
+                return None
+            revision = self._keep_member(self._member_value, budget)
+        if not cache.came_back(revision, min(_PATIENCE, budget.remaining())):
+            cache.restart("my own write did not come back")
+            return None
+        return cache.snapshot(cycle)
+
+    # ---------------------------------------------------------------- the member key
+
+    def _keep_member(self, value: str, budget: Budget) -> int:
+        """Write the member key with its full life ahead; the revision."""
+        sent = time.monotonic()
+        revision = self._write(self._member_key, value, budget, ttl=self.timing.ttl).revision
+        self._member_value, self._member_written_at = value, sent
+        return revision
+
+    def touch(self, value: str, timeout: float) -> bool:
+        budget = Budget.for_quick_write(timeout)
+        with self._decided(), self._exclusive(budget):
+            known = self._cache.get(self._member_key) if self._cache is not None else None
+            fresh = time.monotonic() - self._member_written_at < self.timing.loop_wait * EARLY_FACTOR
+            if not (fresh and known is not None and known.value == value):
+                self._keep_member(value, budget)
+            return True
+        return False
+
+    # ---------------------------------------------------------------- the leader key
+
+    def acquire(self, timeout: float) -> Grant | None:
+        budget = Budget(timeout)
+        with self._decided():
+            try:
+                self._write_leader(budget, prevExist="false")
+            except Rejected as error:
+                if error.code != KEY_EXISTS or not budget.unsure:
+                    raise
+                # refused, but perhaps by an earlier try of this call that got through
+                self._write_leader(budget, prevValue=self.name)
+            self._doubtful = True
+            return Grant()
+        return None
+
+    def renew(self, known: Leader | None, timeout: float) -> Grant | None:
+        budget = Budget(timeout)
+        with self._decided():
+            return retry_denied(lambda: self._renewed(budget), AuthenticationFailed, budget, self._closed.wait)
+        return None
+
+    def _renewed(self, budget: Budget) -> Grant:
+        try:
+            self._write_leader(budget, prevValue=self.name)
+        except Rejected as error:
+            if error.code != KEY_NOT_FOUND:
+                raise
+            self._doubtful = True
+            raise Vacant from None
+        return Grant()
+
+    def _write_leader(self, budget: Budget, **condition: Any) -> None:
+        self._write(keys.LEADER, self.name, budget, ttl=self.timing.ttl, **condition)
+
+    def release(self, timeout: float) -> bool:
+        with self._decided():
+            return self._remove(keys.LEADER, Budget(timeout), prevValue=self.name)
+        return False
+
+    # ---------------------------------------------------------------- other keys
+
+    def put(self, key: str, value: str, timeout: float) -> bool:
+        with self._decided():
+            self._write(key, value, Budget.for_quick_write(timeout))
+            return True
+        return False
+
+    def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
+        return self._decisive_write(key, value, Budget(timeout), prevIndex=_index(revision))
+
+    def create(self, key: str, value: str, timeout: float) -> int | None:
+        return self._decisive_write(key, value, Budget(timeout), prevExist="false")
+
+    def _decisive_write(self, key: str, value: str, budget: Budget, **condition: Any) -> int | None:
+        """The new revision, None when refused; DcsError when a try got lost and the value may stem from it."""
+        with self._decided():
+            try:
+                return self._write(key, value, budget, **condition).revision
+            except Rejected as error:
+                if budget.unsure and error.code in (COMPARE_FAILED, KEY_EXISTS) and self._holds(key, value, budget):
+                    raise DcsError(
+                        f"a request got lost, whether {key} was written by it or by somebody else is unknown"
+                    ) from None
+                raise
+        return None
+
+    def _holds(self, key: str, value: str, budget: Budget) -> bool:
+        try:
+            node = self._client.get(self.base + key, budget, quorum="true").data.get("node")
+        except Rejected:
+            return False
+        return isinstance(node, Mapping) and node.get("value") == value
+
+    def delete(self, key: str, revision: int | None, timeout: float) -> bool:
+        condition = {} if revision is None else {"prevIndex": _index(revision)}
+        with self._decided():
+            return self._remove(key, Budget(timeout), **condition)
+        return False
+
+    def delete_tree(self, timeout: float) -> bool:
+        with self._decided():
+            try:
+                self._client.delete(self.base.rstrip("/"), Budget(timeout), recursive="true")
+            except Rejected as error:
+                if error.code != KEY_NOT_FOUND:
+                    raise
+            self._doubtful = True
+            return True
+        return False
+
+    # ---------------------------------------------------------------- requests
+
+    @contextmanager
+    def _decided(self, instead: Callable[[Rejected], DcsError] | None = None) -> Iterator[None]:
+        """Turn exceptions of the client into those of the contract. A rejected request ends the block: refused."""
+        try:
+            yield
+        except AuthenticationFailed as error:
+            raise DcsError(f"etcd does not let us in: {error}; check etcd.username and etcd.password") from None
+        except VersionTwoIsOff:
+            raise DcsError(_VERSION_TWO_IS_OFF) from None
+        except Rejected as error:
+            if instead is not None:
+                raise instead(error) from None
+            self._doubtful = True
+            if error.code not in (KEY_NOT_FOUND, COMPARE_FAILED, KEY_EXISTS):
+                logger.warning("etcd rejected a request: %s", error)
+
+    def _write(self, key: str, value: str, budget: Budget, **parameters: Any) -> Answer:
+        sent = time.monotonic()
+        with self._writing(key, value):
+            answer = self._client.put(self.base + key, value, budget, **parameters)
+            if self._cache is not None:
+                self._cache.wrote(key, RawKey(value, answer.revision), answer.revision, sent)
+        return answer
+
+    def _remove(self, key: str, budget: Budget, **condition: Any) -> bool:
+        """True also when there is nothing to delete."""
+        sent = time.monotonic()
+        with self._writing(key, None):
+            try:
+                answer = self._client.delete(self.base + key, budget, **condition)
+            except Rejected as error:
+                if error.code != KEY_NOT_FOUND:
+                    raise
+                return True
+            if self._cache is not None:
+                self._cache.wrote(key, None, answer.revision, sent)
+        return True
+
+
+def _index(revision: int) -> int:
+    """For prevIndex, where 0 would mean: no condition. The first indexes of a store are those of etcd's own keys."""
+    return max(revision, 1)
+
+
+class Etcd(Dcs):
+    """The cluster operations on etcd with API version 2."""
+
+    def _create_backend(self) -> EtcdBackend:
+        return EtcdBackend(self.settings, self._loop_hangs)

@@ -1,0 +1,473 @@
+"""The cluster state in etcd, API version 3.
+
+One lease per daemon carries the member key and the leader key. A quiet cycle of a standby costs one request, the
+renewal of the lease: the keys are read from a copy that a watch keeps current (`etcd3_mirror`). The renewal also shows
+that the copy is worth something, because it travels over the watch's own connection.
+
+It is no proof. A raft leader renews leases from its memory, and one whose disk hangs does not notice that it has been
+replaced, and that the leases have ended there. So the lock counts as renewed only with a question that the majority has
+answered, and no member goes without such an answer for longer than ttl.
+
+Question and renewal are sent at the same time, because a slow store would take too long for one after the other. Their
+order does not matter, only their raft terms do: a new leader gives each lease its full life again. If the leader that
+renewed the lease is not older than the one that answered the question, the lease lives for at least ttl from the
+moment when both were sent.
+
+Two rules keep the daemon's idea of the lease and etcd's together:
+
+* A renewal counts only if its answer has the full TTL. A `grpc-proxy` that cannot renew a lease answers with the time
+  that is left. The daemon then takes a new lease in each cycle and moves its keys to it.
+* After a failed renewal, the next one is sent only when a read has succeeded. Older versions of etcd renew a lease for
+  any client, so a member whose login fails would otherwise step down and still keep the leader lock.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
+from typing import TypeVar
+
+from ...domain import cluster as keys
+from ...domain.cluster import Leader, RawKey, Status
+from ..backend import DcsSettings, Grant
+from ..budget import EARLY_FACTOR, Budget, retry_denied
+from ..errors import DcsError, DcsRefused, TooLarge, Vacant
+from ..etcd_common.backend import EtcdBackendBase
+from ..etcd_common.endpoints import EtcdSettings
+from ..operations import Dcs
+from .client import AuthenticationFailed, Client, Rejected
+from .lease import Lease
+from .watch_cache import V3WatchCache, raw_key, read_tree
+from .wire import (
+    DELETE,
+    PUT,
+    RANGE,
+    TXN,
+    Compare,
+    DeleteRequest,
+    KeyValue,
+    Operation,
+    PutRequest,
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+    prefix_end,
+)
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+_TRIES = 5  # of a conditional write that a concurrent write has defeated
+
+
+class _LeaseLost(Exception):
+    """The lease vanished between its renewal and its use."""
+
+
+class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
+    """etcd v3 over gRPC."""
+
+    section = "etcd3"
+    _exclusive_purpose = "renew the lease"
+
+    def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
+        super().__init__(settings, loop_hangs)
+        self._lease = Lease(self._client, self._path(keys.LEADER), lambda: self.timing.ttl)
+        self._renewed: tuple[float, float] | None = None
+        """When the lock was renewed together with the last read: sent at, answered at."""
+        self._leading: int | None = None
+        """The thread of the loop, if the lock was mine when it last asked for it."""
+
+    # ---------------------------------------------------------------- life
+
+    def _new_client(self, settings: EtcdSettings, refresh_seconds: float) -> Client:
+        return Client(settings, refresh_seconds)
+
+    def _new_cache(self) -> V3WatchCache:
+        return V3WatchCache(self._client, self.base, lambda: self.timing.retry_timeout, self._notify)
+
+    def _contact(self, client: Client, *, writes: bool = False) -> None:
+        budget = Budget(self.timing.retry_timeout)
+        try:
+            client.log_in(budget)
+            client.call(RANGE, RangeRequest(self._path(keys.INITIALIZE), limit=1), budget)
+            if writes:
+                member = self._path(self._member_key)
+                never = Compare.unchanged(member, 1)  # the first write to a store has revision 2
+                client.call(TXN, TxnRequest((never,), (Operation(put=PutRequest(member)),)), budget)
+        except AuthenticationFailed as error:
+            raise DcsRefused(f"{error}; check etcd3.username and etcd3.password") from None
+        except Rejected as error:
+            raise DcsRefused(
+                f"etcd refuses access to {self.base}: {error}; "
+                "check etcd3.username, etcd3.password and the user's roles"
+            ) from None
+
+    def _ttl_changed(self) -> None:
+        with self._lock:
+            # keys stay with the old lease until the next write or renewal moves them
+            self._lease.id, self._renewed = 0, None
+
+    # ---------------------------------------------------------------- reading
+
+    def load(self, timeout: float) -> Mapping[str, RawKey]:
+        found = self._load_keys(Budget(timeout))
+        member = found.get(self._member_key)
+        if not self._lease.id and member is not None:
+            self._lease.inherited = int(member.session or 0)
+        return found
+
+    def _load_keys(self, budget: Budget) -> Mapping[str, RawKey]:
+        if not self._beside_the_loop:
+            self._renewed = None
+        with self._decided(lambda error: DcsError(f"etcd refuses to read {self.base}: {error}")):
+            if self._loop_hangs():
+                return read_tree(self._client, self.base, budget)[0]  # which does not prolong the lease
+            if self._cache is not None:
+                snapshot = self._proven_copy(self._cache, budget)
+                if snapshot is not None:
+                    return snapshot
+            found = read_tree(self._client, self.base, budget, self._read)[0]
+            if self._cache is not None:
+                self._cache.begin_with(found)
+            return found
+
+    @property
+    def _beside_the_loop(self) -> bool:
+        """Whether another thread of a leader asks, like one of the REST API. Its reads leave the lease alone: the loop
+        would have to wait for them, and with a slow store the time for its renewal would be over by then."""
+        return self._leading not in (None, threading.get_ident())
+
+    def _proven_copy(self, cache: V3WatchCache, budget: Budget) -> Mapping[str, RawKey] | None:
+        """The watched copy if it can be trusted. The proof is the renewal of the lease that is due anyway."""
+        snapshot = cache.snapshot()
+        if snapshot is None or (self._doubtful(snapshot) and not self._lease.id):
+            return None
+        cache.verify(budget, self.timing.ttl, self._read)
+        if self._doubtful(snapshot):
+            if self._beside_the_loop:
+                return None
+            with self._exclusive(budget):
+                self._lease.renew(budget)
+        return cache.snapshot()
+
+    def _read(self, request: RangeRequest, budget: Budget) -> RangeResponse:
+        """The lock is renewed with a read of the loop, so that a leader waits for a slow store once a cycle."""
+        if not self._lease.id or self._leading != threading.get_ident():
+            return self._client.call(RANGE, request, budget)
+        with self._exclusive(budget):
+            sent = time.monotonic()
+            answer, held = self._lease.renew_and_read(budget, request)
+            if held is not None and self._is_mine(held):
+                self._renewed = sent, time.monotonic()
+        return answer
+
+    def _doubtful(self, snapshot: Mapping[str, RawKey]) -> bool:
+        """Whether the server has been silent for so long that the copy needs a new proof.
+
+        The leader gets one anyway when it renews the lock in the same cycle, and acts on nothing before.
+        """
+        leader = snapshot.get(keys.LEADER)
+        mine = leader is not None and self._is_mine(leader)
+        limit = self.timing.loop_wait + self.timing.retry_timeout if mine else self.timing.loop_wait * EARLY_FACTOR
+        return self._client.silent_seconds() >= limit
+
+    # ---------------------------------------------------------------- the lease
+
+    def _with_lease(self, budget: Budget, older_than: float, write: Callable[[int], T]) -> T:
+        """Run a write that binds a key to my lease; once more with a new lease when that one is gone."""
+        with self._exclusive(budget):
+            lease = self._lease.keep(budget, older_than)
+            try:
+                return write(lease)
+            except _LeaseLost:
+                self._lease.id = 0
+                if budget.quick:
+                    raise
+                lease = self._lease.renew(budget)
+            try:
+                return write(lease)
+            except _LeaseLost:
+                raise DcsError("etcd drops leases as soon as it has granted them") from None
+
+    def _is_mine(self, raw: RawKey) -> bool:
+        return bool(self._lease.id) and raw.session == str(self._lease.id) and raw.value == self.name
+
+    # ---------------------------------------------------------------- the leader key
+
+    def acquire(self, timeout: float) -> Grant | None:
+        budget, self._renewed = Budget(timeout), None
+        with self._decided():
+            taken = self._with_lease(budget, 1, lambda lease: self._take_free(lease, budget))
+            return self._note_leader(Grant(self._lease.renewed_at) if taken else None)  # The lease may be a second old.
+        return None
+
+    def _note_leader(self, grant: Grant | None) -> Grant | None:
+        """Remember the calling thread as the HA loop of the lock holder, or forget it if there is no grant."""
+        self._leading = None if grant is None else threading.get_ident()
+        return grant
+
+    def _take_free(self, lease: int, budget: Budget) -> bool:
+        """Create the key, and read all others in the same transaction."""
+        path, prefix = self._path(keys.LEADER), self.base.encode()
+        put = Operation(put=PutRequest(path, self.name.encode(), lease))
+        everything = Operation(range=RangeRequest(prefix, prefix_end(prefix)))
+        request = TxnRequest((Compare.absent(path),), (put, everything), (Operation(range=RangeRequest(path)),))
+        budget.unsure = False
+        with self._writing(keys.LEADER, self.name):
+            answer = self._transaction(request, budget)
+            if answer.succeeded:
+                self._wrote(keys.LEADER, self.name, lease, answer.header.revision)
+                found = answer.responses[1].range
+                if self._cache is not None and found is not None:
+                    self._cache.absorb(found.kvs, answer.header.revision)
+                return True
+        held = self._found(answer)
+        self._compare_copy(keys.LEADER, held)
+        if held is None or not budget.unsure or not self._is_mine(raw_key(held)):
+            return False
+        # refused, yet mine under this very lease: an earlier try of this call got through
+        if self._cache is not None:
+            self._cache.doubt("the answer to the winner was lost")
+        return True
+
+    def renew(self, known: Leader | None, timeout: float) -> Grant | None:
+        budget = Budget(timeout)
+        with self._decided(lambda error: DcsError(f"etcd denies the renewal of {self.base}{keys.LEADER}: {error}")):
+            denials = (Rejected, AuthenticationFailed)
+            grant = retry_denied(lambda: self._renew_once(known, budget), denials, budget, self._closed.wait)
+            return self._note_leader(grant)
+
+    def _renew_once(self, known: Leader | None, budget: Budget) -> Grant | None:
+        with self._exclusive(budget):
+            renewed, self._renewed = self._renewed, None
+            if renewed is not None and time.monotonic() - renewed[0] < self.timing.retry_timeout:
+                return Grant(min(renewed[0], self._lease.renewed_at), renewed[1] - renewed[0])
+            held = self._lease.renew_and_read_leader(budget)
+            if held is not None and self._is_mine(held):
+                return Grant(self._lease.renewed_at)
+        if known is not None and known.name == self.name and self._lease.renewable:
+            logger.info("I am the leader but not owner of the lease")
+        bound = self._with_lease(budget, self.timing.loop_wait, lambda lease: self._rebind(lease, budget, held))
+        return Grant(self._lease.renewed_at) if bound else None
+
+    def _rebind(self, lease: int, budget: Budget, held: RawKey | None) -> bool:
+        """Bind the leader key, last read as `held`, to the lease if it names this member. Raises Vacant.
+
+        The write is conditional on the key's revision. Otherwise a request that arrives late could bind the key to an
+        older lease, which expires sooner than the daemon expects."""
+        for _ in range(_TRIES):
+            if held is None:
+                if self._cache is not None:
+                    self._cache.doubt("the lock has gone")
+                raise Vacant
+            if held.value != self.name or self._is_mine(held):
+                return held.value == self.name
+            condition = Compare.unchanged(self._path(keys.LEADER), held.revision)
+            held, revision = self._write_if(condition, keys.LEADER, self.name, lease, budget)
+            if revision is not None:
+                return True
+        raise DcsError("the leader key changes faster than it can be renewed")
+
+    def release(self, timeout: float) -> bool:
+        return self.release_with_status(None, timeout)[0]
+
+    def release_with_status(self, status: str | None, timeout: float) -> tuple[bool, bool]:
+        """Release the leader lock and write `/status` in one transaction.
+
+        Return the result of `release`, and whether the transaction was carried out."""
+        budget, self._renewed, self._leading = Budget(timeout), None, None
+        path = self._path(keys.LEADER)
+        held = self._cache.get(keys.LEADER) if self._cache is not None else None
+        condition = Compare.equals(path, self.name.encode())
+        if held is not None and held.value == self.name:
+            # a request that a hanging server carries out late must not delete a lock that I have taken again since
+            condition = Compare.unchanged(path, held.revision)
+        with self._decided():
+            return self._delete_if(condition, keys.LEADER, budget, status)
+        with self._exclusive(budget):
+            self._lease.id = 0  # etcd refuses the deletion, so let the lock expire with its lease
+        return False, False
+
+    # ---------------------------------------------------------------- other keys
+
+    def touch(self, value: str, timeout: float) -> bool:
+        def put(lease: int) -> bool:
+            known = self._cache.get(self._member_key) if self._cache is not None else None
+            if known is not None and known.value == value and known.session == str(lease):
+                return True
+            return self._set(self._member_key, value, lease, budget)
+
+        budget = Budget.for_quick_write(timeout)
+        with self._decided():
+            try:
+                return self._with_lease(budget, self.timing.loop_wait * EARLY_FACTOR, put)
+            except _LeaseLost:
+                logger.warning('Our lease disappeared from Etcd, can not "touch_member"')
+        return False
+
+    def put(self, key: str, value: str, timeout: float) -> bool:
+        with self._decided():
+            return self._set(key, value, 0, Budget.for_quick_write(timeout))
+        return False
+
+    def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
+        return self._decisive_write(Compare.unchanged(self._path(key), revision), key, value, Budget(timeout))
+
+    def create(self, key: str, value: str, timeout: float) -> int | None:
+        return self._decisive_write(Compare.absent(self._path(key)), key, value, Budget(timeout))
+
+    def _decisive_write(self, condition: Compare, key: str, value: str, budget: Budget) -> int | None:
+        """The new revision, None when refused; DcsError when a try got lost and the value may stem from it."""
+        with self._decided():
+            found, revision = self._write_if(condition, key, value, 0, budget)
+            if revision is None and budget.unsure and found is not None and found.value == value:
+                raise DcsError(f"a request got lost, whether {key} was written by it or by somebody else is unknown")
+            return revision
+        return None
+
+    def delete(self, key: str, revision: int | None, timeout: float) -> bool:
+        budget = Budget(timeout)
+        with self._decided():
+            if revision is not None:
+                return self._delete_if(Compare.unchanged(self._path(key), revision), key, budget)[0]
+            with self._writing(key, None):
+                answer = self._client.call(DELETE, DeleteRequest(self._path(key)), budget)
+                self._forget(key, answer.header.revision)
+            return True
+        return False
+
+    def delete_tree(self, timeout: float) -> bool:
+        prefix = self.base.encode()
+        with self._decided():
+            self._client.call(DELETE, DeleteRequest(prefix, prefix_end(prefix)), Budget(timeout))
+            if self._cache is not None:
+                self._cache.doubt("the cluster was removed")
+            return True
+        return False
+
+    # ---------------------------------------------------------------- requests
+
+    def _path(self, key: str) -> bytes:
+        return (self.base + key).encode()
+
+    @contextmanager
+    def _decided(self, instead: Callable[[Rejected], DcsError] | None = None) -> Iterator[None]:
+        """Turn exceptions of the client into those of the contract. A rejected request ends the block: refused."""
+        try:
+            yield
+        except AuthenticationFailed as error:
+            raise DcsError(str(error)) from None
+        except Rejected as error:
+            if error.too_large:
+                raise TooLarge(f"etcd refuses the request: {error} (see its --max-request-bytes)") from None
+            if instead is not None:
+                raise instead(error) from None
+            logger.warning("etcd rejected a request: %s", error)
+
+    def _transaction(self, request: TxnRequest, budget: Budget) -> TxnResponse:
+        try:
+            return self._client.call(TXN, request, budget)
+        except Rejected as error:
+            if error.lease_lost:
+                raise _LeaseLost from None
+            raise
+
+    def _set(self, key: str, value: str, lease: int, budget: Budget) -> bool:
+        with self._writing(key, value):
+            try:
+                answer = self._client.call(PUT, PutRequest(self._path(key), value.encode(), lease), budget)
+            except Rejected as error:
+                if error.lease_lost:
+                    raise _LeaseLost from None
+                raise
+            self._wrote(key, value, lease, answer.header.revision)
+        return True
+
+    def _write_if(
+        self, condition: Compare, key: str, value: str, lease: int, budget: Budget
+    ) -> tuple[RawKey | None, int | None]:
+        """Write on a condition. (None, new revision), or (what is there instead, None)."""
+        path = self._path(key)
+        write = Operation(put=PutRequest(path, value.encode(), lease))
+        request = TxnRequest((condition,), (write,), (Operation(range=RangeRequest(path)),))
+        with self._writing(key, value):
+            answer = self._transaction(request, budget)
+            if answer.succeeded:
+                self._wrote(key, value, lease, answer.header.revision)
+                return None, answer.header.revision
+        found = self._found(answer)
+        self._compare_copy(key, found)
+        return (raw_key(found) if found else None), None
+
+    def _delete_if(self, condition: Compare, key: str, budget: Budget, status: str | None = None) -> tuple[bool, bool]:
+        """Delete a key on a condition, and write `status` in the same transaction.
+
+        Return whether the key is gone, and whether this transaction deleted it."""
+        path = self._path(key)
+        changes = [Operation(delete=DeleteRequest(path))]
+        if status:
+            changes.insert(0, Operation(put=PutRequest(self._path(keys.STATUS), status.encode())))
+        request = TxnRequest((condition,), tuple(changes), (Operation(range=RangeRequest(path)),))
+        with self._writing(key, None), self._writing(keys.STATUS, status) if status else nullcontext():
+            answer = self._transaction(request, budget)
+            if answer.succeeded:
+                self._forget(key, answer.header.revision)
+                if status:
+                    self._wrote(keys.STATUS, status, 0, answer.header.revision)
+                return True, True
+        found = self._found(answer)
+        self._compare_copy(key, found)
+        return found is None, False
+
+    @staticmethod
+    def _found(answer: TxnResponse) -> KeyValue | None:
+        """What a failed transaction read instead."""
+        read = answer.responses[0].range if answer.responses else None
+        return read.kvs[0] if read is not None and read.kvs else None
+
+    # ---------------------------------------------------------------- the copy
+
+    def _wrote(self, key: str, value: str, lease: int, revision: int) -> None:
+        if self._cache is not None:
+            self._cache.wrote(key, RawKey(value, revision, str(lease) if lease else ""), revision)
+
+    def _forget(self, key: str, revision: int) -> None:
+        if self._cache is not None:
+            self._cache.wrote(key, None, revision)
+
+    def _compare_copy(self, key: str, found: KeyValue | None) -> None:
+        """A refused condition often means that the copy is outdated. Then it is built again."""
+        if self._cache is not None:
+            cached = self._cache.get(key)
+            if (cached.revision if cached else 0) != (found.mod_revision if found else 0):
+                self._cache.doubt(f"{key} is not what it seemed to be")
+
+
+class Etcd3(Dcs):
+    """The cluster operations on etcd with API version 3."""
+
+    backend: Etcd3Backend
+
+    def _create_backend(self) -> Etcd3Backend:
+        return Etcd3Backend(self.settings, self._loop_hangs)
+
+    def delete_leader(self, status: Status | None = None) -> bool:
+        """Like `Dcs.delete_leader`, but in one transaction, because no client can write until the lock is released."""
+        changed = None if status is None else self._changed_status(status)
+
+        def release() -> bool:
+            released, written = self.backend.release_with_status(changed.encode() if changed else None, self.timeout)
+            if written and changed is not None:
+                self._last_status = changed
+            return released
+
+        released = self._best_effort(keys.LEADER, release, always=True)
+        if released and changed is not None:
+            self.write_status(changed)  # The transaction has written nothing if the lock had already expired.
+        return released

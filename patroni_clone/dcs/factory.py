@@ -1,0 +1,55 @@
+"""The choice of a back end from the configuration."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Mapping
+from typing import Any
+
+from ..config.keys.stores import KNOWN
+from ..domain.timing import Timing
+from .backend import DcsSettings
+from .errors import DcsConfigError
+from .operations import Dcs
+
+BACK_ENDS: Mapping[str, tuple[str, str, str]] = {name: (name, store.class_name, name) for name, store in KNOWN.items()}
+"""Maps each configuration section to its package, its subclass of `Dcs`, and the extra that installs its library."""
+
+SHOWN_IMPLEMENTATIONS = ", ".join(sorted(KNOWN))
+
+
+def section_of(config: Mapping[str, Any]) -> str:
+    """Which store the configuration names: the first known section in alphabetical order. Raises DcsConfigError."""
+    for name in BACK_ENDS:
+        if isinstance(config.get(name), Mapping):
+            return name
+    raise DcsConfigError(
+        "Can not find suitable configuration of distributed configuration store\n"
+        f"Available implementations: {SHOWN_IMPLEMENTATIONS}"
+    )
+
+
+def create_dcs(config: Mapping[str, Any], timing: Timing | None = None, *, ctl: bool = False) -> Dcs:
+    """The back end that the configuration (a whole configuration mapping) names; only that one is imported.
+
+    Raises DcsConfigError with the remedy when none is configured or its client library is missing.
+    """
+    name = section_of(config)
+    module, class_name, extra = BACK_ENDS[name]
+    try:
+        back_end = getattr(importlib.import_module(f".{module}", __package__), class_name)
+    except ImportError as error:
+        raise DcsConfigError(
+            f"The configuration has a section {name!r}, but its client library is not installed ({error}). "
+            f"Install it with: pip install 'patroni-clone[{extra}]'"
+        ) from error
+    settings = DcsSettings(
+        scope=str(config["scope"]),
+        name=str(config.get("name", "")),
+        section=config[name],
+        namespace=str(config.get("namespace") or "/service"),
+        timing=timing or Timing(),
+        ctl=ctl,
+    )
+    result: Dcs = back_end(settings)
+    return result

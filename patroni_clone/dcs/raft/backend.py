@@ -1,0 +1,185 @@
+"""The embedded store: raft inside the daemons themselves, no other service needed.
+
+Reads come from the local copy as long as this node is in touch with the majority; in doubt (no raft leader heard, a
+new term, a pause of the process) a read first goes through the log and waits for the answer, so that a node
+without quorum never shows its old view as fresh. The command line tool does that for each read.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from ...domain import cluster as keys
+from ...domain.cluster import Leader, RawKey
+from ...domain.timing import Deadline, Timing
+from ..backend import Backend, DcsSettings, Grant, OnChange, kind_of
+from ..errors import DcsError, Vacant
+from ..operations import Dcs
+from .node import NoNetworkYet, RaftNode
+from .settings import RaftSettings
+from .store import Entry
+
+logger = logging.getLogger(__name__)
+
+_QUICK = 2.0
+_QUICKEST = 1.0
+_WAITING_LOG_PERIOD = 5.0
+_SEAT_SECONDS = 30.0
+
+
+class RaftBackend(Backend):
+    """The raft back end. Without `self_addr`, and in the command line tool, the node has no vote and no files."""
+
+    runs_in_members = True
+
+    def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
+        super().__init__(settings, loop_hangs)
+        self._node = RaftNode(
+            RaftSettings.parse(settings.section, observer=settings.ctl), settings.timing, self._applied
+        )
+        self._own_stamps: set[float] = set()
+        self._own_deletes: set[str] = set()
+        self._watching = False
+
+    # ---------------------------------------------------------------- life
+
+    def start(self, on_change: OnChange | None = None) -> None:
+        self._on_change = on_change
+        budget = Deadline(self.timing.retry_timeout)
+        while True:
+            try:
+                self._node.start()
+                break
+            except NoNetworkYet as error:
+                logger.warning("%s. Trying again", error)
+            time.sleep(_WAITING_LOG_PERIOD)
+        ready = False
+        while not ready:
+            try:
+                self._node.prove(self.base, budget.remaining() if self.settings.ctl else _WAITING_LOG_PERIOD)
+                ready = True
+            except DcsError:
+                if self.settings.ctl or self._node.closing:
+                    addresses = ", ".join(self._node.addresses())
+                    self._node.close()
+                    raise DcsError(
+                        f"no answer from the raft cluster within {self.timing.retry_timeout} s, tried {addresses}. "
+                        "Do a majority of its members run, with the same raft.password?"
+                    ) from None
+                logger.info("waiting on raft")
+        if not self.settings.ctl:  # automation stops the next member as soon as this one is up
+            self._node.seated.wait(_SEAT_SECONDS)
+        self._watching = True
+
+    def close(self) -> None:
+        self._watching = False
+        self._node.close()
+
+    def set_timing(self, timing: Timing) -> None:
+        super().set_timing(timing)
+        self._node.set_timing(timing)
+
+    def _applied(self, key: str, old: Entry | None, new: Entry | None) -> None:
+        """A change was applied. Notify the loop unless it made the change itself, or only a lease was renewed."""
+        if not self._watching or not key.startswith(self.base):
+            return
+        if new is None:
+            if key not in self._own_deletes:
+                self._notify(key[len(self.base) :], "deleted")
+        elif (old is None or old.get("value") != new.get("value")) and new.get("updated") not in self._own_stamps:
+            before = None if old is None else str(old.get("value", ""))
+            self._notify(key[len(self.base) :], kind_of(before, str(new.get("value", ""))))
+
+    # ---------------------------------------------------------------- reads
+
+    def load(self, timeout: float) -> Mapping[str, RawKey]:
+        if self.settings.ctl or not self._node.current():
+            self._node.prove(self.base, timeout)
+        return {
+            key[len(self.base) :]: RawKey(str(entry.get("value", "")), int(entry.get("index", 0)))
+            for key, entry in self._node.entries().items()
+            if key.startswith(self.base)
+        }
+
+    # ---------------------------------------------------------------- writes
+
+    def _write(self, key: str, value: str, timeout: float, *, lease: bool = False, **conditions: Any) -> Entry | None:
+        """Set a key; its new entry, or None if a condition did not hold. `lease`: the key lives for ttl.
+
+        The time of the call marks the write as ours: when the command was applied but the answer got lost, the
+        repeated command is refused, and the mark shows that the write was ours."""
+        stamp, path = time.time(), self.base + key
+        entry: dict[str, Any] = {"value": value, "created": stamp, "updated": stamp, "index": 0}
+        if lease:
+            entry["expire"] = stamp + self.timing.ttl
+        self._own_stamps.add(stamp)
+        try:
+            result = self._node.submit("_set", path, entry, timeout=timeout, **conditions)
+        finally:
+            self._own_stamps.discard(stamp)
+        if isinstance(result, Mapping):
+            return result
+        present = self._node.entries().get(path)
+        return present if present and present.get("updated") == stamp and present.get("value") == value else None
+
+    def _remove(self, key: str, timeout: float, **conditions: Any) -> bool:
+        """Delete a key; True also if it is absent."""
+        path = self.base + key
+        self._own_deletes.add(path)
+        try:
+            done = self._node.submit("_delete", path, timeout=timeout, **conditions)
+        finally:
+            self._own_deletes.discard(path)
+        return bool(done) or path not in self._node.entries()
+
+    def _quick_timeout(self, seconds: float, timeout: float) -> float:
+        """A person at the command line waits longer than the loop may."""
+        return timeout if self.settings.ctl else min(seconds, timeout)
+
+    def acquire(self, timeout: float) -> Grant | None:
+        return None if self._write(keys.LEADER, self.name, timeout, lease=True, prevExist=False) is None else Grant()
+
+    def renew(self, known: Leader | None, timeout: float) -> Grant | None:
+        if self._write(keys.LEADER, self.name, timeout, lease=True, prevValue=self.name) is not None:
+            return Grant()
+        if self.base + keys.LEADER not in self._node.entries():
+            raise Vacant
+        return None
+
+    def release(self, timeout: float) -> bool:
+        return self._remove(keys.LEADER, self._quick_timeout(_QUICKEST, timeout), prevValue=self.name)
+
+    def touch(self, value: str, timeout: float) -> bool:
+        return (
+            self._write(keys.MEMBERS + self.name, value, self._quick_timeout(_QUICK, timeout), lease=True) is not None
+        )
+
+    def create(self, key: str, value: str, timeout: float) -> int | None:
+        return _index(self._write(key, value, timeout, prevExist=False))
+
+    def put(self, key: str, value: str, timeout: float) -> bool:
+        frequent = key in (keys.STATUS, keys.LEGACY_OPTIME, keys.FAILSAFE)
+        return self._write(key, value, self._quick_timeout(_QUICKEST if frequent else _QUICK, timeout)) is not None
+
+    def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
+        return _index(self._write(key, value, timeout, prevIndex=revision))
+
+    def delete(self, key: str, revision: int | None, timeout: float) -> bool:
+        return self._remove(key, timeout, prevIndex=revision)
+
+    def delete_tree(self, timeout: float) -> bool:
+        return bool(self._node.submit("_delete", self.base, recursive=True, timeout=timeout))
+
+
+def _index(entry: Entry | None) -> int | None:
+    return None if entry is None else int(entry["index"])
+
+
+class Raft(Dcs):
+    """The cluster operations on the embedded raft store."""
+
+    def _create_backend(self) -> RaftBackend:
+        return RaftBackend(self.settings, self._loop_hangs)

@@ -1,0 +1,359 @@
+"""The cluster state in ZooKeeper.
+
+Member and leader key are ephemeral nodes of one session, which kazoo keeps alive from a thread of its own. So that the
+lock does not outlive a loop that hangs, the session is closed when the loop has not renewed them for ttl seconds. A
+node read from one server says nothing about the majority of the servers: a renewal of the lock sends a transaction
+through the quorum and then looks who owns the node.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import threading
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+from kazoo.exceptions import (
+    BadVersionError,
+    KazooException,
+    NoAuthError,
+    NodeExistsError,
+    NoNodeError,
+    NotEmptyError,
+    SessionClosedRequireSaslError,
+)
+
+from ...domain import cluster as keys
+from ...domain.cluster import Leader, RawKey
+from ...domain.timing import Timing
+from ..backend import Backend, DcsSettings, Grant, OnChange
+from ..budget import Budget, retry_denied
+from ..errors import DcsConfigError, DcsError, DcsRefused, Vacant
+from ..operations import Dcs
+from ..own_writes import OwnWrites
+from .client import Link, Session
+from .settings import ZooKeeperSettings
+from .tree import NO_SYNC, Node, Tree
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+_WAIT_SECONDS = 5.0  # between log lines at start
+_QUICK_SECONDS = 2.0  # the first write makes the nodes above it: some round trips
+_TRIES = 5  # of a decision that somebody else's write undid
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff]")
+
+
+class ZooKeeperBackend(Backend):
+    """ZooKeeper by way of kazoo."""
+
+    def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
+        super().__init__(settings, loop_hangs)
+        server_settings = ZooKeeperSettings.parse(settings.section)
+        self._root = server_settings.chroot + self.base.rstrip("/")
+        self._member_key = keys.MEMBERS + self.name
+        self._own = OwnWrites()
+        self._session = Session(server_settings, self.timing, self._connected, loop_hangs)
+        self._tree = self._new_tree(watching=False)
+        self._closed = threading.Event()
+
+    def _why_invalid(self, part: str) -> str | None:
+        if part in (".", ".."):
+            return "ZooKeeper has no such node"
+        return "ZooKeeper takes no control characters" if _CONTROL.search(part) else None
+
+    def _new_tree(self, *, watching: bool) -> Tree:
+        notify = self._notify if watching else None
+        return Tree(self._root, self._session, lambda: self.timing.retry_timeout, self._own, notify)
+
+    # ---------------------------------------------------------------- life
+
+    def start(self, on_change: OnChange | None = None) -> None:
+        if on_change is not None and not self.settings.ctl:
+            self._on_change = on_change
+            self._tree = self._new_tree(watching=True)
+        while not self._closed.is_set():
+            budget = Budget(self.timing.retry_timeout if self.settings.ctl else _WAIT_SECONDS)
+            try:
+                self._session.link(budget)
+                self._load_within(budget)
+                break
+            except DcsError as error:
+                if self.settings.ctl:
+                    raise
+                logger.info("waiting on ZooKeeper: %s", error)
+                self._closed.wait(budget.remaining())
+        if not self._closed.is_set():
+            self._tree.start()
+
+    def close(self) -> None:
+        self._closed.set()
+        self._session.close(end=self.settings.ctl)
+        self._tree.close()
+
+    @property
+    def missing_seconds(self) -> float:
+        return max(0.0, self.timing.ttl - self._session.seconds) + self._session.unheard_seconds
+
+    def set_timing(self, timing: Timing) -> None:
+        super().set_timing(timing)
+        self._session.set_timing(timing)
+
+    def _connected(self, session_lost: bool) -> None:
+        self._tree.connection_changed()
+        if session_lost:  # its keys are gone: the loop writes them again
+            self._notify("session", "deleted")
+
+    # ---------------------------------------------------------------- requests
+
+    def _path(self, key: str) -> str:
+        return f"{self._root}/{key}"
+
+    def _decided(self, operation: Callable[[Link], T], refused: T, timeout: float, *, quick: bool = False) -> T:
+        """Carry out a write; errors that ZooKeeper answers with count as a refusal. Raises DcsError."""
+        budget = Budget(min(timeout, _QUICK_SECONDS) if quick else timeout, quick=quick)
+        try:
+            return self._session.run(operation, budget)
+        except KazooException as error:
+            logger.warning("ZooKeeper rejected a request: %s", _text(error))
+            return refused
+
+    def _read(self, link: Link, key: str) -> Node | None:
+        try:
+            return Node.of(link.wait(link.client.get_async(self._path(key))))
+        except NoNodeError:
+            return None
+
+    def _make(self, link: Link, key: str, value: str, *, ephemeral: bool = False) -> int | None:
+        """Create a node and what is above it: its revision, or None if it exists."""
+        request = link.client.create_async(
+            self._path(key), value.encode(), ephemeral=ephemeral, makepath=True, include_data=True
+        )
+        try:
+            _, stat = link.wait(request)
+        except NodeExistsError:
+            return None
+        return int(stat.mzxid)
+
+    # ---------------------------------------------------------------- reading
+
+    def load(self, timeout: float) -> Mapping[str, RawKey]:
+        try:
+            return self._load_within(Budget(timeout))
+        except DcsConfigError as error:
+            raise DcsError(str(error)) from None
+
+    def _load_within(self, budget: Budget) -> Mapping[str, RawKey]:
+        try:
+            return self._session.run(self._tree.load, budget)
+        except (NoAuthError, SessionClosedRequireSaslError):
+            raise DcsRefused(
+                f"ZooKeeper refuses to read {self._root}; check zookeeper.auth_data and the ACL of the node"
+            ) from None
+        except KazooException as error:
+            raise DcsError(f"ZooKeeper cannot read {self._root}: {_text(error)}") from None
+
+    # ---------------------------------------------------------------- the leader key
+
+    def acquire(self, timeout: float) -> Grant | None:
+        held = self._own.writing(keys.LEADER, self.name, lambda: self._decided(self._create_lock, False, timeout))
+        return Grant() if held else None
+
+    def _create_lock(self, link: Link) -> bool:
+        if self._make(link, keys.LEADER, self.name, ephemeral=True) is not None:
+            return True
+        # refused, yet mine under this very session: an earlier try of this call got through
+        found = self._read(link, keys.LEADER) if link.budget.unsure else None
+        return found is not None and found.value == self.name and found.owner == link.session
+
+    def renew(self, known: Leader | None, timeout: float) -> Grant | None:
+        until = Budget(timeout)
+
+        def prove(link: Link) -> bool:
+            try:
+                return retry_denied(lambda: self._prove_lock(link), NoAuthError, until, self._closed.wait)
+            except NoAuthError:
+                raise DcsError(f"ZooKeeper denies the renewal of {self._path(keys.LEADER)}") from None
+
+        held = self._own.writing(keys.LEADER, self.name, lambda: self._decided(prove, False, timeout))
+        return Grant() if held else None
+
+    def _prove_lock(self, link: Link) -> bool:
+        """Whether the lock is mine now: asked behind a transaction that only a majority can answer, and only for a
+        session that is alive."""
+        for _ in range(_TRIES):
+            transaction = link.client.transaction()
+            transaction.check(self._path(keys.LEADER), -1)
+            answers = (transaction.commit_async(), link.client.get_async(self._path(keys.LEADER)))
+            link.wait(answers[0])
+            try:
+                node = Node.of(link.wait(answers[1]))
+            except NoNodeError:
+                raise Vacant from None
+            if node.value != self.name:
+                return False
+            if node.owner == link.session:
+                return True
+            logger.warning("Recreating the leader ZNode due to ownership mismatch")
+            taken = self._take_over(link, keys.LEADER, self.name, node)
+            if taken is not None:
+                return taken
+        raise DcsError("the leader key changes faster than it can be renewed")
+
+    def _take_over(self, link: Link, key: str, value: str, node: Node) -> bool | None:
+        """Give a node of an older session of mine to this one, in one step. None: it has changed meanwhile.
+
+        If the old session ended at this very moment, the node may be another member's new one, of the same version.
+        The transaction that created it shows that. Then the key is deleted, and no member leads."""
+        path = self._path(key)
+        transaction = link.client.transaction()
+        transaction.set_data(path, value.encode(), node.version)
+        transaction.delete(path, node.version + 1)
+        transaction.create(path, value.encode(), ephemeral=True)
+        results = link.wait(transaction.commit_async())
+        for result in results:
+            if isinstance(result, (NoNodeError, BadVersionError)):
+                return None
+        for result in results:
+            if isinstance(result, KazooException):
+                raise result
+        if results[0].czxid == node.created:
+            return True
+        logger.error("%s was created by another member while it was taken over, deleting it", path)
+        link.wait(link.client.delete_async(path))
+        return False
+
+    def release(self, timeout: float) -> bool:
+        def release(link: Link) -> bool:
+            node = self._read(link, keys.LEADER)
+            if node is None:
+                return True
+            try:
+                return node.value == self.name and self._remove(link, keys.LEADER, node.version)
+            except NoAuthError:
+                if node.owner == link.session:
+                    self._session.abandon()  # ZooKeeper refuses the deletion, so let the lock expire with its session
+                raise
+
+        return self._own.writing(keys.LEADER, None, lambda: self._decided(release, False, timeout))
+
+    def _remove(self, link: Link, key: str, version: int = -1) -> bool:
+        """Delete a node; True also if it is gone already."""
+        try:
+            link.wait(link.client.delete_async(self._path(key), version))
+        except NoNodeError:
+            return True
+        except BadVersionError:
+            return False
+        return True
+
+    # ---------------------------------------------------------------- other keys
+
+    def touch(self, value: str, timeout: float) -> bool:
+        key = self._member_key
+
+        def touch(link: Link) -> bool:
+            for _ in range(_TRIES):
+                node = self._tree.get(self._path(key)) or self._read(link, key)
+                if node is None:
+                    if self._make(link, key, value, ephemeral=True) is not None:
+                        return True
+                elif node.owner != link.session:
+                    logger.warning("Recreating the member ZNode due to ownership mismatch")
+                    node = self._read(link, key)
+                    if node is not None and self._take_over(link, key, value, node):
+                        return True
+                elif node.value == value or self._set(link, key, value) is not None:
+                    return True
+            return False
+
+        return self._own.writing(key, value, lambda: self._decided(touch, False, timeout, quick=True))
+
+    def _set(self, link: Link, key: str, value: str, version: int = -1) -> int | None:
+        """Set an existing node: its new revision, or None: absent or changed."""
+        try:
+            return int(link.wait(link.client.set_async(self._path(key), value.encode(), version)).mzxid)
+        except (NoNodeError, BadVersionError):
+            return None
+
+    def put(self, key: str, value: str, timeout: float) -> bool:
+        def put(link: Link) -> bool:
+            return any(
+                self._set(link, key, value) is not None or self._make(link, key, value) is not None
+                for _ in range(_TRIES)
+            )
+
+        return self._own.writing(key, value, lambda: self._decided(put, False, timeout, quick=True))
+
+    def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
+        def swap(link: Link) -> int | None:
+            node = self._read(link, key)
+            if node is not None and node.revision == revision:
+                return self._set(link, key, value, node.version)
+            return self._refuse(link, key, value, node)
+
+        return self._own.writing(key, value, lambda: self._decided(swap, None, timeout))
+
+    def create(self, key: str, value: str, timeout: float) -> int | None:
+        def create(link: Link) -> int | None:
+            revision = self._make(link, key, value)
+            if revision is not None:
+                return revision
+            node = self._read(link, key)
+            if node is not None and key == keys.SYNC and node.value.strip() == NO_SYNC:
+                return self._set(link, key, value, node.version)
+            return self._refuse(link, key, value, node)
+
+        return self._own.writing(key, value, lambda: self._decided(create, None, timeout))
+
+    @staticmethod
+    def _refuse(link: Link, key: str, value: str, node: Node | None) -> None:
+        """A condition did not hold. Raises DcsError when a lost try of this call may be the reason."""
+        if link.budget.unsure and node is not None and node.value == value:
+            raise DcsError(f"a request got lost, whether {key} was written by it or by somebody else is unknown")
+
+    def delete(self, key: str, revision: int | None, timeout: float) -> bool:
+        def delete(link: Link) -> bool:
+            node = self._read(link, key)
+            if node is None or (key == keys.SYNC and node.value.strip() == NO_SYNC):
+                return True
+            if revision is not None and node.revision != revision:
+                return False
+            version = -1 if revision is None else node.version
+            if key == keys.SYNC:
+                return self._set(link, key, NO_SYNC, version) is not None
+            return self._remove(link, key, version)
+
+        return self._own.writing(key, None, lambda: self._decided(delete, False, timeout))
+
+    def delete_tree(self, timeout: float) -> bool:
+        return self._decided(lambda link: self._delete_below(link, self._root), False, timeout)
+
+    def _delete_below(self, link: Link, path: str) -> bool:
+        """Delete a node and everything below it, also what appears meanwhile."""
+        for _ in range(_TRIES):
+            try:
+                children: list[Any] = link.wait(link.client.get_children_async(path))
+                for name in children:
+                    self._delete_below(link, f"{path}/{name}")
+                link.wait(link.client.delete_async(path))
+                return True
+            except NoNodeError:
+                return True
+            except NotEmptyError:
+                continue
+        return False
+
+
+def _text(error: KazooException) -> str:
+    """kazoo's exceptions have no text, only a name."""
+    return f"{type(error).__name__.removesuffix('Error')} {error}".strip()
+
+
+class ZooKeeper(Dcs):
+    """The cluster operations on ZooKeeper."""
+
+    def _create_backend(self) -> ZooKeeperBackend:
+        return ZooKeeperBackend(self.settings, self._loop_hangs)
