@@ -1,4 +1,4 @@
-"""The time of one operation on a store, and what is known about its requests."""
+"""The time budget of one operation on the DCS, and retries within it."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _DENIED_SECONDS = 0.5
 
 
 class Budget(Deadline):
-    """Seconds of one operation, all tries included. A quick one gets a single try.
+    """The time that one operation may take, including all attempts. A quick operation makes only one attempt.
 
-    `unsure` is set once a request got lost that may have been carried out nevertheless."""
+    `unsure` becomes True when a request got no answer but may have been carried out."""
 
     def __init__(self, seconds: float, *, quick: bool = False) -> None:
         super().__init__(seconds)
@@ -35,7 +35,7 @@ class Budget(Deadline):
         return cls(min(timeout, max(1.0, timeout / 3)), quick=True)
 
     def for_one_try(self) -> float:
-        """Seconds to wait for one answer, so that some remain to ask again."""
+        """Return the seconds to wait for one answer, leaving time for further attempts."""
         return min(self._try, self.remaining())
 
 
@@ -43,8 +43,10 @@ def retry_denied(
     attempt: Callable[[], T], denial: type[Exception] | tuple[type[Exception], ...], until: Deadline,
     pause: Callable[[float], object],
 ) -> T:  # fmt: skip
-    """The answer of a renewal that the store may deny for a moment: a token is being replaced, a rule edited, a proxy
-    restarted. Raises the last denial when the time is over: it does not mean that another member holds the lock."""
+    """Repeat a renewal that the DCS denies, and return its result.
+
+    A denial can be brief, for example while a token is replaced, an ACL is edited or a proxy restarts. The last denial
+    is raised when the time is up. It does not mean that another member holds the leader lock."""
     while True:
         try:
             return attempt()

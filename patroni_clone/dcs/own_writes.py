@@ -1,7 +1,7 @@
-"""Tells the changes that we made ourselves from those of others, for stores whose watch does not.
+"""Recognition of this daemon's own writes, for a DCS whose watch does not identify them.
 
-A watch of ZooKeeper or Consul only reports that a key is new. Reading it again then shows the newest value, maybe of
-several writes. A change that leads to a value we have just written is ours, and no reason to wake the loop.
+A watch of ZooKeeper or Consul reports only that a key has changed. Reading the key then returns its newest value, which
+may be the result of several writes. If this daemon has just written that value, there is no reason to wake the HA loop.
 """
 
 from __future__ import annotations
@@ -21,19 +21,21 @@ _NEVER = float("-inf")
 class _Write:
     value: str | None
     done_at: float = float("inf")
-    """Monotonic seconds; infinity while it is under way, `_NEVER` if it was refused."""
+    """When the write finished (monotonic seconds). It is infinity while the write is in flight, and `_NEVER` if it was
+    refused."""
 
 
 class OwnWrites:
-    """Our latest writes, each until a read that began after it has been looked at."""
+    """This daemon's recent writes. Each is kept until a read that started after it has been processed."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._writes: dict[str, list[_Write]] = {}
 
     def writing(self, key: str, value: str | None, operation: Callable[[], T]) -> T:
-        """Carry out the operation that writes `value` (None: a deletion). It gives None or False when it was refused:
-        then nothing was written."""
+        """Run an operation that writes `value`, or deletes the key if `value` is None.
+
+        The operation must return None or False if it was refused and nothing was written."""
         write = _Write(value)
         with self._lock:
             self._writes.setdefault(key, []).append(write)
@@ -46,7 +48,7 @@ class OwnWrites:
         return result
 
     def made(self, key: str, value: str | None) -> bool:
-        """Whether a read that shows a new value shows our doing."""
+        """Return True if this daemon wrote the value that a read has found."""
         with self._lock:
             writes = self._writes.get(key, [])
             for index in reversed(range(len(writes))):
@@ -56,8 +58,10 @@ class OwnWrites:
         return False
 
     def seen_until(self, moment: float) -> None:
-        """All changes found by a read sent at `moment` (monotonic) were handled: what we had written before it was
-        among them, or was overwritten."""
+        """Forget the writes that finished before `moment` (monotonic seconds).
+
+        The caller has processed a read that was sent at that time, so each of these writes was either seen or
+        overwritten."""
         with self._lock:
             for key in list(self._writes):
                 rest = [write for write in self._writes[key] if write.done_at >= moment]

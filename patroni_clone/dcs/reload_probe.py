@@ -1,7 +1,7 @@
-"""New settings of a store replace the present ones only after the store has answered to a request made with them.
+"""A test of new DCS settings after a reload. They replace the current ones only after a request with them succeeds.
 
-A reload often reaches all members at the same time. If it dropped what works, a wrong address or password would cost
-the cluster its leader.
+A reload often reaches all members at the same time. Without this test, a wrong address or password would leave the
+cluster without a primary.
 """
 
 from __future__ import annotations
@@ -16,16 +16,18 @@ from .errors import DcsConfigError, DcsError
 logger = logging.getLogger(__name__)
 
 PAUSE_SECONDS = 5.0
-"""Between two attempts."""
+"""The pause between two attempts."""
 _FIRST_SECONDS = 1.0
-"""How long a reload waits for the first attempt, so that the cycle that follows has the new settings if they work."""
+"""How long a reload waits for the first attempt, so that the next cycle already uses the new settings if they work."""
 
 Attempt = Callable[[], Callable[[], None]]
-"""Makes a request with the new settings, and returns what puts them to use. Raises DcsError or DcsConfigError."""
+"""Makes a request with the new settings, and returns a function that applies them. Raises DcsError or
+DcsConfigError.
+"""
 
 
 class ReloadProbe:
-    """Of the newest settings; an earlier one ends when another begins."""
+    """Tests the newest settings in a background thread. Starting a test cancels the previous one."""
 
     def __init__(self, store: str) -> None:
         self._store = store
@@ -34,7 +36,7 @@ class ReloadProbe:
         self._closed = threading.Event()
 
     def begin(self, attempt: Attempt) -> None:
-        """Repeat the attempt until it succeeds."""
+        """Repeat the attempt until it succeeds, and then apply the settings."""
         first = threading.Event()
         with self._lock:
             self._wanted = attempt
@@ -42,7 +44,7 @@ class ReloadProbe:
         first.wait(_FIRST_SECONDS)
 
     def cancel(self) -> None:
-        """The present settings are the wanted ones."""
+        """Stop testing, and keep the current settings."""
         with self._lock:
             self._wanted = None
 
@@ -51,7 +53,7 @@ class ReloadProbe:
         self._closed.set()
 
     def _run(self, attempt: Attempt, first: threading.Event) -> None:
-        complaint = ""
+        last_reason = ""
         while self._wanted is attempt:
             try:
                 use = attempt()
@@ -62,11 +64,11 @@ class ReloadProbe:
                         logger.info("The new settings of %s are in use", self._store)
             except Exception as error:
                 reason = str(error) or repr(error)
-                if reason != complaint and self._wanted is attempt:
-                    complaint = reason
+                if reason != last_reason and self._wanted is attempt:
+                    last_reason = reason
                     text = "The new settings of %s do not work, the former ones stay in use: %s"
                     unexpected = not isinstance(error, (DcsError, DcsConfigError))
-                    logger.error(text, self._store, complaint, exc_info=unexpected)
+                    logger.error(text, self._store, last_reason, exc_info=unexpected)
             finally:
                 first.set()
             if self._wanted is attempt:

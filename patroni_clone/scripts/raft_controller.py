@@ -28,7 +28,7 @@ _RETRY_SECONDS = 5
 
 
 def argument_parser() -> argparse.ArgumentParser:
-    """The options; the reference is made of them."""
+    """Return the parser of the command line. The reference page is generated from it."""
     parser = Parser(prog="patroni_raft_controller", description=__doc__)
     parser.add_argument("--version", action="version", version=f"%(prog)s {__version__}")
     parser.add_argument("configfile", nargs="?", help="YAML file or directory; PATRONI_* variables come on top")
@@ -36,13 +36,13 @@ def argument_parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run until SIGTERM or SIGINT: exit code 0; 1: the configuration cannot be used; 2: wrong usage."""
+    """Run until SIGTERM or SIGINT. Return 0 then, 1 if the configuration cannot be used, and 2 for wrong usage."""
     return console.run(lambda: _main(arguments))
 
 
 def _main(arguments: Sequence[str] | None) -> int:
     path = argument_parser().parse_args(arguments).configfile
-    # before any thread exists: every thread inherits the mask, so the signals reach sigwait alone
+    # Block the signals before any thread exists. All threads inherit the mask, so only sigwait gets them.
     signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     logs = Logs()
     notifier = Notifier(os.environ)
@@ -62,7 +62,7 @@ def _main(arguments: Sequence[str] | None) -> int:
 
 
 def _read(source: Source) -> Mapping[str, Any]:
-    """The local configuration; of secrets that stand elsewhere only the store's are looked up. Raises ConfigError."""
+    """Return the local configuration. Only the DCS's secrets are resolved. Raises ConfigError."""
     return resolved(source.read().merged, leave=("postgresql", "bootstrap", "restapi", "ctl"))[0]
 
 

@@ -1,4 +1,4 @@
-"""A linearizable store with leases, watched over a network that delays, loses and cuts."""
+"""A simulated DCS: a linearizable store with leases and watches, behind a network that can delay, lose and cut."""
 
 from __future__ import annotations
 
@@ -15,40 +15,41 @@ from .kernel import Host, Kernel, SimRuntime
 
 T = TypeVar("T")
 BASE_DELAY = 0.002
-_FIRST_RETRANSMISSION = 0.2  # seconds; each further one takes twice as long
-QUICK = 2.0  # seconds that a write without a retry budget may take
+_FIRST_RETRANSMISSION = 0.2  # In seconds. Each further retransmission takes twice as long.
+QUICK = 2.0  # The timeout of a quick operation, in seconds.
 
 
-_told = lru_cache(64)(kind_of)  # all members hear of the same changes
+_cached_kind = lru_cache(64)(kind_of)  # All members classify the same changes.
 
 
 def _kind(before: RawKey | None, after: RawKey | None) -> ChangeKind:
-    return _told(before.value if before else None, after.value if after else None)
+    return _cached_kind(before.value if before else None, after.value if after else None)
 
 
 class Store:
-    """The keys of one cluster. Every operation happens at one instant."""
+    """The keys of one cluster. Every operation is instantaneous."""
 
     def __init__(self, kernel: Kernel) -> None:
         self.kernel = kernel
         self.available = True
-        self.latency = 0.0  # the longest time that a request takes, and its answer again
-        self.full = False  # like etcd then: leases are renewed and keys deleted, but nothing is written
-        self.ends_early = 0.0  # by how many seconds a lease ends before its ttl is over
+        self.latency = 0.0  # The longest delay of a request, and again of its answer.
+        self.full = False  # As with a full etcd, leases are renewed and keys deleted, but writes fail.
+        self.ends_early = 0.0  # How many seconds before the end of its ttl a lease expires.
         self.keys: dict[str, RawKey] = {}
         self.revision = 0
         self.restored = 0
         self._leases: dict[str, float] = {}
         self._watchers: dict[str, Callable[[str, RawKey | None, int], None]] = {}
-        self.view = ViewBuilder()  # shared, so that each value is parsed once
+        self.view = ViewBuilder()  # All members share it, so that each value is parsed once.
         self.on_configured: Callable[[RawKey], None] = lambda raw: None
         self.on_changed: Callable[[str, RawKey | None], None] = lambda key, raw: None
         self.on_acquired: Callable[[str], None] = lambda name: None
         self.on_releasing: Callable[[str], None] = lambda name: None
 
     def watch(self, name: str, deliver: Callable[[str, RawKey | None, int], None]) -> None:
-        """Tell `name` of every change a moment later: key, content and revision. This replaces its earlier watch."""
-        self._watchers.pop(name, None)  # the latest watcher hears last
+        """Deliver the key, content and revision of every change to `name` a moment later. This replaces its earlier
+        watch."""
+        self._watchers.pop(name, None)  # The newest watcher is notified last.
         self._watchers[name] = deliver
 
     def put(self, key: str, value: str, lease: str = "") -> RawKey:
@@ -60,7 +61,7 @@ class Store:
         return raw
 
     def restore(self, keys: dict[str, RawKey]) -> None:
-        """All other keys, and what was written to these since, are lost."""
+        """Restore a backup. All other keys and all later writes are lost."""
         self.keys = keys
         self.revision = max((raw.revision for raw in keys.values()), default=0)
         self.restored += 1
@@ -72,14 +73,14 @@ class Store:
 
     def _changed(self, key: str, raw: RawKey | None) -> None:
         self.on_changed(key, raw)
-        self.kernel.after(BASE_DELAY, partial(self._tell, key, raw, self.revision))
+        self.kernel.after(BASE_DELAY, partial(self._broadcast, key, raw, self.revision))
 
-    def _tell(self, key: str, raw: RawKey | None, revision: int) -> None:
+    def _broadcast(self, key: str, raw: RawKey | None, revision: int) -> None:
         for deliver in [*self._watchers.values()]:
             deliver(key, raw, revision)
 
     def renew(self, lease: str, ttl: float) -> None:
-        """Grant or prolong a lease. Its expiry is checked when it may be due."""
+        """Grant or renew a lease, and schedule a check for its expiry."""
         fresh, ttl = lease not in self._leases, ttl - self.ends_early
         self._leases[lease] = self.kernel.now + ttl
         if fresh:
@@ -111,10 +112,10 @@ class SimDcs(Dcs):
         self.steady = 0.0
         """The delay of every answer."""
         self.packet_loss = 0.0
-        """The share of packets that are lost, and sent again by TCP."""
+        """The share of packets that are lost and retransmitted by TCP."""
         self.watch_delay = BASE_DELAY
         self.lose_answers = 0.0
-        """The share of answers that never come, though the store did what was asked."""
+        """The share of answers that are lost although the request was carried out."""
         self.cut_at: float | None = None
         super().__init__(DcsSettings("sim", name, {}, timing=timing))
         self._view = store.view
@@ -129,7 +130,7 @@ class SimDcs(Dcs):
         self.cut_at = self._host.kernel.now
 
     def mend(self) -> None:
-        """End all troubles of this connection."""
+        """Remove all faults from this link."""
         self.slow = self.steady = self.packet_loss = self.lose_answers = 0.0
         self.watch_delay = BASE_DELAY
         self.connected = True
@@ -173,12 +174,12 @@ class SimDcs(Dcs):
 
     @property
     def prompt(self) -> bool:
-        """Whether answers and notices come at once."""
+        """True if answers and events arrive without delay."""
         late = self.slow or self.steady or self.packet_loss or self.lose_answers
         return not late and self.watch_delay == BASE_DELAY
 
     def _delay(self) -> float:
-        """Seconds that an answer takes."""
+        """Return a random delay for one answer, in seconds."""
         delay = self._random.random() * self.slow + self.steady
         if self.packet_loss:
             for _ in range(2):  # the request and its answer
@@ -265,12 +266,12 @@ class SimBackend(Backend):
 
     def load(self, timeout: float) -> Mapping[str, RawKey]:
         if self._link.connected and self._store.available:
-            if not self._link.prompt:  # a prompt store would answer at this instant
+            if not self._link.prompt:  # A prompt store would answer instantly.
                 self._link.request(self._live_lease, timeout)
             return self._cache
         since = self._link.cut_at
         if since is not None and self._host.kernel.now - since < 1.0:
-            return self._cache  # the watch has not noticed yet
+            return self._cache  # The watch has not noticed the cut yet.
         self._link.request(lambda: None, timeout)
         self._resync()
         return self._cache

@@ -69,7 +69,7 @@ def test_a_new_lock_counts_from_the_last_renewal_of_the_session(consul: ConsulSt
     dcs = consul.client("n1")
     assert dcs.touch_member({"state": "running"})
     assert dcs.attempt_to_acquire_leader()
-    assert dcs.counts_from == dcs.backend._kept_at
+    assert dcs.counts_from == dcs.backend._renewed_at
 
 
 def test_a_lost_session_is_replaced_and_its_keys_come_back(consul: ConsulStore) -> None:
@@ -283,7 +283,7 @@ def test_a_service_that_consul_has_dropped_is_registered_again(
     consul: ConsulStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As it is after having been critical for too long, and by an agent that lost its files."""
-    monkeypatch.setattr(service, "_LOOK_SECONDS", 0.1)
+    monkeypatch.setattr(service, "_CHECK_SECONDS", 0.1)
     dcs = consul.client("n1", scope="dropped", register_service=True)
     assert dcs.touch_member(MEMBER)
     wait_until(lambda: services(consul, "dropped"))

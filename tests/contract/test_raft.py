@@ -561,7 +561,7 @@ def test_admin_tool_shows_the_status(three: Members) -> None:
 
 def test_members_command_names_the_leader(three: Members) -> None:
     def leaders() -> list[int]:
-        rows = three.running[0]._node._utility(three.addresses[1], ["members"], 60)
+        rows = three.running[0].backend._node._admin_command(three.addresses[1], ["members"], 60)
         assert {row["addr"] for row in rows} == set(three.addresses)
         return [three.addresses.index(row["addr"]) for row in rows if row["leader"]]
 

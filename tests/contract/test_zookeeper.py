@@ -153,7 +153,9 @@ def test_a_lock_that_changed_hands_while_it_was_taken_over_belongs_to_nobody(zoo
     assert dcs.delete_leader()
     assert other.attempt_to_acquire_leader()  # a new znode, of the same version
     assert (
-        dcs.backend._decided(lambda link: dcs.backend._take_over(link, "leader", "n1", stale), None, dcs.timeout)
+        dcs.backend._run_write(
+            lambda link: dcs.backend._move_to_session(link, "leader", "n1", stale), None, dcs.timeout
+        )
         is False
     )
     assert dcs.get_cluster().unlocked
@@ -161,7 +163,8 @@ def test_a_lock_that_changed_hands_while_it_was_taken_over_belongs_to_nobody(zoo
         other.update_leader(None)
     late = replace(stale, version=7)
     assert (
-        dcs.backend._decided(lambda link: dcs.backend._take_over(link, "leader", "n1", late), None, dcs.timeout) is None
+        dcs.backend._run_write(lambda link: dcs.backend._move_to_session(link, "leader", "n1", late), None, dcs.timeout)
+        is None
     )
 
 

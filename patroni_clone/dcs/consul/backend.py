@@ -1,8 +1,8 @@
-"""The cluster state in Consul, by way of an agent.
+"""The operations on Consul, through an agent.
 
-Member and leader key are locked by one session. Consul ends a session when it was not renewed for twice its time to
-live, so that it gets half of the ttl; its keys are deleted with it. Conditional writes are transactions, which return
-the new index in the same answer.
+One session locks both the member key and the leader key, and they are deleted when it expires. Consul expires a session
+only after twice its TTL, so the session gets half of `ttl`. Conditional writes are transactions, because these return
+the new index in their answer.
 """
 
 from __future__ import annotations
@@ -33,41 +33,41 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_RETRY_SECONDS = 5.0  # between attempts to reach the agent at start
-_TRIES = 5  # of a decision that somebody else's write undid
-_SHORTEST_TTL = 10.0  # of a session, if neither servers nor agent name it
+_RETRY_SECONDS = 5.0  # The pause between attempts to reach the agent at start.
+_TRIES = 5  # Attempts of a conditional write that loses against concurrent writes.
+_SHORTEST_TTL = 10.0  # The minimum TTL of a session, if neither the servers nor the agent report it.
 _WRONG_NAME = "invalid key name"
 
 
 class ConsulBackend(Backend):
-    """Consul by way of py-consul."""
+    """The back end for Consul, using py-consul."""
 
-    largest_value = 380_000  # a transaction has 512 KiB at most, and values are a third longer in it
+    largest_value = 380_000  # A transaction is limited to 512 KiB, and base64 adds a third to a value.
 
     def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
         super().__init__(settings, loop_hangs)
         self._prefix = self.base.lstrip("/")
         self._member_key = keys.MEMBERS + self.name
         self._member: RawKey | None = None
-        """My member key as last read or written."""
+        """This member's key, as it was last read or written."""
         self._settings = ConsulSettings.parse(settings.section)
         self._connections = Connections(self._settings)
         self._reload_probe = ReloadProbe("Consul")
         self._own = OwnWrites()
         self._watch: Watch | None = None
-        self._decisive = False
-        """The lock was taken, or had gone, and nothing has been read since."""
-        self._loss: Mapping[str, RawKey] | None = None
-        """All keys as the watch saw them when I had lost the lock, for the next read if that fails."""
+        self._read_consistently = False
+        """True from acquiring the lock, or finding it vacant, until the next read. That read must not be stale."""
+        self._keys_at_loss: Mapping[str, RawKey] | None = None
+        """The keys as the watch saw them when this member lost the lock. The next read returns them if it fails."""
         self._held = False
-        """The last attempt to take or renew the lock succeeded."""
+        """True if the last attempt to acquire or renew the lock succeeded."""
         self._service = Service(settings.scope, self.name)
         self._session_lock = threading.RLock()
         self._session = ""
-        self._told_node = False
+        self._warned_of_node = False
         self._shortest_ttl = 0.0
-        self._kept_at = float("-inf")
-        """When the request that last prolonged the session was sent (monotonic seconds)."""
+        self._renewed_at = float("-inf")
+        """When the request that last renewed the session was sent (monotonic seconds)."""
 
     def _why_invalid(self, part: str) -> str | None:
         if part in (".", ".."):
@@ -76,7 +76,7 @@ class ConsulBackend(Backend):
             "Consul takes no control characters" if any(ord(letter) in (*range(32), 127) for letter in part) else None
         )
 
-    # ---------------------------------------------------------------- life
+    # ---------------------------------------------------------------- life cycle
 
     def start(self, on_change: OnChange | None = None) -> None:
         self._warn_of_checks()
@@ -93,24 +93,25 @@ class ConsulBackend(Backend):
             return
         if on_change is not None and not self.settings.ctl:
             self._on_change = on_change
-            self._watch = Watch(self._wait_for_news, index, found, self._own, self._told)
+            self._watch = Watch(self._wait_for_change, index, found, self._own, self._on_watch_event)
             self._watch.start()
 
     def _contact(self) -> tuple[int, Mapping[str, RawKey]]:
-        """Read everything. Raises DcsRefused, DcsConfigError, DcsError."""
+        """Test the connection by reading all keys. Raises DcsRefused, DcsConfigError or DcsError."""
         try:
             found = self._read_all(self._agent(Budget(self.timing.retry_timeout)))
             if not self.settings.ctl:
-                self._ask_for_own_key()
+                self._check_member_key()
             return found
         except Rejected as error:
             raise DcsRefused(
                 f"Consul refuses to read {self._prefix}: {error}; check consul.token and its policies"
             ) from None
 
-    def _ask_for_own_key(self) -> None:
-        """Raises DcsConfigError when this Consul does not store a key of my name. Which characters it takes depends on
-        its release and configuration, so the key is asked for."""
+    def _check_member_key(self) -> None:
+        """Raise DcsConfigError if Consul does not accept the name of this member's key.
+
+        The allowed characters depend on Consul's version and configuration, so the check is a read of the key."""
         try:
             self._read(self._agent(Budget(self.timing.retry_timeout)), self._member_key)
         except Rejected as error:
@@ -132,43 +133,45 @@ class ConsulBackend(Backend):
         super().set_timing(timing)
         if changed:
             with self._session_lock:
-                self._session = ""  # keys stay with the old one until the next write or renewal moves them
+                self._session = ""  # The keys stay with the old session until the next write or renewal.
 
     def reload(self, section: Mapping[str, Any]) -> None:
-        """Consistency, the service's settings, and the token as soon as Consul accepts it. The agent's address and the
-        data centre only change by a restart."""
+        """Apply `consistency` and the service settings at once, and a new token as soon as Consul accepts it.
+
+        The agent's address and the datacenter change only with a restart."""
         try:
             wanted = ConsulSettings.parse(section)
         except DcsConfigError as error:
             logger.error("The new settings of Consul are not used: %s", error)
             return
-        present = self._settings
-        if wanted.dc != present.dc:
+        current = self._settings
+        if wanted.dc != current.dc:
             logger.error(
                 "consul.dc stays %s until the daemon is restarted: each data centre has keys of its own, and members "
                 "in two of them would elect two leaders. To change it, stop the daemons of all members first",
-                present.dc or "that of the agent",
+                current.dc or "that of the agent",
             )
-            wanted = replace(wanted, dc=present.dc)
-        self._settings = replace(wanted, token=present.token)
+            wanted = replace(wanted, dc=current.dc)
+        self._settings = replace(wanted, token=current.token)
         self._warn_of_checks()
 
         def attempt() -> Callable[[], None]:
-            self._try_out(wanted)
+            self._test_settings(wanted)
             return lambda: setattr(self, "_settings", wanted)
 
-        if wanted.token == present.token:
+        if wanted.token == current.token:
             self._reload_probe.cancel()
         else:
             self._reload_probe.begin(attempt)
 
-    def _try_out(self, settings: ConsulSettings) -> None:
-        """Raises DcsRefused if Consul does not let me keep the session and write my member key, DcsError."""
+    def _test_settings(self, settings: ConsulSettings) -> None:
+        """Check that the settings allow this member to renew its session and write its key. Raises DcsRefused or
+        DcsError."""
         agent = self._agent(Budget(self.timing.retry_timeout), settings=settings)
-        never = {"Verb": "cas", "Key": self._path(self._member_key), "Value": "", "Index": 1}  # no key has this index
+        never = {"Verb": "cas", "Key": self._path(self._member_key), "Value": "", "Index": 1}  # No key has index 1.
         try:
             agent.transaction(never)
-            if self._session:  # last: a trial that fails again and again must not keep the lock of a loop that hangs
+            if self._session:  # This comes last, so that a failing test does not keep the lock of a hung loop.
                 agent.renew_session(self._session)
         except Rejected as error:
             raise DcsRefused(f"{error}; check consul.token and its policies") from None
@@ -186,8 +189,8 @@ class ConsulBackend(Backend):
         stale_limit = self.timing.loop_wait
         return Agent(self._connections, settings or self._settings, budget, wait=wait, stale_limit=stale_limit)
 
-    def _decided(self, operation: Callable[[Agent, Budget], T], refused: T, budget: Budget) -> T:
-        """Carry out a write; a rejected request counts as a refusal. Raises DcsError."""
+    def _run_write(self, operation: Callable[[Agent, Budget], T], refused: T, budget: Budget) -> T:
+        """Run a write, and return `refused` if Consul rejects it. Raises DcsError."""
         try:
             return operation(self._agent(budget), budget)
         except Rejected as error:
@@ -203,7 +206,7 @@ class ConsulBackend(Backend):
         return self._prefix + key
 
     def _read(self, agent: Agent, key: str) -> RawKey | None:
-        """One key, as the majority knows it."""
+        """Read one key with a consistent read."""
         _, item = agent.kv.get(self._path(key), consistency="consistent")
         return raw_key(item) if item else None
 
@@ -215,42 +218,45 @@ class ConsulBackend(Backend):
         except Rejected as error:
             raise DcsError(f"Consul refuses to read {self._prefix}: {error}") from None
         except DcsError:
-            loss, self._loss = self._loss, None
-            if loss is None:
+            keys_at_loss, self._keys_at_loss = self._keys_at_loss, None
+            if keys_at_loss is None:
                 raise
-            return loss
-        self._loss = None
-        self._decisive = False
+            return keys_at_loss
+        self._keys_at_loss = None
+        self._read_consistently = False
         self._member = found.get(self._member_key)
         if self._watch is None:
             self._own.seen_until(time.monotonic())
         return found
 
     def _read_all(self, agent: Agent, index: int = 0, wait: float = 0.0) -> tuple[int, dict[str, RawKey]]:
-        """All keys and the index of the read; with `index`, once there is something newer or `wait` seconds passed."""
-        consistency = "consistent" if self.settings.ctl or self._decisive else None
+        """Return the index of the read and all keys. With `index`, block until there is a change or `wait` seconds
+        pass."""
+        consistency = "consistent" if self.settings.ctl or self._read_consistently else None
         new_index, items = agent.kv.get(
             self._prefix, recurse=True, index=index or None, wait=f"{wait}s", consistency=consistency
         )
         if not items and not index:
-            # a token without read permission sees no keys; a request for one key then fails
+            # A token without read permission sees an empty list, but a request for one key fails.
             agent.kv.get(self._path(keys.LEADER), consistency=consistency)
         found = {item["Key"].removeprefix(self._prefix): raw_key(item) for item in items or ()}
         found.pop("", None)
         return max(1, int(new_index)), found
 
-    def _told(self, key: str, kind: ChangeKind) -> None:
-        """Called by the watch. An agent that leaves takes the lock with it, and then answers no more: what it has told
-        last is all that the owner of the lock will know."""
+    def _on_watch_event(self, key: str, kind: ChangeKind) -> None:
+        """Pass on a change, and remember the keys if this member has lost the lock.
+
+        An agent that leaves Consul releases the lock and then stops answering. Its last report is all that the former
+        lock holder will learn."""
         if key == keys.LEADER and self._held and self._watch is not None:
             found = self._watch.keys
             holder = found.get(keys.LEADER)
             if holder is None or holder.value != self.name:
-                self._loss, self._held = found, False
+                self._keys_at_loss, self._held = found, False
         self._notify(key, kind)
 
-    def _wait_for_news(self, index: int) -> tuple[int, Mapping[str, RawKey]]:
-        """A query that Consul holds back until there is something new; it adds a sixteenth to the time."""
+    def _wait_for_change(self, index: int) -> tuple[int, Mapping[str, RawKey]]:
+        """Run a blocking query. Consul adds up to a sixteenth to the requested wait."""
         wait = float(self.timing.loop_wait)
         agent = self._agent(Budget(self.timing.retry_timeout, quick=True), wait=wait + wait / 15 + 1)
         return self._read_all(agent, index, wait)
@@ -259,12 +265,12 @@ class ConsulBackend(Backend):
 
     @property
     def _session_ttl(self) -> float:
-        """Seconds; Consul keeps a session for up to twice as long."""
+        """The session's TTL in seconds. Consul keeps a session for up to twice as long."""
         return max(self.timing.ttl / 2, self._shortest_ttl)
 
     @contextmanager
-    def _session_held(self, budget: Budget) -> Iterator[None]:
-        """Exclusive use of the session. Raises DcsError when another thread keeps it for too long."""
+    def _session_mutex(self, budget: Budget) -> Iterator[None]:
+        """Hold the mutex of the session. Raises DcsError if another thread does not release it within the budget."""
         if not self._session_lock.acquire(timeout=budget.remaining()):
             raise DcsError("another request still waits for Consul to renew the session")
         try:
@@ -272,37 +278,37 @@ class ConsulBackend(Backend):
         finally:
             self._session_lock.release()
 
-    def _kept_session(self, agent: Agent, older_than: float) -> str:
-        """My session, renewed if that last happened `older_than` seconds ago; a new one if there is none."""
-        if self._session and time.monotonic() - self._kept_at < older_than:
+    def _keep_session(self, agent: Agent, older_than: float) -> str:
+        """Return the session. Renew it first if there is none or its last renewal is `older_than` seconds old."""
+        if self._session and time.monotonic() - self._renewed_at < older_than:
             return self._session
-        return self._renewed_session(agent)
+        return self._renew_session(agent)
 
-    def _renewed_session(self, agent: Agent) -> str:
-        """My session with its full life ahead."""
+    def _renew_session(self, agent: Agent) -> str:
+        """Renew the session, or create one if it has expired, and return it."""
         sent = time.monotonic()
         if self._session:
             if agent.renew_session(self._session):
-                self._kept_at = sent
+                self._renewed_at = sent
                 return self._session
             logger.warning("The session %s has expired, getting a new one", self._session)
             self._session = ""
         sent = time.monotonic()
-        self._session, self._kept_at = self._new_session(agent), sent
+        self._session, self._renewed_at = self._new_session(agent), sent
         return self._session
 
     def _new_session(self, agent: Agent) -> str:
-        """A session that ends only when it is not renewed, if the token allows that.
+        """Create a session that expires only when it is not renewed, if the token allows that.
 
-        Sessions end with their node. An agent that is stopped in order removes its node, and Consul's servers remove
-        that of a server that is silent for 5 to 15 seconds. A leader that was cut off takes writes for longer. So the
-        session gets a node that has no agent."""
+        A session is invalidated together with its node. An agent that is stopped cleanly removes its node, and Consul
+        removes the node of a server that has been silent for 5 to 15 seconds. A primary that is cut off accepts writes
+        for longer than that. The session is therefore attached to a node that has no agent."""
         node = f"{service_name(self.settings.scope)}-patroni-sessions"
         try:
             agent.register_node(node)
             return self._create_session(agent, node)
         except Rejected as error:
-            if not self._told_node and agent.is_server():
+            if not self._warned_of_node and agent.is_server():
                 logger.warning(
                     "The leader lock depends on the agent, for the token may not write node %s and its sessions (%s). "
                     "If the agent is a server of Consul, and this machine loses its network, the lock may be free "
@@ -310,7 +316,7 @@ class ConsulBackend(Backend):
                     node,
                     error,
                 )
-            self._told_node = True
+            self._warned_of_node = True
         return self._create_session(agent)
 
     def _create_session(self, agent: Agent, node: str = "") -> str:
@@ -328,38 +334,38 @@ class ConsulBackend(Backend):
 
     # ---------------------------------------------------------------- the leader key
 
-    def _lock(self, key: str, value: str, session: str) -> dict[str, Any]:
+    def _lock_operation(self, key: str, value: str, session: str) -> dict[str, Any]:
         return {"Verb": "lock", "Key": self._path(key), "Value": value, "Session": session}
 
     def acquire(self, timeout: float) -> Grant | None:
         def acquire(agent: Agent, budget: Budget) -> bool:
-            with self._session_held(budget):
-                session = self._kept_session(agent, 1)
+            with self._session_mutex(budget):
+                session = self._keep_session(agent, 1)
                 try:
-                    return self._lock_free(agent, session)
+                    return self._try_lock(agent, session)
                 except InvalidSession:
                     logger.warning("Our session disappeared from Consul. Will try to get a new one and retry attempt")
                     self._session = ""
-                    return self._lock_free(agent, self._renewed_session(agent))
+                    return self._try_lock(agent, self._renew_session(agent))
 
-        self._decisive = self._own.writing(
-            keys.LEADER, self.name, lambda: self._decided(acquire, False, Budget(timeout))
+        self._read_consistently = self._own.writing(
+            keys.LEADER, self.name, lambda: self._run_write(acquire, False, Budget(timeout))
         )
-        self._held = self._decisive
-        return Grant(self._kept_at) if self._held else None  # The session may be a second old.
+        self._held = self._read_consistently
+        return Grant(self._renewed_at) if self._held else None  # The session may be a second old.
 
-    def _lock_free(self, agent: Agent, session: str) -> bool:
-        """Take the lock unless another session has it."""
+    def _try_lock(self, agent: Agent, session: str) -> bool:
+        """Acquire the leader key unless another session holds it."""
         return bool(agent.kv.put(self._path(keys.LEADER), self.name, acquire=session))
 
     def renew(self, known: Leader | None, timeout: float) -> Grant | None:
         def renew(agent: Agent, budget: Budget) -> bool:
-            with self._session_held(budget):
-                session = self._renewed_session(agent)
+            with self._session_mutex(budget):
+                session = self._renew_session(agent)
             for _ in range(_TRIES):
                 found = self._read(agent, keys.LEADER)
                 if found is None:
-                    self._decisive = True
+                    self._read_consistently = True
                     raise Vacant
                 if found.value != self.name:
                     return False
@@ -367,25 +373,27 @@ class ConsulBackend(Backend):
                     return True
                 logger.warning("Recreating the leader key due to session mismatch")
                 delete = {"Verb": "delete-cas", "Key": self._path(keys.LEADER), "Index": found.revision}
-                if agent.transaction(delete, self._lock(keys.LEADER, self.name, session)) is not None:
+                if agent.transaction(delete, self._lock_operation(keys.LEADER, self.name, session)) is not None:
                     return True
             raise DcsError("the leader key changes faster than it can be renewed")
 
-        def patient(_: Agent, budget: Budget) -> bool:
-            try:  # a token that was replaced meanwhile is used at the next try
+        def renew_with_retries(_: Agent, budget: Budget) -> bool:
+            try:  # Each attempt has a new agent, which uses a token that was reloaded in the meantime.
                 return retry_denied(
                     lambda: renew(self._agent(budget), budget), Rejected, budget, self._connections.closed.wait
                 )
             except Rejected as error:
                 raise DcsError(f"Consul denies the renewal of {self._path(keys.LEADER)}: {error}") from None
 
-        self._held = self._own.writing(keys.LEADER, self.name, lambda: self._decided(patient, False, Budget(timeout)))
+        self._held = self._own.writing(
+            keys.LEADER, self.name, lambda: self._run_write(renew_with_retries, False, Budget(timeout))
+        )
         return Grant() if self._held else None
 
-    def _replace(self, agent: Agent, key: str, value: str, session: str) -> bool:
-        """Lock a key in one step, whichever session had it."""
+    def _relock(self, agent: Agent, key: str, value: str, session: str) -> bool:
+        """Delete and lock a key in one transaction, whichever session held it."""
         delete = {"Verb": "delete", "Key": self._path(key)}
-        return agent.transaction(delete, self._lock(key, value, session)) is not None
+        return agent.transaction(delete, self._lock_operation(key, value, session)) is not None
 
     def release(self, timeout: float) -> bool:
         def release(agent: Agent, budget: Budget) -> bool:
@@ -396,11 +404,11 @@ class ConsulBackend(Backend):
             try:
                 return found.value == self.name and agent.transaction(delete) is not None
             except Rejected:
-                with self._session_held(budget):
+                with self._session_mutex(budget):
                     self._session = ""  # Consul refuses the deletion, so let the lock expire with its session
                 raise
 
-        return self._own.writing(keys.LEADER, None, lambda: self._decided(release, False, Budget(timeout)))
+        return self._own.writing(keys.LEADER, None, lambda: self._run_write(release, False, Budget(timeout)))
 
     # ---------------------------------------------------------------- the member key
 
@@ -414,20 +422,20 @@ class ConsulBackend(Backend):
         key = self._member_key
 
         def touch(agent: Agent, budget: Budget) -> bool:
-            with self._session_held(budget):
-                session = self._kept_session(agent, self.timing.loop_wait * EARLY_FACTOR)
+            with self._session_mutex(budget):
+                session = self._keep_session(agent, self.timing.loop_wait * EARLY_FACTOR)
             known = self._member
             if known is not None and (known.value, known.session) == (value, session):
                 return True
             done = (known is None or known.session in ("", session)) and agent.kv.put(
                 self._path(key), value, acquire=session
             )
-            if done or self._replace(agent, key, value, session):
+            if done or self._relock(agent, key, value, session):
                 self._member = RawKey(value, 0, session)
                 return True
             return False
 
-        return self._own.writing(key, value, lambda: self._decided(touch, False, Budget.for_quick_write(timeout)))
+        return self._own.writing(key, value, lambda: self._run_write(touch, False, Budget.for_quick_write(timeout)))
 
     # ---------------------------------------------------------------- other keys
 
@@ -438,11 +446,11 @@ class ConsulBackend(Backend):
         def put(agent: Agent, _: Budget) -> bool:
             return bool(agent.kv.put(self._path(key), value))
 
-        return self._own.writing(key, value, lambda: self._decided(put, False, Budget.for_quick_write(timeout)))
+        return self._own.writing(key, value, lambda: self._run_write(put, False, Budget.for_quick_write(timeout)))
 
     def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
-        # a write that changes nothing leaves the index as it is, and an earlier one that got lost could still be
-        # carried out after it. So each one changes the flags, which have no other use
+        # A write that changes nothing keeps the index, so a delayed earlier write could still succeed after
+        # it. To prevent that, each write changes the flags, which have no other use.
         operation = {"Verb": "cas", "Key": self._path(key), "Value": value, "Flags": revision, "Index": revision}
 
         def swap(agent: Agent, budget: Budget) -> int | None:
@@ -455,7 +463,7 @@ class ConsulBackend(Backend):
                     )
             return new
 
-        return self._own.writing(key, value, lambda: self._decided(swap, None, Budget(timeout)))
+        return self._own.writing(key, value, lambda: self._run_write(swap, None, Budget(timeout)))
 
     def delete(self, key: str, revision: int | None, timeout: float) -> bool:
         operation: dict[str, Any] = {"Verb": "delete", "Key": self._path(key)}
@@ -465,11 +473,13 @@ class ConsulBackend(Backend):
         def delete(agent: Agent, _: Budget) -> bool:
             return agent.transaction(operation) is not None
 
-        return self._own.writing(key, None, lambda: self._decided(delete, False, Budget(timeout)))
+        return self._own.writing(key, None, lambda: self._run_write(delete, False, Budget(timeout)))
 
     def delete_tree(self, timeout: float) -> bool:
         self._member = None
-        return self._decided(lambda agent, _: bool(agent.kv.delete(self._prefix, recurse=True)), False, Budget(timeout))
+        return self._run_write(
+            lambda agent, _: bool(agent.kv.delete(self._prefix, recurse=True)), False, Budget(timeout)
+        )
 
 
 class Consul(Dcs):

@@ -1,4 +1,4 @@
-"""Requests to a Consul agent: py-consul's calls over connections with deadlines, retries and an end."""
+"""Requests to a Consul agent. They use py-consul's API on urllib3 connections with timeouts and retries."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from .settings import ConsulSettings
 
 T = TypeVar("T")
 
-_PAUSE = 0.1
+_FIRST_PAUSE = 0.1
 _LONGEST_PAUSE = 1.0
 _CONNECT_SECONDS = 3.0
 _KEEP_ALIVE = [
@@ -44,22 +44,22 @@ _KEEP_ALIVE = [
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5),
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
 ]
-_PARTS = ("DebugConfig", "Config")
+_CONFIG_SECTIONS = ("DebugConfig", "Config")
 _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 _DENIALS = ("permission denied", "acl not found", "invalid session ttl", "invalid key name")
-"""Refusals that Consul sends with status 500. Repeating the request does not help."""
+"""Refusals that Consul sends with status 500. Repeating such a request does not help."""
 
 
 class Rejected(Exception):
-    """Consul refused the request itself."""
+    """Consul understood the request and refused it."""
 
 
 class InvalidSession(Exception):
-    """The session of the request does not exist (any more)."""
+    """The session named in the request does not exist or has expired."""
 
 
 class Connections:
-    """Connections to one agent, for all threads."""
+    """The connection pools for one agent. Thread-safe."""
 
     def __init__(self, settings: ConsulSettings) -> None:
         self._lock = threading.Lock()
@@ -72,7 +72,7 @@ class Connections:
             urllib3.disable_warnings(InsecureRequestWarning)
 
     def _pool(self, address: str) -> urllib3.HTTPConnectionPool:
-        """Connections to one of the addresses of the agent's name."""
+        """Return the pool for one of the agent's IP addresses."""
         with self._lock:
             pool = self._pools.get(address)
             if pool is None:
@@ -85,7 +85,7 @@ class Connections:
         common: dict[str, Any] = {"maxsize": 4, "retries": False, "socket_options": options}
         if settings.scheme != "https":
             pool = urllib3.HTTPConnectionPool(address, settings.port, **common)
-            pool.ConnectionCls = self._remembered(HTTPConnection)
+            pool.ConnectionCls = self._tracked_class(HTTPConnection)
             return pool
         pool = urllib3.HTTPSConnectionPool(
             address,
@@ -99,21 +99,21 @@ class Connections:
             assert_hostname=settings.host if settings.verify else False,
             **common,
         )
-        pool.ConnectionCls = self._remembered(HTTPSConnection)
+        pool.ConnectionCls = self._tracked_class(HTTPSConnection)
         return pool
 
-    def _remembered(self, kind: Any) -> Any:
-        """The class of connections, with a note of each so that `close` can end the one that waits for news."""
-        remember = self._remember
+    def _tracked_class(self, kind: Any) -> Any:
+        """Return a connection class that registers its instances, so that `close` can interrupt a blocking query."""
+        track = self._track
 
-        class Remembered(kind):  # type: ignore[misc]
+        class Tracked(kind):  # type: ignore[misc]
             def connect(self) -> None:
                 super().connect()
-                remember(self)
+                track(self)
 
-        return Remembered
+        return Tracked
 
-    def _remember(self, connection: Any) -> None:
+    def _track(self, connection: Any) -> None:
         with self._lock:
             self._live.add(connection)
             closed = self.closed.is_set()
@@ -122,24 +122,24 @@ class Connections:
             raise NewConnectionError(connection, "closed while connecting")
 
     def send(self, method: str, url: str, body: Any, headers: Mapping[str, str], timeout: urllib3.Timeout) -> Response:
-        """One request. Raises urllib3's HTTPError, UnknownAddress."""
+        """Send one request. Raises urllib3's HTTPError or UnknownAddress."""
         settings, seconds = self.settings, timeout.connect_timeout
         limit = seconds if isinstance(seconds, float) else _CONNECT_SECONDS
         addresses = self._names.lookup(settings.host, limit)
         if addresses != (settings.host,):
             headers = {**headers, "Host": f"{settings.host}:{settings.port}"}
         each = urllib3.Timeout(connect=limit / len(addresses), read=timeout.read_timeout)
-        trouble: HTTPError | None = None
+        failure: HTTPError | None = None
         for address in addresses:
             try:
                 answer = self._pool(address).request(
                     method, url, body=body, headers=dict(headers), timeout=each, retries=False, redirect=False
                 )
             except (NewConnectionError, ConnectTimeoutError) as error:
-                trouble = error
+                failure = error
             else:
                 return Response(answer.status, answer.headers, answer.data.decode("utf-8", "replace"))
-        raise trouble or UnknownAddress(settings.host)
+        raise failure or UnknownAddress(settings.host)
 
     def close(self) -> None:
         with self._lock:
@@ -153,9 +153,8 @@ class Connections:
 
 
 class _Transport(HTTPClient):  # type: ignore[misc]
-    """py-consul's way to the agent, for one operation and its budget.
-
-    `wait` is the time that a blocking query may take in addition."""
+    """The HTTP client that py-consul uses for one operation. `wait` is the extra time that a blocking query may
+    take."""
 
     def __init__(self, connections: Connections, budget: Budget, wait: float, stale_limit: float) -> None:
         self._connections, self._budget, self._wait, self._stale_limit = connections, budget, wait, stale_limit
@@ -173,12 +172,12 @@ class _Transport(HTTPClient):  # type: ignore[misc]
         return self._call("POST", callback, path, params, data, headers)
 
     def close(self) -> None:
-        """The connections outlive the operation."""
+        """Do nothing, because the connections outlive the operation."""
 
     def _call(self, method: str, callback: Any, path: str, params: Any, data: Any, headers: Any) -> Any:
         url = quote(path, safe="/:") + (f"?{urlencode(params)}" if params else "")
         body = data.encode() if isinstance(data, str) else data
-        budget, backoff = self._budget, Backoff(_PAUSE, _LONGEST_PAUSE)
+        budget, backoff = self._budget, Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
         while True:
             failure = self._try(method, url, body, headers or {})
             if isinstance(failure, Response):
@@ -186,8 +185,8 @@ class _Transport(HTTPClient):  # type: ignore[misc]
                     return callback(failure)
                 except (Rejected, InvalidSession):
                     raise
-                except Exception:  # a page of a proxy can raise anything
-                    budget.unsure, failure = True, _foreign(failure)
+                except Exception:  # Parsing the error page of a proxy can raise anything.
+                    budget.unsure, failure = True, _describe_foreign(failure)
             if self._connections.closed.is_set():
                 failure = "the connections are closed"
             if budget.quick or self._connections.closed.is_set() or budget.remaining() <= backoff.pause:
@@ -195,7 +194,8 @@ class _Transport(HTTPClient):  # type: ignore[misc]
             self._connections.closed.wait(backoff.next_pause())
 
     def _try(self, method: str, url: str, body: Any, headers: Mapping[str, str]) -> Response | str:
-        """The decisive answer, or why there is none. Raises Rejected, InvalidSession."""
+        """Make one attempt. Return Consul's answer, or the reason why there is none. Raises Rejected or
+        InvalidSession."""
         seconds = max(self._budget.for_one_try(), 0.01)
         try:
             answer = self._connections.send(
@@ -215,13 +215,13 @@ class _Transport(HTTPClient):  # type: ignore[misc]
         if answer.code >= 500 or answer.code == 429:
             self._budget.unsure = True
             return f"{answer.code} {text[:200]}"
-        if not _by_consul(method, url, answer.code, text, answer.headers):
+        if not _is_from_consul(method, url, answer.code, text, answer.headers):
             self._budget.unsure = True
-            return _foreign(answer)
-        return self._stale(answer) or answer
+            return _describe_foreign(answer)
+        return self._why_stale(answer) or answer
 
-    def _stale(self, answer: Response) -> str | None:
-        """Why an answer cannot be trusted to be fresh."""
+    def _why_stale(self, answer: Response) -> str | None:
+        """Return the reason why an answer may be stale, or None if it is fresh."""
         if answer.headers.get("X-Consul-Knownleader") == "false":
             return "the agent knows no leader"
         age = answer.headers.get("X-Consul-Lastcontact", "0")
@@ -230,46 +230,47 @@ class _Transport(HTTPClient):  # type: ignore[misc]
         return None
 
 
-def _by_consul(method: str, url: str, code: int, text: str, headers: Mapping[str, str]) -> bool:
-    """Whether it was Consul that found nothing, or took or refused a write. A proxy in front of it that is being
-    restarted has no page for any path, or one of its own for all."""
+def _is_from_consul(method: str, url: str, code: int, text: str, headers: Mapping[str, str]) -> bool:
+    """Return True if a 404 or the result of a write comes from Consul itself.
+
+    A proxy that is restarting may answer every path with 404, or with a page of its own."""
     if code == 404:
         return "X-Consul-Index" in headers or text.lower().startswith(("session id", "unknown service"))
     return method == "GET" or not url.startswith("/v1/kv/") or text in ("true", "false")
 
 
-def _foreign(answer: Response) -> str:
+def _describe_foreign(answer: Response) -> str:
     return f"this is no answer of Consul: {answer.code} {answer.body.strip()[:200]}"
 
 
 def _reason(error: Exception) -> str:
-    """The cause without urllib3's repetition of the address."""
+    """Return the cause of an error without the address, which urllib3 repeats in its message."""
     return str(error).rpartition(": ")[2] or type(error).__name__
 
 
 class Agent(ConsulApi):  # type: ignore[misc]
-    """py-consul's client for one operation, with what it lacks: sessions with exact times, transactions with a token.
+    """py-consul's client for one operation. It adds sessions with exact TTLs, and transactions with a token.
 
-    Methods raise DcsError, Rejected and InvalidSession."""
+    The methods raise DcsError, Rejected and InvalidSession."""
 
     def __init__(
         self, connections: Connections, settings: ConsulSettings, budget: Budget, *, wait: float, stale_limit: float
     ) -> None:
         self._transport = _Transport(connections, budget, wait, stale_limit)
         super().__init__(settings.host, settings.port, consistency=settings.consistency, dc=settings.dc)
-        self.token = settings.token  # py-consul prefers a variable of the environment
+        self.token = settings.token  # py-consul would prefer an environment variable.
 
     def http_connect(self, *_: Any, **__: Any) -> _Transport:
         return self._transport
 
-    def _post(self, callback: Callable[[Response], T], path: str, content: Any) -> T:
-        """A PUT of JSON, in the configured data centre."""
+    def _put_json(self, callback: Callable[[Response], T], path: str, content: Any) -> T:
+        """Send JSON with PUT to the configured datacenter."""
         params = [("dc", self.dc)] if self.dc else None
         answer: T = self.http.put(callback, path, params, json.dumps(content), self.prepare_headers())
         return answer
 
     def create_session(self, name: str, ttl_seconds: float, checks: tuple[Any, ...], node: str = "") -> str:
-        """A new session, whose keys are deleted with it. It ends with `node`, by default the agent's."""
+        """Create a session whose keys are deleted with it. It is attached to `node`, or else to the agent's node."""
         content = {
             "Name": name,
             "TTL": f"{ttl_seconds}s",
@@ -279,51 +280,55 @@ class Agent(ConsulApi):  # type: ignore[misc]
         }
         if node:
             content["Node"] = node
-        return self._post(lambda answer: str(json.loads(answer.body)["ID"]), "/v1/session/create", content)
+        return self._put_json(lambda answer: str(json.loads(answer.body)["ID"]), "/v1/session/create", content)
 
     def renew_session(self, session: str) -> bool:
-        """Prolong a session; False when it does not exist any more."""
+        """Renew a session. Return False if it has expired."""
 
         def decide(answer: Response) -> bool:
             return answer.code != 404 and bool(json.loads(answer.body)[0]["ID"])
 
-        return self._post(decide, f"/v1/session/renew/{session}", None)
+        return self._put_json(decide, f"/v1/session/renew/{session}", None)
 
     def least_session_ttl(self, refusal: str = "") -> float:
-        """The lower limit of a session's time to live, in seconds; 0: unknown. It is a setting of the servers, which
-        name it when they refuse a session. The agent may have another one."""
+        """Return the minimum TTL of a session in seconds, or 0 if it is unknown.
+
+        The servers state their setting when they refuse a session. The agent's setting is only a fallback, because it
+        may differ."""
         named = re.search(r"between \[([\d.hms]+)=", refusal)
         if named is not None:
             return _seconds(named[1])
-        content = self._described()
-        given = next((content[part]["SessionTTLMin"] for part in _PARTS if "SessionTTLMin" in content.get(part, {})), 0)
+        content = self._agent_config()
+        given = next(
+            (content[part]["SessionTTLMin"] for part in _CONFIG_SECTIONS if "SessionTTLMin" in content.get(part, {})), 0
+        )
         return given / 1e9 if isinstance(given, int) else _seconds(str(given))
 
     def is_server(self) -> bool:
-        """Whether the agent is one of Consul's servers. True also if the token may not ask."""
-        return bool(self._described().get("Config", {}).get("Server", True))
+        """Return True if the agent is a Consul server, or if the token does not allow the question."""
+        return bool(self._agent_config().get("Config", {}).get("Server", True))
 
-    def _described(self) -> Mapping[str, Any]:
-        """The agent's configuration; empty if the token may not read it."""
+    def _agent_config(self) -> Mapping[str, Any]:
+        """Return the agent's configuration, or an empty mapping if the token may not read it."""
         try:
             return self.http.get(CB.json(), "/v1/agent/self", headers=self.prepare_headers()) or {}
         except Rejected:
             return {}
 
     def register_node(self, name: str) -> None:
-        """Enter a node without an agent in the catalogue. Neither Consul nor an agent removes it."""
+        """Add a node without an agent to the catalog. Neither the servers nor an agent will remove it."""
         content = {
             "Node": name,
             "Address": "127.0.0.1",
             "NodeMeta": {"purpose": "holds the sessions of patroni"},
-            "Datacenter": self.dc or "",  # this request has no parameter for it
+            "Datacenter": self.dc or "",  # This endpoint has no query parameter for it.
         }
-        self._post(CB.json(), "/v1/catalog/register", content)
+        self._put_json(CB.json(), "/v1/catalog/register", content)
 
     def transaction(self, *operations: Mapping[str, Any]) -> int | None:
-        """Carry out operations on keys, all or none: index of the last change, None when one was refused.
+        """Run operations on keys atomically. Return the index of the last change, or None if one was refused.
 
-        An operation is a mapping with Verb and Key; Value is text."""
+        Each operation is a mapping with Verb and Key. Its Value, if any, is a string."""
 
         def decide(answer: Response) -> int | None:
             content = json.loads(answer.body)
@@ -340,16 +345,17 @@ class Agent(ConsulApi):  # type: ignore[misc]
         for operation in encoded:
             if "Value" in operation:
                 operation["Value"] = base64.b64encode(operation["Value"].encode()).decode()
-        return self._post(decide, "/v1/txn", [{"KV": operation} for operation in encoded])
+        return self._put_json(decide, "/v1/txn", [{"KV": operation} for operation in encoded])
 
 
 def _seconds(text: str) -> float:
-    """Of a duration as Go writes it: `1m30s`."""
+    """Convert a Go duration such as `1m30s` to seconds."""
     return sum(float(number) * _UNITS[unit] for number, unit in re.findall(r"([\d.]+)(ms|s|m|h)", text))
 
 
 def raw_key(item: Mapping[str, Any]) -> RawKey:
-    """From one item of a read. Bytes that are no UTF-8 are kept recognisably wrong, for the codec to report."""
+    """Convert one item of a read. Bytes that are not UTF-8 become replacement characters, so that the codec reports
+    them."""
     return RawKey(
         (item.get("Value") or b"").decode("utf-8", "replace"), int(item["ModifyIndex"]), item.get("Session") or ""
     )

@@ -1,4 +1,4 @@
-"""The member as a service in Consul's catalogue, so that clients find the primary by its name."""
+"""The member's entry in Consul's service catalog, which lets clients find the primary by name."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ logger = logging.getLogger(__name__)
 
 _ROLES = ("primary", "replica", "standby_leader")
 _LONGEST_NAME = 230
-_LONGEST_LABEL = 63  # of a name in DNS
-_LOOK_SECONDS = 15.0
-"""Between looks whether the service is still registered."""
+_LONGEST_LABEL = 63  # The limit for one label of a DNS name.
+_CHECK_SECONDS = 15.0
+"""How often to check that the service is still registered."""
 
 
 def service_name(scope: str) -> str:
-    """The scope in the letters that DNS allows."""
+    """Convert the scope to the characters that DNS allows."""
     text = re.sub(r"[._ ]", "-", scope.lower())
     return re.sub(r"[^a-z0-9-]", lambda match: f"u{ord(match[0]):04d}", text)[:_LONGEST_NAME]
 
 
 class _Registration(Struct, frozen=True):
-    """What is registered. A new `token` or `state` only causes another registration."""
+    """The content of a registration. `state` and `token` are included so that a change of either repeats it."""
 
     address: str
     port: int
@@ -44,28 +44,28 @@ class _Registration(Struct, frozen=True):
 
 
 class Service:
-    """Registers this member when something about it changed, and once more after a failure."""
+    """Registers this member whenever its registration changes, and again after a failure."""
 
     def __init__(self, scope: str, name: str) -> None:
         self._id = f"{scope}/{name}"
         self._scope, self._name = scope, service_name(scope)
         self._once = LogOnce(logger, debug_repeats=False)
         self._current: _Registration | None = None
-        """What is registered, as far as we know."""
-        self._look_at = 0.0
-        """When to look whether the agent still has the registration (monotonic seconds)."""
+        """The last successful registration."""
+        self._check_at = 0.0
+        """When to check next that the agent still has the registration (monotonic seconds)."""
 
     def update(
         self, member: Mapping[str, Any], settings: ConsulSettings, session_ttl: float, agent: Callable[[], Agent]
     ) -> None:
-        """Bring the catalogue in line with the published member. Never raises: this must not disturb anything else."""
-        wanted = self._wanted(Member("", member), settings, session_ttl)
+        """Update the catalog from the member's published data. Failures are logged, not raised."""
+        wanted = self._registration_for(Member("", member), settings, session_ttl)
         try:
             if not settings.register_service or member.get("state") == "stopped":
                 if self._current is not None:
                     agent().agent.service.deregister(self._id)
                     self._current = None
-            elif wanted is not None and (wanted != self._current or self._forgotten(agent)):
+            elif wanted is not None and (wanted != self._current or self._was_dropped(agent)):
                 self._register(wanted, agent())
                 self._current = wanted
         except (DcsError, Rejected, InvalidSession) as error:
@@ -73,16 +73,17 @@ class Service:
         else:
             self._once.forget()
 
-    def _forgotten(self, agent: Callable[[], Agent]) -> bool:
-        """Whether the agent has dropped the service: after it was critical for too long, or when the agent lost its
-        files. Looks now and then only."""
-        if time.monotonic() < self._look_at:
+    def _was_dropped(self, agent: Callable[[], Agent]) -> bool:
+        """Return True if the agent no longer has the service. The agent is asked only now and then.
+
+        It drops a service that has been critical for too long, and all services when it loses its files."""
+        if time.monotonic() < self._check_at:
             return False
-        self._look_at = time.monotonic() + _LOOK_SECONDS
+        self._check_at = time.monotonic() + _CHECK_SECONDS
         return self._id not in agent().agent.services()
 
-    def _wanted(self, member: Member, settings: ConsulSettings, session_ttl: float) -> _Registration | None:
-        """The registration, None while the member is not fit for one: then the former stays."""
+    def _registration_for(self, member: Member, settings: ConsulSettings, session_ttl: float) -> _Registration | None:
+        """Return the member's registration. Return None if it cannot have one now, so that the previous one stays."""
         role, where, api_url = member.role, member.conn_kwargs, member.api_url
         if role not in _ROLES or not member.running or not where or not api_url:
             return None
@@ -104,7 +105,7 @@ class Service:
         if len(self._name) > _LONGEST_LABEL:
             message = "DNS cannot find the service %s: its name is longer than 63 letters"
             self._once.log(logging.WARNING, message, self._name, topic="length")
-        self._look_at = time.monotonic() + _LOOK_SECONDS
+        self._check_at = time.monotonic() + _CHECK_SECONDS
         agent.agent.service.register(
             self._name,
             service_id=self._id,

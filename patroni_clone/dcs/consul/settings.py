@@ -16,7 +16,7 @@ _CONSISTENCIES = ("default", "consistent", "stale")
 
 @dataclass(frozen=True)
 class ConsulSettings:
-    """Where the agent is, what is asked of it, and how the service is registered."""
+    """The agent's address, the options for requests, and the settings of the service registration."""
 
     scheme: str
     host: str
@@ -29,7 +29,8 @@ class ConsulSettings:
     dc: str | None = None
     consistency: str = "default"
     checks: tuple[Any, ...] = ()
-    """Accepted, and not used: a failed check would free the lock while its owner may still take writes."""
+    """Accepted but ignored, because a failed check would release the leader lock while the primary still accepts
+    writes."""
     register_service: bool = False
     service_tags: tuple[str, ...] = ()
     service_check_interval: str = "5s"
@@ -41,7 +42,7 @@ class ConsulSettings:
 
     @classmethod
     def parse(cls, section: Mapping[str, Any]) -> ConsulSettings:
-        """Raises DcsConfigError, naming the setting."""
+        """Parse the section. Raises DcsConfigError, which names the invalid setting."""
         scheme, host, port = _address(section)
         files = {name: _readable(name, section.get(name)) for name in ("cacert", "cert", "key")}
         if files["key"] and not files["cert"]:
@@ -69,7 +70,7 @@ class ConsulSettings:
 
 
 def _address(section: Mapping[str, Any]) -> tuple[str, str, int]:
-    """`url` wins over `scheme`, `host` and `port`."""
+    """Return the agent's scheme, host and port. `url` takes precedence over the separate settings."""
     try:
         if section.get("url"):
             url = str(section["url"])

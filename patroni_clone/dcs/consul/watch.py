@@ -1,4 +1,4 @@
-"""Waits for changes below the cluster's path: one query that Consul answers when there is something new."""
+"""The watch for Consul: a blocking query on the cluster's path, repeated by a thread."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from .client import Rejected
 
 logger = logging.getLogger(__name__)
 
-_PAUSE = 0.1
+_FIRST_PAUSE = 0.1
 _LONGEST_PAUSE = 2.0
 
 Read = Callable[[int], tuple[int, Mapping[str, RawKey]]]
-"""Reads all keys once they are newer than an index; gives the new index with them."""
+"""Blocks until the keys are newer than an index, and returns the new index and all keys."""
 
 
 class Watch:
-    """The thread that waits. `read` must return within a bounded time, also without news."""
+    """The watching thread. `read` must return within a bounded time even if nothing changes."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class Watch:
         own: OwnWrites,
         notify: Callable[[str, ChangeKind], None],
     ) -> None:
-        """`index` and `keys`: what is known already."""
+        """`index` and `keys` are the result of the last read."""
         self._read, self._index, self.keys, self._own, self._notify = read, index, keys, own, notify
         self._closed = threading.Event()
         self._thread = Thread(target=self._run, name="consul watch")
@@ -44,13 +44,13 @@ class Watch:
         self._thread.start()
 
     def close(self) -> None:
-        """After the connections were closed, which ends the query."""
+        """Wait for the thread to exit. The connections must have been closed before, which interrupts the query."""
         self._closed.set()
         if self._thread.is_alive():
             self._thread.join(5)
 
     def _run(self) -> None:
-        backoff = Backoff(_PAUSE, _LONGEST_PAUSE)
+        backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
         while not self._closed.is_set():
             sent = time.monotonic()
             try:
@@ -60,15 +60,15 @@ class Watch:
             except Exception:
                 logger.exception("Unexpected error while waiting for changes in Consul, trying again")
             else:
-                # an index that went back means that the store was set up again
+                # A lower index means that Consul was rebuilt.
                 self._index = index if index >= self._index else 0
-                self._tell(keys)
+                self._report_changes(keys)
                 self._own.seen_until(sent)
                 backoff.reset()
                 continue
             self._closed.wait(backoff.next_pause())
 
-    def _tell(self, keys: Mapping[str, RawKey]) -> None:
+    def _report_changes(self, keys: Mapping[str, RawKey]) -> None:
         before, self.keys = self.keys, keys
         for key in sorted(before.keys() | keys.keys()):
             old, new = before.get(key), keys.get(key)

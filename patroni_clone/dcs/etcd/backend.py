@@ -1,8 +1,8 @@
-"""The cluster state in etcd, API version 2.
+"""The operations on etcd with API version 2.
 
-There are no leases here: the member key and the leader key each carry a time to live and are written in every cycle.
-These writes do two more jobs: they show up in the stream of events of every member, and the one that comes back by our
-own stream proves that our copy of the keys is current. So a replica sends one request in a quiet cycle, a leader two.
+This API has no leases. The member key and the leader key each have a TTL and are written in every cycle. These writes
+also appear in the event stream of every member. When a member sees its own write there, it knows that its watch cache
+is current. In a quiet cycle, a standby therefore sends one request and the primary sends two.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from .watch_cache import V2WatchCache, read_tree
 
 logger = logging.getLogger(__name__)
 
-_PATIENCE = 0.5  # seconds for a write to come back by the stream, which takes a few milliseconds
+_ECHO_SECONDS = 0.5  # How long to wait for the event of an own write. It normally takes milliseconds.
 _VERSION_TWO_IS_OFF = (
-    "this etcd does not serve the API version 2. Use the section etcd3 instead of etcd. "
+    "this etcd does not serve the API version 2. Use the section etcd3 on_rejection of etcd. "
     "etcd 3.4 and 3.5 also serve version 2 if started with --enable-v2; etcd 3.6 does not have it any more"
 )
 
 
 class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
-    """etcd v2 over HTTP."""
+    """The back end for etcd v2 over HTTP."""
 
     section = "etcd"
     _exclusive_purpose = "write the member key"
@@ -45,15 +45,16 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         self._member_value: str | None = None
         self._member_written_at = float("-inf")
         """When the last successful write of the member key was sent (monotonic seconds)."""
-        self._doubtful = False
-        """A condition was refused, or I have won the lock: the copy may be outdated, and is read again."""
+        self._must_reread = False
+        """True if the cache may be outdated, because a condition was refused or this member has just acquired
+        the lock."""
 
     def _why_invalid(self, part: str) -> str | None:
         if part in (".", ".."):
             return "etcd takes it for a directory"
         return "etcd hides what begins with _" if part.startswith("_") else None
 
-    # ---------------------------------------------------------------- life
+    # ---------------------------------------------------------------- life cycle
 
     def _new_client(self, settings: EtcdSettings, refresh_seconds: float) -> Client:
         try:
@@ -70,7 +71,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         try:
             read_tree(client, self.base, Budget(self.timing.retry_timeout))
             if writes:
-                with suppress(Rejected):  # no key of ours has the first index of a store
+                with suppress(Rejected):  # No key of the cluster has index 1, so nothing is written.
                     client.put(self.base + self._member_key, "", Budget(self.timing.retry_timeout), prevIndex=1)
         except AuthenticationFailed as error:
             raise DcsRefused(
@@ -92,23 +93,23 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
 
     def load(self, timeout: float) -> Mapping[str, RawKey]:
         budget = Budget(timeout)
-        with self._decided(lambda error: DcsError(f"etcd refuses to read {self.base}: {error}")):
+        with self._translate_errors(lambda error: DcsError(f"etcd refuses to read {self.base}: {error}")):
             cache = self._cache
             if cache is None:
                 return read_tree(self._client, self.base, budget)[0]
-            snapshot = None if self._doubtful else self._proven_copy(cache, budget)
+            snapshot = None if self._must_reread else self._verified_snapshot(cache, budget)
             if snapshot is not None:
                 return snapshot
-            self._doubtful = False
+            self._must_reread = False
             before = cache.position()
             tree = read_tree(self._client, self.base, budget)
             cache.absorb(tree, before)
             return tree[0]
 
-    def _proven_copy(self, cache: V2WatchCache, budget: Budget) -> Mapping[str, RawKey] | None:
-        """The watched copy if it is current. The proof is the writing of the member key that is due anyway.
+    def _verified_snapshot(self, cache: V2WatchCache, budget: Budget) -> Mapping[str, RawKey] | None:
+        """Return the cached keys if they are current. The proof is the write of the member key, which is due anyway.
 
-        The leader may use an older one: it renews the lock in the same cycle, and acts on nothing before."""
+        The lock holder may use an older cache, because it renews the lock in the same cycle before it acts."""
         leader = cache.get(keys.LEADER)
         cycle = self.timing.loop_wait * EARLY_FACTOR
         mine = leader is not None and leader.value == self.name
@@ -118,16 +119,16 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         with self._exclusive(budget):
             if self._member_value is None:
                 return None
-            revision = self._keep_member(self._member_value, budget)
-        if not cache.came_back(revision, min(_PATIENCE, budget.remaining())):
+            revision = self._write_member(self._member_value, budget)
+        if not cache.came_back(revision, min(_ECHO_SECONDS, budget.remaining())):
             cache.restart("my own write did not come back")
             return None
         return cache.snapshot(cycle)
 
     # ---------------------------------------------------------------- the member key
 
-    def _keep_member(self, value: str, budget: Budget) -> int:
-        """Write the member key with its full life ahead; the revision."""
+    def _write_member(self, value: str, budget: Budget) -> int:
+        """Write the member key with a full TTL, and return its revision."""
         sent = time.monotonic()
         revision = self._write(self._member_key, value, budget, ttl=self.timing.ttl).revision
         self._member_value, self._member_written_at = value, sent
@@ -135,11 +136,11 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
 
     def touch(self, value: str, timeout: float) -> bool:
         budget = Budget.for_quick_write(timeout)
-        with self._decided(), self._exclusive(budget):
+        with self._translate_errors(), self._exclusive(budget):
             known = self._cache.get(self._member_key) if self._cache is not None else None
             fresh = time.monotonic() - self._member_written_at < self.timing.loop_wait * EARLY_FACTOR
             if not (fresh and known is not None and known.value == value):
-                self._keep_member(value, budget)
+                self._write_member(value, budget)
             return True
         return False
 
@@ -147,31 +148,31 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
 
     def acquire(self, timeout: float) -> Grant | None:
         budget = Budget(timeout)
-        with self._decided():
+        with self._translate_errors():
             try:
                 self._write_leader(budget, prevExist="false")
             except Rejected as error:
                 if error.code != KEY_EXISTS or not budget.unsure:
                     raise
-                # refused, but perhaps by an earlier try of this call that got through
+                # The key may exist because an earlier attempt of this call succeeded.
                 self._write_leader(budget, prevValue=self.name)
-            self._doubtful = True
+            self._must_reread = True
             return Grant()
         return None
 
     def renew(self, known: Leader | None, timeout: float) -> Grant | None:
         budget = Budget(timeout)
-        with self._decided():
-            return retry_denied(lambda: self._renewed(budget), AuthenticationFailed, budget, self._closed.wait)
+        with self._translate_errors():
+            return retry_denied(lambda: self._renew_once(budget), AuthenticationFailed, budget, self._closed.wait)
         return None
 
-    def _renewed(self, budget: Budget) -> Grant:
+    def _renew_once(self, budget: Budget) -> Grant:
         try:
             self._write_leader(budget, prevValue=self.name)
         except Rejected as error:
             if error.code != KEY_NOT_FOUND:
                 raise
-            self._doubtful = True
+            self._must_reread = True
             raise Vacant from None
         return Grant()
 
@@ -179,38 +180,40 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         self._write(keys.LEADER, self.name, budget, ttl=self.timing.ttl, **condition)
 
     def release(self, timeout: float) -> bool:
-        with self._decided():
+        with self._translate_errors():
             return self._remove(keys.LEADER, Budget(timeout), prevValue=self.name)
         return False
 
     # ---------------------------------------------------------------- other keys
 
     def put(self, key: str, value: str, timeout: float) -> bool:
-        with self._decided():
+        with self._translate_errors():
             self._write(key, value, Budget.for_quick_write(timeout))
             return True
         return False
 
     def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
-        return self._decisive_write(key, value, Budget(timeout), prevIndex=_index(revision))
+        return self._conditional_write(key, value, Budget(timeout), prevIndex=_index(revision))
 
     def create(self, key: str, value: str, timeout: float) -> int | None:
-        return self._decisive_write(key, value, Budget(timeout), prevExist="false")
+        return self._conditional_write(key, value, Budget(timeout), prevExist="false")
 
-    def _decisive_write(self, key: str, value: str, budget: Budget, **condition: Any) -> int | None:
-        """The new revision, None when refused; DcsError when a try got lost and the value may stem from it."""
-        with self._decided():
+    def _conditional_write(self, key: str, value: str, budget: Budget, **condition: Any) -> int | None:
+        """Return the new revision, or None if the condition does not hold.
+
+        Raises DcsError if an earlier attempt got no answer and may have written the value."""
+        with self._translate_errors():
             try:
                 return self._write(key, value, budget, **condition).revision
             except Rejected as error:
-                if budget.unsure and error.code in (COMPARE_FAILED, KEY_EXISTS) and self._holds(key, value, budget):
+                if budget.unsure and error.code in (COMPARE_FAILED, KEY_EXISTS) and self._has_value(key, value, budget):
                     raise DcsError(
                         f"a request got lost, whether {key} was written by it or by somebody else is unknown"
                     ) from None
                 raise
         return None
 
-    def _holds(self, key: str, value: str, budget: Budget) -> bool:
+    def _has_value(self, key: str, value: str, budget: Budget) -> bool:
         try:
             node = self._client.get(self.base + key, budget, quorum="true").data.get("node")
         except Rejected:
@@ -219,26 +222,28 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
 
     def delete(self, key: str, revision: int | None, timeout: float) -> bool:
         condition = {} if revision is None else {"prevIndex": _index(revision)}
-        with self._decided():
+        with self._translate_errors():
             return self._remove(key, Budget(timeout), **condition)
         return False
 
     def delete_tree(self, timeout: float) -> bool:
-        with self._decided():
+        with self._translate_errors():
             try:
                 self._client.delete(self.base.rstrip("/"), Budget(timeout), recursive="true")
             except Rejected as error:
                 if error.code != KEY_NOT_FOUND:
                     raise
-            self._doubtful = True
+            self._must_reread = True
             return True
         return False
 
     # ---------------------------------------------------------------- requests
 
     @contextmanager
-    def _decided(self, instead: Callable[[Rejected], DcsError] | None = None) -> Iterator[None]:
-        """Turn exceptions of the client into those of the contract. A rejected request ends the block: refused."""
+    def _translate_errors(self, on_rejection: Callable[[Rejected], DcsError] | None = None) -> Iterator[None]:
+        """Translate the client's exceptions into DcsError.
+
+        A rejected request only ends the block, so that the caller returns a refusal, unless `on_rejection` is given."""
         try:
             yield
         except AuthenticationFailed as error:
@@ -246,9 +251,9 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         except VersionTwoIsOff:
             raise DcsError(_VERSION_TWO_IS_OFF) from None
         except Rejected as error:
-            if instead is not None:
-                raise instead(error) from None
-            self._doubtful = True
+            if on_rejection is not None:
+                raise on_rejection(error) from None
+            self._must_reread = True
             if error.code not in (KEY_NOT_FOUND, COMPARE_FAILED, KEY_EXISTS):
                 logger.warning("etcd rejected a request: %s", error)
 
@@ -261,7 +266,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         return answer
 
     def _remove(self, key: str, budget: Budget, **condition: Any) -> bool:
-        """True also when there is nothing to delete."""
+        """Delete a key. Also return True if there is nothing to delete."""
         sent = time.monotonic()
         with self._writing(key, None):
             try:
@@ -276,7 +281,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
 
 
 def _index(revision: int) -> int:
-    """For prevIndex, where 0 would mean: no condition. The first indexes of a store are those of etcd's own keys."""
+    """Return the value for prevIndex, where 0 would mean no condition. Index 1 belongs to one of etcd's own keys."""
     return max(revision, 1)
 
 

@@ -1,7 +1,7 @@
-"""Calls of the etcd v2 API, each on whichever server answers (`servers`), within one budget.
+"""Calls of the etcd v2 API. Each goes to whichever server answers within its budget.
 
-Every failure becomes one of three exceptions: `Rejected` (etcd decided), `DcsError` (no answer within the budget) and
-`AuthenticationFailed` (the credentials are wrong).
+A failure raises `Rejected` if etcd refused the request, `DcsError` if there was no answer in time, and
+`AuthenticationFailed` if the credentials are wrong.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .http import Answer, Http, Rejected, Stream, VersionTwoIsOff
 
 
 class Client:
-    """The etcd cluster. Thread-safe."""
+    """A client of one etcd cluster. Thread-safe."""
 
     def __init__(self, settings: EtcdSettings, refresh_seconds: float) -> None:
         self._settings, self._http = settings, Http(settings)
@@ -58,7 +58,7 @@ class Client:
         return answer
 
     def watch(self, key: str, seconds: float, silence: float) -> Stream:
-        """A stream of events from the preferred server. Raises DcsError, AuthenticationFailed, Rejected."""
+        """Open an event stream on the preferred server. Raises DcsError, AuthenticationFailed or Rejected."""
         endpoint = self.servers.known()[0]
         stream = None
         try:
@@ -72,11 +72,11 @@ class Client:
         return stream
 
     def nodes(self) -> tuple[Endpoint, ...]:
-        """Known servers, the preferred one first. Raises DcsConfigError."""
+        """Return the known servers, with the preferred one first. Raises DcsConfigError."""
         return self.servers.known()
 
     def reconfigure(self, settings: EtcdSettings, configured: tuple[Endpoint, ...] = ()) -> None:
-        """Use other settings from now on. `configured`: see `Servers`."""
+        """Switch to new settings. `configured` is passed to `Servers.reconfigure`."""
         fresh = Http(settings)
         with self._lock:
             old, self._http, self._settings = self._http, fresh, settings
@@ -84,6 +84,6 @@ class Client:
         old.close()
 
     def close(self) -> None:
-        """Later calls raise DcsError."""
+        """Close all connections. Later calls raise DcsError."""
         self.servers.closed.set()
         self._http.close()

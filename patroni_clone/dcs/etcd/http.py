@@ -1,7 +1,7 @@
-"""One request, one answer of one etcd server, API version 2: HTTP and what its answers mean.
+"""Single HTTP requests to one etcd server with API version 2, and the meaning of their answers.
 
-python-etcd brings the connection pool; its own request functions know neither deadlines nor how to tell a decision of
-etcd from a server in trouble, so the pool is driven directly.
+This module uses urllib3 directly. python-etcd would report any 404 page of a proxy as a missing key, and it repeats a
+write that timed out without telling the caller. docs/dependencies.md has the details.
 """
 
 from __future__ import annotations
@@ -29,12 +29,13 @@ KEY_NOT_FOUND, COMPARE_FAILED, KEY_EXISTS, NOT_ALLOWED = 100, 101, 105, 110
 _RAFT_INTERNAL, _LEADER_ELECTION = 300, 301
 _POOL_SIZE = 4
 _MACHINES = "/v2/machines"
-_TROUBLES = (urllib3.exceptions.HTTPError, http.client.HTTPException, OSError, ValueError)
-_LONGEST_LINE = 16 << 20  # bytes of one event
+_NETWORK_ERRORS = (urllib3.exceptions.HTTPError, http.client.HTTPException, OSError, ValueError)
+_LONGEST_LINE = 16 << 20  # The size limit of one event, in bytes.
 
 
 class Rejected(Exception):
-    """etcd understood the request and refused it. `code` is the API's errorCode, `index` that of the store."""
+    """etcd understood the request and refused it. `code` is the API's errorCode, and `index` is etcd's current
+    index."""
 
     def __init__(self, code: int, text: str, index: int = 0, cluster_id: str = "") -> None:
         super().__init__(text)
@@ -42,15 +43,15 @@ class Rejected(Exception):
 
 
 class AuthenticationFailed(Exception):
-    """User name or password are wrong, or the user may not do this."""
+    """The user name or password is wrong, or the user lacks the permission."""
 
 
 class VersionTwoIsOff(Exception):
-    """The server does not serve the API at all."""
+    """The server does not serve API version 2."""
 
 
 class Answer(Struct, frozen=True):
-    """An answer of etcd. `index`: the store's. `term` 0: the server did not send one."""
+    """An answer of etcd. `index` is etcd's current index. `term` is 0 if the server did not send its raft term."""
 
     data: Mapping[str, Any]
     index: int
@@ -59,7 +60,7 @@ class Answer(Struct, frozen=True):
 
     @property
     def revision(self) -> int:
-        """modifiedIndex of the key that a write made."""
+        """The modifiedIndex of the key that was written."""
         node = self.data.get("node")
         return _number(node.get("modifiedIndex")) if isinstance(node, Mapping) else 0
 
@@ -74,34 +75,34 @@ class Stream:
         self._socket: Any = getattr(response.connection, "sock", None)
 
     def events(self) -> Iterator[Mapping[str, Any]]:
-        """Until the stream ends. Raises EndpointError."""
+        """Yield events until the stream ends. Raises EndpointError."""
         rest = b""
         try:
             for chunk in self._response.stream(None, decode_content=False):
                 *lines, rest = (rest + chunk).split(b"\n")
                 for line in lines:
                     if line:
-                        yield _object(line)
+                        yield _parse_object(line)
                 if len(rest) > _LONGEST_LINE:
                     raise EndpointError("an event is too long")
-        except _TROUBLES as error:
+        except _NETWORK_ERRORS as error:
             raise EndpointError(_reason(error)) from None
 
     def close(self) -> None:
-        """End it, from any thread."""
+        """Interrupt the stream. Any thread may call this."""
         try:
             if self._socket is not None:
                 self._socket.shutdown(2)
         except OSError:
-            pass  # the other side was faster
+            pass  # The server has already closed it.
 
     def free(self) -> None:
-        """Give the connection back, from the reading thread."""
+        """Close the connection. Only the reading thread may call this."""
         self._response.close()
 
 
 class Http:
-    """Connections to all servers. Thread-safe."""
+    """The connection pools for all servers. Thread-safe."""
 
     def __init__(self, settings: EtcdSettings) -> None:
         self._settings = settings
@@ -109,44 +110,45 @@ class Http:
         if settings.username and settings.password:
             pair = f"{settings.username}:{settings.password}".encode()
             self._headers["authorization"] = f"Basic {base64.b64encode(pair).decode()}"
-        self._names = Names(5.0)  # a server that has moved is found at its new address
+        self._names = Names(5.0)  # Addresses are cached briefly, so that a server that has moved is found.
         self._pools: dict[tuple[Endpoint, str], urllib3.HTTPConnectionPool] = {}
         self._lock = threading.Lock()
 
     def request(
         self, endpoint: Endpoint, method: str, key: str, parameters: Mapping[str, Any], until: Deadline
     ) -> Answer:
-        """Raises Rejected, AuthenticationFailed, VersionTwoIsOff or EndpointError."""
+        """Send one request. Raises Rejected, AuthenticationFailed, VersionTwoIsOff or EndpointError."""
         response = self._send(endpoint, method, f"/v2/keys{quote(key)}", parameters, until.remaining())
-        body = self._body(response, until)
+        body = self._read_body(response, until)
         if response.status == 404 and body.startswith(b"404 page not found") and self._is_etcd(endpoint, until):
             raise VersionTwoIsOff("the server does not serve the API version 2")
-        return _judged(response, body)
+        return _parse_response(response, body)
 
     def _is_etcd(self, endpoint: Endpoint, until: Deadline) -> bool:
-        """Whether a server without the API is etcd. A proxy that is being restarted answers the same. Raises
-        EndpointError."""
+        """Return True if a server that lacks the v2 API is etcd. Raises EndpointError.
+
+        A proxy that is restarting returns the same 404 page."""
         response = self._send(endpoint, "GET", "/version", {}, until.remaining())
-        body = self._body(response, until)
+        body = self._read_body(response, until)
         return response.status == 200 and b"etcdserver" in body
 
     def machines(self, endpoint: Endpoint, until: Deadline) -> list[str]:
-        """The client URLs of all servers. Raises EndpointError."""
+        """Return the client URLs of all servers. Raises EndpointError."""
         response = self._send(endpoint, "GET", _MACHINES, {}, until.remaining())
-        text = self._body(response, until).decode("utf-8", "replace")
+        text = self._read_body(response, until).decode("utf-8", "replace")
         if response.status != 200:
             raise EndpointError(f"HTTP status {response.status}")
         return [part.strip() for part in text.split(",") if part.strip()]
 
     def watch(self, endpoint: Endpoint, key: str, seconds: float, silence: float) -> Stream:
-        """All changes below `key` after this call returned, until the server was silent for `silence` seconds.
+        """Stream all changes below `key` from now on, until the server has been silent for `silence` seconds.
 
-        Without an index to begin at: from a past one, a stream of etcd gives a single event and then stays mute.
-        Raises as `request`."""
+        The request names no start index, because etcd sends only one event on a stream that starts in the past. Raises
+        the same exceptions as `request`."""
         wanted = {"wait": "true", "stream": "true", "recursive": "true"}
         response = self._send(endpoint, "GET", f"/v2/keys{quote(key)}", wanted, seconds)
         if response.status != 200:
-            _judged(response, self._body(response, Deadline(seconds)))
+            _parse_response(response, self._read_body(response, Deadline(seconds)))
             raise EndpointError(f"HTTP status {response.status}")
         stream = Stream(endpoint, response)
         if stream._socket is not None:
@@ -154,7 +156,7 @@ class Http:
         return stream
 
     def close(self) -> None:
-        """Close what is not in use; a request under way closes its connection when it ends."""
+        """Close the idle connections. A request in progress closes its connection when it finishes."""
         with self._lock:
             pools = list(self._pools.values())
             self._pools.clear()
@@ -171,7 +173,7 @@ class Http:
             headers = headers | {"content-type": "application/x-www-form-urlencoded"}
         elif parameters:
             path = f"{path}?{urlencode(parameters)}"
-        trouble = EndpointError("its address is not known", sent=False)
+        failure = EndpointError("its address is not known", sent=False)
         try:
             for address in self._names.lookup(endpoint.host, until.remaining()):
                 left = max(0.001, until.remaining())
@@ -182,10 +184,10 @@ class Http:
                         assert_same_host=False, preload_content=False,
                     )  # fmt: skip
                 except _UNSENT as error:
-                    trouble = EndpointError(_reason(error), sent=False)
-        except _TROUBLES as error:
+                    failure = EndpointError(_reason(error), sent=False)
+        except _NETWORK_ERRORS as error:
             raise EndpointError(_reason(error)) from None
-        raise trouble
+        raise failure
 
     def _pool(self, endpoint: Endpoint, address: str) -> urllib3.HTTPConnectionPool:
         with self._lock:
@@ -211,14 +213,14 @@ class Http:
             assert_hostname=endpoint.host,
         )
 
-    def _body(self, response: urllib3.BaseHTTPResponse, until: Deadline) -> bytes:
-        """All of the answer; the connection can then be used again."""
+    def _read_body(self, response: urllib3.BaseHTTPResponse, until: Deadline) -> bytes:
+        """Read the whole body, and return the connection to its pool."""
         try:
             socket = getattr(response.connection, "sock", None)
             if socket is not None:
                 socket.settimeout(max(0.001, until.remaining()))
             data = response.read()
-        except _TROUBLES as error:
+        except _NETWORK_ERRORS as error:
             response.close()
             raise EndpointError(_reason(error)) from None
         response.release_conn()
@@ -232,10 +234,10 @@ _UNSENT = (
 )
 
 
-def _judged(response: urllib3.BaseHTTPResponse, body: bytes) -> Answer:
-    """A result, a decision against it, or a server in trouble."""
-    data = _object(body) if body.lstrip().startswith(b"{") else {}
-    if response.status in (200, 201) and "action" in data:  # a proxy may answer with a page of its own
+def _parse_response(response: urllib3.BaseHTTPResponse, body: bytes) -> Answer:
+    """Return the result in a response, or raise the exception that the response stands for."""
+    data = _parse_object(body) if body.lstrip().startswith(b"{") else {}
+    if response.status in (200, 201) and "action" in data:  # A proxy may answer with a page of its own.
         return Answer(data, *_position(response))
     code = _number(data.get("errorCode"))
     text = f"{data.get('message') or f'HTTP status {response.status}'}"
@@ -250,7 +252,7 @@ def _judged(response: urllib3.BaseHTTPResponse, body: bytes) -> Answer:
     raise Rejected(code, text, _number(data.get("index")), _position(response)[1])
 
 
-def _object(text: bytes) -> Mapping[str, Any]:
+def _parse_object(text: bytes) -> Mapping[str, Any]:
     try:
         data = json.loads(text)
     except (ValueError, RecursionError):
@@ -261,7 +263,7 @@ def _object(text: bytes) -> Mapping[str, Any]:
 
 
 def _position(response: urllib3.BaseHTTPResponse) -> tuple[int, str, int]:
-    """Index of the store, id of the cluster, raft term."""
+    """Return etcd's index, the cluster ID and the raft term from the headers."""
     headers = response.headers
     return (
         _number(headers.get("x-etcd-index")),

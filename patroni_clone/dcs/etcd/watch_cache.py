@@ -1,7 +1,8 @@
-"""A local copy of all keys below a path, kept current by one stream of events.
+"""The watch cache for etcd's API version 2.
 
-The stream is opened first and the keys are read afterwards, so nothing falls between the two. How fresh the copy is
-shows whenever a write of our own comes back by the stream: what was written before it, by anyone, has arrived too.
+The stream is opened first and the keys are read afterwards, so that no change is missed in between. Whenever one of
+this member's own writes appears in the stream, all earlier writes of any client have arrived too. That proves how fresh
+the cache is.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ from .http import KEY_NOT_FOUND, AuthenticationFailed, Rejected, Stream, Version
 
 logger = logging.getLogger(__name__)
 
-_GONE = ("delete", "expire", "compareAndDelete")
+_DELETIONS = ("delete", "expire", "compareAndDelete")
 
 Tree = tuple[dict[str, RawKey], int]
-"""Keys relative to the base path, and the index of the store they were read at."""
+"""The keys, relative to the base path, and etcd's index at the time of the read."""
 
 
 def read_tree(client: Client, base: str, budget: Budget) -> Tree:
-    """A linearizable read of everything below `base`. Raises as `Client.call`."""
+    """Read all keys below `base` with a linearizable read. Raises the same exceptions as `Client.call`."""
     try:
         answer = client.get(base, budget, recursive="true", quorum="true")
     except Rejected as error:
@@ -74,17 +75,17 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         super().__init__(base, seconds, notify)
         self._client, self._silence = client, silence
         self._floor = 0
-        """Index of the last complete read. Events from before it are ignored."""
+        """The index of the last complete read. Older events are ignored."""
         self._seen = 0
-        """Index of the last event of the present stream."""
+        """The index of the last event of the current stream."""
         self._live = False
         self._proven_at = float("-inf")
         self._expected: list[tuple[int, float]] = []
-        """Revisions of own writes that have not come back yet, and when they were sent."""
+        """The revisions of own writes that have not appeared in the stream yet, and when each write was sent."""
         self._stream: Stream | None = None
 
     def start(self) -> None:
-        """Returns when the copy is built, or that takes too long. Later changes are reported."""
+        """Start the thread, and wait until the cache is filled or a request has timed out."""
         super().start()
         with self._condition:
             self._condition.wait_for(lambda: self._live, self._seconds())
@@ -97,49 +98,50 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
     # ---------------------------------------------------------------- readers and writers
 
     def snapshot(self, younger_than: float) -> Mapping[str, RawKey] | None:
-        """The keys, or None if they were last proven to be current more than so many seconds ago."""
+        """Return the keys, or None if they were not proven to be current within the last `younger_than` seconds."""
         with self._condition:
             if not self._live or time.monotonic() - self._proven_at >= younger_than:
                 return None
             return dict(self._keys)
 
     def wrote(self, key: str, raw: RawKey | None, revision: int, sent_at: float) -> None:
-        """My write, sent at `sent_at` (monotonic seconds), succeeded: readers see it at once."""
+        """Record a successful own write, so that readers see it at once. It was sent at `sent_at` (monotonic
+        seconds)."""
         with self._condition:
             self._store(key, raw, revision)
             if self._live:
                 self._expected.append((revision, sent_at))
-                self._check_expected()
+                self._note_echoes()
 
     def came_back(self, revision: int, seconds: float) -> bool:
-        """Wait until my write of this revision has come back by the stream."""
+        """Wait until the own write with this revision has appeared in the stream. Return False if it does not."""
         with self._condition:
             self._condition.wait_for(lambda: not self._live or self._seen >= revision, seconds)
             return self._live and self._seen >= revision
 
-    def _check_expected(self) -> None:
-        """What comes back proves that the copy was current when it was sent."""
+    def _note_echoes(self) -> None:
+        """Note that the cache was current at the time of sending of each own write that has appeared in the stream."""
         while self._expected and self._expected[0][0] <= self._seen:
             self._proven_at = max(self._proven_at, self._expected.pop(0)[1])
 
     def position(self) -> int:
-        """Newest index known to have existed."""
+        """Return the newest index that is known to have existed."""
         with self._condition:
             return max(self._seen, self._floor, *self._revisions.values())
 
     def absorb(self, tree: Tree, before: int) -> None:
-        """Take over a complete read; `before` is the position when it was asked for."""
+        """Apply a complete read. `before` is the result of `position` from before the read was sent."""
         keys, index = tree
         with self._condition:
-            if index < before:  # the store was set up again: nothing known before counts
+            if index < before:  # etcd was rebuilt, so the known revisions mean nothing.
                 self._keys, self._revisions, self._seen, self._floor = {}, {}, 0, 0
             if index < self._floor:
-                return  # another read was faster
+                return  # A newer read has already been applied.
             changes = self._replace(keys, index)
         self._report(changes)
 
     def restart(self, why: str) -> None:
-        """The copy cannot be trusted: build it again."""
+        """Stop using the cache, and have the thread rebuild it."""
         with self._condition:
             self._live, stream = False, self._stream
             self._condition.notify_all()
@@ -147,7 +149,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         if stream is not None:
             stream.close()
 
-    # ---------------------------------------------------------------- the copy
+    # ---------------------------------------------------------------- the cached keys
 
     def _store(self, key: str, raw: RawKey | None, revision: int) -> bool:
         return revision > self._floor and super()._store(key, raw, revision)
@@ -198,7 +200,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
         if not isinstance(node, Mapping):
             return []
         path, revision = str(node.get("key")), int(node.get("modifiedIndex") or 0)
-        if message.get("action") in _GONE:
+        if message.get("action") in _DELETIONS:
             keys, raw = [key for key in self._keys if f"{self._base}{key}/".startswith(f"{path}/")], None
         elif node.get("dir") or not path.startswith(self._base):
             keys, raw = [], None
@@ -206,6 +208,6 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
             keys, raw = [path[len(self._base) :]], raw_key(node)
         changes = [change for key in keys for change in self._store_event(key, raw, revision)]
         self._seen = max(self._seen, revision)
-        self._check_expected()
+        self._note_echoes()
         self._condition.notify_all()
         return changes

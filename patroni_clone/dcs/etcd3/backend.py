@@ -1,24 +1,8 @@
-"""The cluster state in etcd, API version 3.
+"""The operations on etcd with API version 3.
 
-One lease per daemon carries the member key and the leader key. A quiet cycle of a standby costs one request, the
-renewal of the lease: the keys are read from a copy that a watch keeps current (`etcd3_mirror`). The renewal also shows
-that the copy is worth something, because it travels over the watch's own connection.
-
-It is no proof. A raft leader renews leases from its memory, and one whose disk hangs does not notice that it has been
-replaced, and that the leases have ended there. So the lock counts as renewed only with a question that the majority has
-answered, and no member goes without such an answer for longer than ttl.
-
-Question and renewal are sent at the same time, because a slow store would take too long for one after the other. Their
-order does not matter, only their raft terms do: a new leader gives each lease its full life again. If the leader that
-renewed the lease is not older than the one that answered the question, the lease lives for at least ttl from the
-moment when both were sent.
-
-Two rules keep the daemon's idea of the lease and etcd's together:
-
-* A renewal counts only if its answer has the full TTL. A `grpc-proxy` that cannot renew a lease answers with the time
-  that is left. The daemon then takes a new lease in each cycle and moves its keys to it.
-* After a failed renewal, the next one is sent only when a read has succeeded. Older versions of etcd renew a lease for
-  any client, so a member whose login fails would otherwise step down and still keep the leader lock.
+Each daemon has one lease (`lease`), to which its member key and the leader key are bound. Keys are read from the watch
+cache, so a quiet cycle of a standby costs a single request: the renewal of the lease. The renewal uses the same
+connection as the watch, so its answer also shows that the watch is alive.
 """
 
 from __future__ import annotations
@@ -62,7 +46,7 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_TRIES = 5  # of a conditional write that a concurrent write has defeated
+_TRIES = 5  # Attempts of a conditional write that loses against concurrent writes.
 
 
 class _LeaseLost(Exception):
@@ -70,7 +54,7 @@ class _LeaseLost(Exception):
 
 
 class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
-    """etcd v3 over gRPC."""
+    """The back end for etcd v3 over gRPC."""
 
     section = "etcd3"
     _exclusive_purpose = "renew the lease"
@@ -78,12 +62,12 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
     def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
         super().__init__(settings, loop_hangs)
         self._lease = Lease(self._client, self._path(keys.LEADER), lambda: self.timing.ttl)
-        self._renewed: tuple[float, float] | None = None
-        """When the lock was renewed together with the last read: sent at, answered at."""
-        self._leading: int | None = None
-        """The thread of the loop, if the lock was mine when it last asked for it."""
+        self._early_renewal: tuple[float, float] | None = None
+        """If the last read also renewed the leader lock: when that request was sent, and when it was answered."""
+        self._leader_thread: int | None = None
+        """The thread of the HA loop, if its last attempt to acquire or renew the lock succeeded."""
 
-    # ---------------------------------------------------------------- life
+    # ---------------------------------------------------------------- life cycle
 
     def _new_client(self, settings: EtcdSettings, refresh_seconds: float) -> Client:
         return Client(settings, refresh_seconds)
@@ -98,7 +82,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             client.call(RANGE, RangeRequest(self._path(keys.INITIALIZE), limit=1), budget)
             if writes:
                 member = self._path(self._member_key)
-                never = Compare.unchanged(member, 1)  # the first write to a store has revision 2
+                never = Compare.unchanged(member, 1)  # The first write to etcd has revision 2.
                 client.call(TXN, TxnRequest((never,), (Operation(put=PutRequest(member)),)), budget)
         except AuthenticationFailed as error:
             raise DcsRefused(f"{error}; check etcd3.username and etcd3.password") from None
@@ -110,8 +94,8 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
 
     def _ttl_changed(self) -> None:
         with self._lock:
-            # keys stay with the old lease until the next write or renewal moves them
-            self._lease.id, self._renewed = 0, None
+            # The keys stay with the old lease until the next write or renewal moves them.
+            self._lease.id, self._early_renewal = 0, None
 
     # ---------------------------------------------------------------- reading
 
@@ -123,55 +107,58 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         return found
 
     def _load_keys(self, budget: Budget) -> Mapping[str, RawKey]:
-        if not self._beside_the_loop:
-            self._renewed = None
-        with self._decided(lambda error: DcsError(f"etcd refuses to read {self.base}: {error}")):
+        if not self._outside_the_loop:
+            self._early_renewal = None
+        with self._translate_errors(lambda error: DcsError(f"etcd refuses to read {self.base}: {error}")):
             if self._loop_hangs():
-                return read_tree(self._client, self.base, budget)[0]  # which does not prolong the lease
+                return read_tree(self._client, self.base, budget)[0]  # This does not renew the lease.
             if self._cache is not None:
-                snapshot = self._proven_copy(self._cache, budget)
+                snapshot = self._verified_snapshot(self._cache, budget)
                 if snapshot is not None:
                     return snapshot
-            found = read_tree(self._client, self.base, budget, self._read)[0]
+            found = read_tree(self._client, self.base, budget, self._read_and_renew)[0]
             if self._cache is not None:
                 self._cache.begin_with(found)
             return found
 
     @property
-    def _beside_the_loop(self) -> bool:
-        """Whether another thread of a leader asks, like one of the REST API. Its reads leave the lease alone: the loop
-        would have to wait for them, and with a slow store the time for its renewal would be over by then."""
-        return self._leading not in (None, threading.get_ident())
+    def _outside_the_loop(self) -> bool:
+        """True if this member holds the lock and the caller is not the HA loop, but for example the REST API.
 
-    def _proven_copy(self, cache: V3WatchCache, budget: Budget) -> Mapping[str, RawKey] | None:
-        """The watched copy if it can be trusted. The proof is the renewal of the lease that is due anyway."""
+        Such reads do not renew the lease. The loop would have to wait for them, and with a slow etcd it would then have
+        no time left for its own renewal."""
+        return self._leader_thread not in (None, threading.get_ident())
+
+    def _verified_snapshot(self, cache: V3WatchCache, budget: Budget) -> Mapping[str, RawKey] | None:
+        """Return the cached keys if they can be trusted. The proof is the renewal of the lease, which is due anyway."""
         snapshot = cache.snapshot()
-        if snapshot is None or (self._doubtful(snapshot) and not self._lease.id):
+        if snapshot is None or (self._needs_proof(snapshot) and not self._lease.id):
             return None
-        cache.verify(budget, self.timing.ttl, self._read)
-        if self._doubtful(snapshot):
-            if self._beside_the_loop:
+        cache.verify(budget, self.timing.ttl, self._read_and_renew)
+        if self._needs_proof(snapshot):
+            if self._outside_the_loop:
                 return None
             with self._exclusive(budget):
                 self._lease.renew(budget)
         return cache.snapshot()
 
-    def _read(self, request: RangeRequest, budget: Budget) -> RangeResponse:
-        """The lock is renewed with a read of the loop, so that a leader waits for a slow store once a cycle."""
-        if not self._lease.id or self._leading != threading.get_ident():
+    def _read_and_renew(self, request: RangeRequest, budget: Budget) -> RangeResponse:
+        """Read, and renew the lock along with it if the caller is the lock holder's HA loop.
+
+        The primary then waits for a slow etcd only once in each cycle."""
+        if not self._lease.id or self._leader_thread != threading.get_ident():
             return self._client.call(RANGE, request, budget)
         with self._exclusive(budget):
             sent = time.monotonic()
             answer, held = self._lease.renew_and_read(budget, request)
             if held is not None and self._is_mine(held):
-                self._renewed = sent, time.monotonic()
+                self._early_renewal = sent, time.monotonic()
         return answer
 
-    def _doubtful(self, snapshot: Mapping[str, RawKey]) -> bool:
-        """Whether the server has been silent for so long that the copy needs a new proof.
+    def _needs_proof(self, snapshot: Mapping[str, RawKey]) -> bool:
+        """Return True if the server has been silent for so long that the cache needs a new proof.
 
-        The leader gets one anyway when it renews the lock in the same cycle, and acts on nothing before.
-        """
+        The lock holder may wait longer, because it renews the lock in the same cycle before it acts."""
         leader = snapshot.get(keys.LEADER)
         mine = leader is not None and self._is_mine(leader)
         limit = self.timing.loop_wait + self.timing.retry_timeout if mine else self.timing.loop_wait * EARLY_FACTOR
@@ -180,7 +167,8 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
     # ---------------------------------------------------------------- the lease
 
     def _with_lease(self, budget: Budget, older_than: float, write: Callable[[int], T]) -> T:
-        """Run a write that binds a key to my lease; once more with a new lease when that one is gone."""
+        """Run a write that binds a key to the lease. If the lease has expired, repeat the write once with a new
+        lease."""
         with self._exclusive(budget):
             lease = self._lease.keep(budget, older_than)
             try:
@@ -201,19 +189,19 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
     # ---------------------------------------------------------------- the leader key
 
     def acquire(self, timeout: float) -> Grant | None:
-        budget, self._renewed = Budget(timeout), None
-        with self._decided():
-            taken = self._with_lease(budget, 1, lambda lease: self._take_free(lease, budget))
+        budget, self._early_renewal = Budget(timeout), None
+        with self._translate_errors():
+            taken = self._with_lease(budget, 1, lambda lease: self._create_lock(lease, budget))
             return self._note_leader(Grant(self._lease.renewed_at) if taken else None)  # The lease may be a second old.
         return None
 
     def _note_leader(self, grant: Grant | None) -> Grant | None:
         """Remember the calling thread as the HA loop of the lock holder, or forget it if there is no grant."""
-        self._leading = None if grant is None else threading.get_ident()
+        self._leader_thread = None if grant is None else threading.get_ident()
         return grant
 
-    def _take_free(self, lease: int, budget: Budget) -> bool:
-        """Create the key, and read all others in the same transaction."""
+    def _create_lock(self, lease: int, budget: Budget) -> bool:
+        """Create the leader key, and read all other keys in the same transaction."""
         path, prefix = self._path(keys.LEADER), self.base.encode()
         put = Operation(put=PutRequest(path, self.name.encode(), lease))
         everything = Operation(range=RangeRequest(prefix, prefix_end(prefix)))
@@ -222,30 +210,32 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         with self._writing(keys.LEADER, self.name):
             answer = self._transaction(request, budget)
             if answer.succeeded:
-                self._wrote(keys.LEADER, self.name, lease, answer.header.revision)
+                self._cache_write(keys.LEADER, self.name, lease, answer.header.revision)
                 found = answer.responses[1].range
                 if self._cache is not None and found is not None:
                     self._cache.absorb(found.kvs, answer.header.revision)
                 return True
-        held = self._found(answer)
-        self._compare_copy(keys.LEADER, held)
+        held = self._found_instead(answer)
+        self._check_cache(keys.LEADER, held)
         if held is None or not budget.unsure or not self._is_mine(raw_key(held)):
             return False
-        # refused, yet mine under this very lease: an earlier try of this call got through
+        # The key exists with this daemon's lease, so an earlier attempt of this call has succeeded.
         if self._cache is not None:
             self._cache.doubt("the answer to the winner was lost")
         return True
 
     def renew(self, known: Leader | None, timeout: float) -> Grant | None:
         budget = Budget(timeout)
-        with self._decided(lambda error: DcsError(f"etcd denies the renewal of {self.base}{keys.LEADER}: {error}")):
+        with self._translate_errors(
+            lambda error: DcsError(f"etcd denies the renewal of {self.base}{keys.LEADER}: {error}")
+        ):
             denials = (Rejected, AuthenticationFailed)
             grant = retry_denied(lambda: self._renew_once(known, budget), denials, budget, self._closed.wait)
             return self._note_leader(grant)
 
     def _renew_once(self, known: Leader | None, budget: Budget) -> Grant | None:
         with self._exclusive(budget):
-            renewed, self._renewed = self._renewed, None
+            renewed, self._early_renewal = self._early_renewal, None
             if renewed is not None and time.monotonic() - renewed[0] < self.timing.retry_timeout:
                 return Grant(min(renewed[0], self._lease.renewed_at), renewed[1] - renewed[0])
             held = self._lease.renew_and_read_leader(budget)
@@ -281,14 +271,14 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         """Release the leader lock and write `/status` in one transaction.
 
         Return the result of `release`, and whether the transaction was carried out."""
-        budget, self._renewed, self._leading = Budget(timeout), None, None
+        budget, self._early_renewal, self._leader_thread = Budget(timeout), None, None
         path = self._path(keys.LEADER)
         held = self._cache.get(keys.LEADER) if self._cache is not None else None
         condition = Compare.equals(path, self.name.encode())
         if held is not None and held.value == self.name:
-            # a request that a hanging server carries out late must not delete a lock that I have taken again since
+            # If a hanging server runs this request late, it must not delete a lock that was acquired since.
             condition = Compare.unchanged(path, held.revision)
-        with self._decided():
+        with self._translate_errors():
             return self._delete_if(condition, keys.LEADER, budget, status)
         with self._exclusive(budget):
             self._lease.id = 0  # etcd refuses the deletion, so let the lock expire with its lease
@@ -304,7 +294,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             return self._set(self._member_key, value, lease, budget)
 
         budget = Budget.for_quick_write(timeout)
-        with self._decided():
+        with self._translate_errors():
             try:
                 return self._with_lease(budget, self.timing.loop_wait * EARLY_FACTOR, put)
             except _LeaseLost:
@@ -312,19 +302,21 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         return False
 
     def put(self, key: str, value: str, timeout: float) -> bool:
-        with self._decided():
+        with self._translate_errors():
             return self._set(key, value, 0, Budget.for_quick_write(timeout))
         return False
 
     def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
-        return self._decisive_write(Compare.unchanged(self._path(key), revision), key, value, Budget(timeout))
+        return self._conditional_write(Compare.unchanged(self._path(key), revision), key, value, Budget(timeout))
 
     def create(self, key: str, value: str, timeout: float) -> int | None:
-        return self._decisive_write(Compare.absent(self._path(key)), key, value, Budget(timeout))
+        return self._conditional_write(Compare.absent(self._path(key)), key, value, Budget(timeout))
 
-    def _decisive_write(self, condition: Compare, key: str, value: str, budget: Budget) -> int | None:
-        """The new revision, None when refused; DcsError when a try got lost and the value may stem from it."""
-        with self._decided():
+    def _conditional_write(self, condition: Compare, key: str, value: str, budget: Budget) -> int | None:
+        """Return the new revision, or None if the condition does not hold.
+
+        Raises DcsError if an earlier attempt got no answer and may have written the value."""
+        with self._translate_errors():
             found, revision = self._write_if(condition, key, value, 0, budget)
             if revision is None and budget.unsure and found is not None and found.value == value:
                 raise DcsError(f"a request got lost, whether {key} was written by it or by somebody else is unknown")
@@ -333,18 +325,18 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
 
     def delete(self, key: str, revision: int | None, timeout: float) -> bool:
         budget = Budget(timeout)
-        with self._decided():
+        with self._translate_errors():
             if revision is not None:
                 return self._delete_if(Compare.unchanged(self._path(key), revision), key, budget)[0]
             with self._writing(key, None):
                 answer = self._client.call(DELETE, DeleteRequest(self._path(key)), budget)
-                self._forget(key, answer.header.revision)
+                self._cache_deletion(key, answer.header.revision)
             return True
         return False
 
     def delete_tree(self, timeout: float) -> bool:
         prefix = self.base.encode()
-        with self._decided():
+        with self._translate_errors():
             self._client.call(DELETE, DeleteRequest(prefix, prefix_end(prefix)), Budget(timeout))
             if self._cache is not None:
                 self._cache.doubt("the cluster was removed")
@@ -357,8 +349,10 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         return (self.base + key).encode()
 
     @contextmanager
-    def _decided(self, instead: Callable[[Rejected], DcsError] | None = None) -> Iterator[None]:
-        """Turn exceptions of the client into those of the contract. A rejected request ends the block: refused."""
+    def _translate_errors(self, on_rejection: Callable[[Rejected], DcsError] | None = None) -> Iterator[None]:
+        """Translate the client's exceptions into DcsError.
+
+        A rejected request only ends the block, so that the caller returns a refusal, unless `on_rejection` is given."""
         try:
             yield
         except AuthenticationFailed as error:
@@ -366,8 +360,8 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         except Rejected as error:
             if error.too_large:
                 raise TooLarge(f"etcd refuses the request: {error} (see its --max-request-bytes)") from None
-            if instead is not None:
-                raise instead(error) from None
+            if on_rejection is not None:
+                raise on_rejection(error) from None
             logger.warning("etcd rejected a request: %s", error)
 
     def _transaction(self, request: TxnRequest, budget: Budget) -> TxnResponse:
@@ -386,23 +380,24 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
                 if error.lease_lost:
                     raise _LeaseLost from None
                 raise
-            self._wrote(key, value, lease, answer.header.revision)
+            self._cache_write(key, value, lease, answer.header.revision)
         return True
 
     def _write_if(
         self, condition: Compare, key: str, value: str, lease: int, budget: Budget
     ) -> tuple[RawKey | None, int | None]:
-        """Write on a condition. (None, new revision), or (what is there instead, None)."""
+        """Write a key on a condition. Return (None, the new revision), or (the key's current content, None) if
+        refused."""
         path = self._path(key)
         write = Operation(put=PutRequest(path, value.encode(), lease))
         request = TxnRequest((condition,), (write,), (Operation(range=RangeRequest(path)),))
         with self._writing(key, value):
             answer = self._transaction(request, budget)
             if answer.succeeded:
-                self._wrote(key, value, lease, answer.header.revision)
+                self._cache_write(key, value, lease, answer.header.revision)
                 return None, answer.header.revision
-        found = self._found(answer)
-        self._compare_copy(key, found)
+        found = self._found_instead(answer)
+        self._check_cache(key, found)
         return (raw_key(found) if found else None), None
 
     def _delete_if(self, condition: Compare, key: str, budget: Budget, status: str | None = None) -> tuple[bool, bool]:
@@ -417,32 +412,32 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         with self._writing(key, None), self._writing(keys.STATUS, status) if status else nullcontext():
             answer = self._transaction(request, budget)
             if answer.succeeded:
-                self._forget(key, answer.header.revision)
+                self._cache_deletion(key, answer.header.revision)
                 if status:
-                    self._wrote(keys.STATUS, status, 0, answer.header.revision)
+                    self._cache_write(keys.STATUS, status, 0, answer.header.revision)
                 return True, True
-        found = self._found(answer)
-        self._compare_copy(key, found)
+        found = self._found_instead(answer)
+        self._check_cache(key, found)
         return found is None, False
 
     @staticmethod
-    def _found(answer: TxnResponse) -> KeyValue | None:
-        """What a failed transaction read instead."""
+    def _found_instead(answer: TxnResponse) -> KeyValue | None:
+        """Return the key that a transaction read after its condition had failed."""
         read = answer.responses[0].range if answer.responses else None
         return read.kvs[0] if read is not None and read.kvs else None
 
-    # ---------------------------------------------------------------- the copy
+    # ---------------------------------------------------------------- the watch cache
 
-    def _wrote(self, key: str, value: str, lease: int, revision: int) -> None:
+    def _cache_write(self, key: str, value: str, lease: int, revision: int) -> None:
         if self._cache is not None:
             self._cache.wrote(key, RawKey(value, revision, str(lease) if lease else ""), revision)
 
-    def _forget(self, key: str, revision: int) -> None:
+    def _cache_deletion(self, key: str, revision: int) -> None:
         if self._cache is not None:
             self._cache.wrote(key, None, revision)
 
-    def _compare_copy(self, key: str, found: KeyValue | None) -> None:
-        """A refused condition often means that the copy is outdated. Then it is built again."""
+    def _check_cache(self, key: str, found: KeyValue | None) -> None:
+        """Rebuild the cache if it differs from what a refused transaction has found."""
         if self._cache is not None:
             cached = self._cache.get(key)
             if (cached.revision if cached else 0) != (found.mod_revision if found else 0):

@@ -1,10 +1,10 @@
-"""Calls of the etcd v3 API over gRPC, each on whichever server answers (`servers`), and the log-in.
+"""Calls of the etcd v3 API over gRPC, including the login. Each goes to whichever server answers within its budget.
 
-All calls share one connection. Only while a server is late another one is tried, too, and the first answer counts. So a
-write may be carried out twice, as after any lost answer: `Budget.unsure` tells the caller.
+All calls share one connection. If a server is late, another one is asked too, and the first answer counts. A write can
+therefore be carried out twice, as it can after any lost answer. `Budget.unsure` reports this to the caller.
 
-Every failure becomes one of three exceptions: `Rejected` (etcd decided), `DcsError` (no answer within the budget) and
-`AuthenticationFailed` (the credentials are wrong). No `CallFailed` leaves this module.
+A failure raises `Rejected` if etcd refused the request, `DcsError` if there was no answer in time, and
+`AuthenticationFailed` if the credentials are wrong. `CallFailed` never leaves this module.
 
 The client logs in again when etcd refuses its token, and also when a request with a token gets no answer in time.
 """
@@ -46,14 +46,14 @@ logger = logging.getLogger(__name__)
 R = TypeVar("R", bound=Answer)
 T = TypeVar("T")
 
-_REQUIRE_LEADER = ("hasleader", "true")  # a server cut off from its raft leader then refuses, and ends watches
-_TOKEN_TROUBLE = ("invalid auth token", "revision of auth store is old", "user name is empty", "permission denied")
+_REQUIRE_LEADER = ("hasleader", "true")  # A server without a raft leader then refuses calls and ends watches.
+_TOKEN_ERRORS = ("invalid auth token", "revision of auth store is old", "user name is empty", "permission denied")
 _DECISIONS = ("INVALID_ARGUMENT", "NOT_FOUND", "ALREADY_EXISTS", "PERMISSION_DENIED", "UNAUTHENTICATED", "OUT_OF_RANGE")
-_TAKES_NO_WRITES = ("database space exceeded", "corrupt cluster")
-"""The alarms of etcd, which hold for all servers until somebody has disarmed them."""
+_ALARMS = ("database space exceeded", "corrupt cluster")
+"""The messages of etcd's alarms. An alarm applies to all servers until an operator disarms it."""
 _TOO_LARGE = ("request is too large", "message larger than max")
 _REFUSALS = (
-    *(*_TOKEN_TROUBLE, *_TAKES_NO_WRITES, *_TOO_LARGE),
+    *(*_TOKEN_ERRORS, *_ALARMS, *_TOO_LARGE),
     *("authentication failed", "authentication is not enabled", "lease not found", "too large lease TTL"),
 )
 """Recognized by their text, as etcd's own client does, because grpc-proxy passes them on with the code UNKNOWN."""
@@ -61,18 +61,18 @@ _NO_GRPC = (
     *(NOT_GREETED, "speaks no HTTP/2", "no application protocol", "the answer ends without a status"),
     *("HTTP status 3", "HTTP status 40", "HTTP status 41", "HTTP status 505"),
 )
-"""What an address that serves only etcd's JSON gateway makes of a gRPC call."""
+"""The errors that a gRPC call gets from an address that serves only etcd's JSON gateway."""
 _NEEDS_GRPC = (
     "This address must carry gRPC, not only HTTP/1.1. Check that etcd3.protocol is right, that the port is one of "
     "etcd's --listen-client-urls (not --listen-client-http-urls), and that a load balancer in between works in TCP "
     "mode and reaches etcd"
 )
-_BY_ONE_SERVER = (LEASE_KEEP_ALIVE, MEMBER_LIST)  # answered without asking the others
-_SETTLED = 0.5  # seconds after which a live watch has reported a change
-_LOOK_SECONDS = 0.1  # between two looks at servers that are late
+_BY_ONE_SERVER = (LEASE_KEEP_ALIVE, MEMBER_LIST)  # These calls do not need the majority.
+_SETTLED_SECONDS = 0.5  # A working watch reports a change within this time.
+_POLL_SECONDS = 0.1  # How often servers that are late are checked for an answer.
 
 Question = tuple[Method[Any], bytes]
-"""A method and its request as bytes."""
+"""A method and its encoded request."""
 
 
 class Rejected(Exception):
@@ -93,7 +93,7 @@ class Rejected(Exception):
     @property
     def alarm(self) -> bool:
         """True if etcd accepts no writes because of an alarm: its database is full, or its servers differ."""
-        return any(text in str(self) for text in _TAKES_NO_WRITES)
+        return any(text in str(self) for text in _ALARMS)
 
     @property
     def token_invalid(self) -> bool:
@@ -101,40 +101,40 @@ class Rejected(Exception):
 
     @property
     def nameless(self) -> bool:
-        """The server does not know who asks. Without --client-cert-auth it does not look at our certificate."""
+        """True if the server does not know the user. Without --client-cert-auth, it ignores the client certificate."""
         return "user name is empty" in str(self)
 
     @property
     def token_trouble(self) -> bool:
-        return any(text in str(self) for text in _TOKEN_TROUBLE)
+        return any(text in str(self) for text in _TOKEN_ERRORS)
 
 
 class AuthenticationFailed(Exception):
-    """User name or password are wrong."""
+    """The user name or password is wrong."""
 
 
 class Sent:
-    """Requests that one server was sent at the same time."""
+    """Requests that were sent to one server at the same time."""
 
     def __init__(self, connection: Connection, streams: Sequence[Stream], token: str | None, at: float) -> None:
         self.connection, self.token, self._streams = connection, token, streams
         self.at = at
 
     def settled(self, seconds: float = 0.0) -> bool:
-        """Whether each request has its answer or has failed, after at most so many seconds."""
+        """Wait up to `seconds`, and return True if each request has been answered or has failed."""
         return self.connection.channel.wait_for_all(self._streams, seconds)
 
     @property
     def answered(self) -> bool:
-        """Whether a settled one has all answers."""
+        """True if every request has been answered."""
         return all(stream.answers for stream in self._streams)
 
     def answers(self) -> list[bytes]:
-        """Raises Rejected or EndpointError."""
+        """Return the encoded answers. Raises Rejected or EndpointError."""
         try:
             return [self.connection.channel.answer(stream) for stream in self._streams]
         except CallFailed as error:
-            raise _translated(error) from None
+            raise _translate(error) from None
 
     def cancel(self) -> None:
         for stream in self._streams:
@@ -149,40 +149,40 @@ class Connection:
         self.answered_at = time.monotonic()
         """When the server last answered or sent something (monotonic seconds)."""
         self.waiting = 0
-        """How many `Sent` there are; for the client."""
-        self.channel = Channel(endpoint.host, endpoint.port, _tls(settings) if endpoint.tls else None)
+        """The number of `Sent` objects and background logins that use this connection. `Client` maintains it."""
+        self.channel = Channel(endpoint.host, endpoint.port, _tls_context(settings) if endpoint.tls else None)
 
     def call(self, method: Method[Any], payload: bytes, timeout: float, token: str | None) -> bytes:
-        """One request, one answer. Raises Rejected or EndpointError."""
+        """Send one request and return its answer. Raises Rejected or EndpointError."""
         try:
             return self.channel.call(
                 method.path, payload, _metadata(token), max(timeout, 0.001), stays_open=method.streams
             )
         except CallFailed as error:
-            raise _translated(error) from None
+            raise _translate(error) from None
 
     def send(self, questions: Sequence[Question], timeout: float, token: str | None) -> Sent:
         """Send requests without waiting for their answers. Raises Rejected or EndpointError.
 
-        Each renewal of a lease is a call of its own: a proxy of etcd answers only the first one on a call at once, and
-        the others when it renews the lease itself."""
+        Each renewal of a lease is a separate call. An etcd proxy answers only the first renewal of a call at once, and
+        later ones only when it renews the lease itself."""
         at = time.monotonic()
         calls = [(method.path, payload, method.streams) for method, payload in questions]
         try:
             streams = self.channel.send(calls, _metadata(token), timeout)
         except CallFailed as error:
-            raise _translated(error) from None
+            raise _translate(error) from None
         return Sent(self, streams, token, at)
 
     def stream(self, method: Method[Any], payload: bytes, token: str | None) -> Stream:
-        """One request, many answers; the stream raises what `_translated` reads."""
+        """Send one request, and return the stream of its answers. Iterating over the stream can raise CallFailed."""
         try:
             return self.channel.stream(method.path, payload, _metadata(token), stays_open=method.streams)
         except CallFailed as error:
-            raise _translated(error) from None
+            raise _translate(error) from None
 
     def usable(self) -> bool:
-        """Whether the server has not ended the connection meanwhile."""
+        """Return True unless the server has closed the connection."""
         return self.channel.usable()
 
     def close(self) -> None:
@@ -193,8 +193,8 @@ def _metadata(token: str | None) -> tuple[tuple[str, str], ...]:
     return (_REQUIRE_LEADER,) if token is None else (_REQUIRE_LEADER, ("token", token))
 
 
-def _tls(settings: EtcdSettings) -> ssl.SSLContext:
-    """Raises EndpointError when a PEM file has become unusable."""
+def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
+    """Return the TLS context for a new connection. Raises EndpointError if a PEM file has become unusable."""
     from ...system.tls import client_context
 
     try:
@@ -206,8 +206,8 @@ def _tls(settings: EtcdSettings) -> ssl.SSLContext:
     return context
 
 
-def _translated(error: CallFailed) -> Rejected | EndpointError:
-    """What the end of a call means. Codes that are no decision of etcd are the server's trouble."""
+def _translate(error: CallFailed) -> Rejected | EndpointError:
+    """Return Rejected if a failed call is a decision of etcd, and EndpointError if it is a problem of one server."""
     name, text = error.code, str(error).removeprefix("etcdserver: ").removeprefix("rpc error: ")
     if name == "CANCELLED":
         return EndpointError("the connection was given up meanwhile")
@@ -218,19 +218,19 @@ def _translated(error: CallFailed) -> Rejected | EndpointError:
 
 
 class Client:
-    """The etcd cluster. Thread-safe."""
+    """A client of one etcd cluster. Thread-safe."""
 
     def __init__(self, settings: EtcdSettings, refresh_seconds: float) -> None:
         self._settings = settings
         self.servers = Servers(settings, refresh_seconds)
         self._connection: Connection | None = None
-        """The one that all threads share, the watch included."""
+        """The current connection, which all threads and the watch share."""
         self._lock = threading.Lock()
         self.agreed_at = float("-inf")
-        """When the last request was sent that the majority of the servers has answered (monotonic seconds)."""
+        """When the last request was sent whose answer needed the majority of the servers (monotonic seconds)."""
         self._token: str | None = None
         self._login = threading.Lock()
-        self._next_spare_login = 0.0
+        self._next_background_login = 0.0
         """Earliest time for the next login in the background (monotonic seconds)."""
         self._list_refusal = LogOnce(logger)
         self._revision, self._revision_at = 0, 0.0
@@ -245,19 +245,20 @@ class Client:
         return answer
 
     def call_together(self, requests: Sequence[tuple[Method[Any], Message]], budget: Budget) -> list[Any]:
-        """Carry out requests at the same time, all on the same server, and check their answers in this order.
+        """Send requests to one server at the same time, and check their answers in the given order.
 
-        A server whose share of the budget is over may only be slow, like all others. So its connection stays, another
-        server is asked, too, and the first answers count. Raises as `call`."""
+        A server that has used up its share of the budget may only be slow, like all the others. Its connection
+        therefore stays open while another server is asked, and the first complete answers count. Raises the same
+        exceptions as `call`."""
         questions = [(method, request.encode()) for method, request in requests]
         waiting: list[Sent] = []
 
         def attempt(endpoint: Endpoint, until: Deadline) -> tuple[list[Any], Sent]:
-            connection = self._connected(endpoint) if not waiting else self._another_connection(endpoint, budget)
+            connection = self._connection_to(endpoint) if not waiting else self._another_connection(endpoint, budget)
             try:
                 return self._first_answers(connection, questions, waiting, until, budget)
             except EndpointTimeout:
-                self._log_in_beside(connection, budget.seconds)
+                self._log_in_in_background(connection, budget.seconds)
                 raise
             except EndpointError:
                 self._drop(connection)
@@ -272,7 +273,7 @@ class Client:
         finally:
             for sent in waiting:
                 self._finish(sent)
-        if time.monotonic() - answered.at < LIST_SECONDS:  # a slower one could not list the servers in time
+        if time.monotonic() - answered.at < LIST_SECONDS:  # A slower server could not list the members in time.
             connection = answered.connection
             self.servers.refresh(connection.endpoint, lambda until: self._member_urls(connection, until), budget)
         return answers
@@ -283,20 +284,20 @@ class Client:
     ) -> tuple[list[Any], Sent]:  # fmt: skip
         """Send the requests to one server, and wait for its answers or for those of a server that was asked earlier.
 
-        Raises EndpointTimeout if there are none yet, and otherwise the exceptions of `_answers_of`. Afterwards,
+        Raises EndpointTimeout if there are none yet, and otherwise the exceptions of `_accept_answers`. Afterwards,
         `waiting` contains the requests that may still be answered."""
         for last in (False, False, True):
             waiting.append(self._send(connection, questions, budget.remaining()))
             answered = self._first_settled(waiting, until)
             waiting.remove(answered)
             try:
-                return self._answers_of(answered, questions), answered
+                return self._accept_answers(answered, questions), answered
             except Rejected as error:
                 if error.nameless and self._settings.username is None:
                     raise EndpointRefused(error) from None
                 if not error.token_trouble or self._settings.username is None:
                     raise
-                if last and error.token_invalid:  # etcd before 3.4.19 and 3.5.5: a server that replaced another
+                if last and error.token_invalid:  # This affects a replaced server before etcd 3.4.19 and 3.5.5.
                     self._drop(answered.connection)
                     raise EndpointError("the server refuses the token that it has just issued") from None
                 if last:
@@ -310,15 +311,16 @@ class Client:
         raise AssertionError("the last try returns or raises")
 
     def _first_settled(self, waiting: list[Sent], until: Deadline) -> Sent:
-        """The first of several that has its answers. The last one, which was sent just now, may also have failed.
-        Raises EndpointTimeout when the time is over."""
+        """Return the first entry of `waiting` that has its answers, or the newest entry if that has failed.
+
+        Raises EndpointTimeout when the time is up."""
         *earlier, newest = waiting
         while True:
             for sent in earlier:
                 if sent.settled() and sent.answered:
                     return sent
             left = until.remaining()
-            if newest.settled(min(left, _LOOK_SECONDS) if earlier else left):
+            if newest.settled(min(left, _POLL_SECONDS) if earlier else left):
                 return newest
             if not left or self.servers.closed.is_set():
                 raise EndpointTimeout("no answer in time")
@@ -330,7 +332,7 @@ class Client:
         return sent
 
     def _finish(self, sent: Sent) -> None:
-        """Wait no longer for these answers."""
+        """Stop waiting for these answers."""
         sent.cancel()
         self._release(sent.connection)
 
@@ -340,15 +342,16 @@ class Client:
             connection.waiting -= 1
         self._close_if_unused(connection)
 
-    def _answers_of(self, sent: Sent, questions: Sequence[Question]) -> list[Any]:
-        """The decoded answers of a server, which is preferred from now on. Raises Rejected or EndpointError."""
+    def _accept_answers(self, sent: Sent, questions: Sequence[Question]) -> list[Any]:
+        """Decode and check the answers of a server, and prefer that server from now on. Raises Rejected or
+        EndpointError."""
         connection, answers, restored = sent.connection, [], False
         for (method, _), data in zip(questions, sent.answers(), strict=True):
-            answer = _decoded(method, data)
+            answer = _decode(method, data)
             self._check_term(answer, connection)
             restored |= self._note_revision(answer.header.revision, sent)
             answers.append(answer)
-        if restored:  # a proxy keeps the connection and its watch, which now waits for a revision of the former data
+        if restored:  # A proxy would keep the watch open, waiting for a revision of the old data.
             self._drop(connection)
         else:
             self._keep(connection)
@@ -357,9 +360,9 @@ class Client:
             self.agreed_at = max(sent.at, self.agreed_at)
         return answers
 
-    def _on(self, endpoint: Endpoint, attempt: Callable[[Connection, Deadline], T], until: Deadline) -> T:
-        """An attempt on one server. If the connection is of no use, it is closed. Raises EndpointError."""
-        connection = self._connected(endpoint)
+    def _run_on(self, endpoint: Endpoint, attempt: Callable[[Connection, Deadline], T], until: Deadline) -> T:
+        """Run an attempt on one server, and close the connection if it raises EndpointError."""
+        connection = self._connection_to(endpoint)
         try:
             return attempt(connection, until)
         except EndpointError:
@@ -381,11 +384,11 @@ class Client:
                 "the known addresses are used. Name all servers in etcd3.hosts",
             )
             return []
-        return [url for member in _decoded(MEMBER_LIST, data).members for url in member.client_urls]
+        return [url for member in _decode(MEMBER_LIST, data).members for url in member.client_urls]
 
-    # ---------------------------------------------------------------- log-in
+    # ---------------------------------------------------------------- login
 
-    def _log_in_beside(self, connection: Connection, seconds: float) -> None:
+    def _log_in_in_background(self, connection: Connection, seconds: float) -> None:
         """Replace the token in the background after a late answer, at most once in `seconds`. Requests go on meanwhile,
         because etcd may just be slow.
 
@@ -393,9 +396,9 @@ class Client:
         token, but holds each request until its own log has reached that index."""
         with self._lock:
             old, settings, now = self._token, self._settings, time.monotonic()
-            if old is None or now < self._next_spare_login:
+            if old is None or now < self._next_background_login:
                 return
-            self._next_spare_login = now + seconds
+            self._next_background_login = now + seconds
             connection.waiting += 1
 
         def log_in() -> None:
@@ -412,7 +415,7 @@ class Client:
             self._release(connection)
 
     def _authenticate(self, connection: Connection, until: Deadline, old: str | None) -> None:
-        """Get a new token instead of `old`, unless another thread just did."""
+        """Replace the token `old`, unless another thread has just done so."""
         if not self._login.acquire(timeout=max(0.001, until.remaining())):
             raise EndpointError("log-in takes too long")
         try:
@@ -430,34 +433,34 @@ class Client:
             self._authenticate(connection, until, self._token)
 
         try:
-            self.servers.ask_once(lambda endpoint, until: self._on(endpoint, attempt, until), budget)
+            self.servers.ask_once(lambda endpoint, until: self._run_on(endpoint, attempt, until), budget)
         except EndpointError as error:
             raise DcsError(str(error)) from None
 
-    # ---------------------------------------------------------------- the watch's stream
+    # ---------------------------------------------------------------- the stream of the watch
 
     def stream(self, method: Method[R], request: Message) -> tuple[Connection, Stream]:
-        """Open a stream on the present connection. Raises DcsError."""
+        """Open a stream on the current connection. Raises DcsError."""
         endpoint = self.servers.known()[0]
         try:
-            connection = self._connected(endpoint)
+            connection = self._connection_to(endpoint)
             return connection, connection.stream(method, request.encode(), self._token)
         except (EndpointError, Rejected) as error:
             raise DcsError(f"{endpoint}: {error}") from None
 
     def answers(self, method: Method[R], connection: Connection, stream: Stream) -> Iterator[R]:
-        """The decoded messages of a stream until it ends. Raises DcsError; the connection is then given up."""
+        """Yield the decoded messages of a stream until it ends. If the server fails, drop it and raise DcsError."""
         try:
             for data in stream:
-                answer = _decoded(method, data)
+                answer = _decode(method, data)
                 self._check_term(answer, connection)
                 connection.answered_at = time.monotonic()
                 yield answer
         except CallFailed as error:
-            trouble = _translated(error)
-            if isinstance(trouble, EndpointError) and error.code != "CANCELLED":
-                self._leave(connection, str(trouble))
-            raise DcsError(f"{connection.endpoint}: {trouble}") from None
+            failure = _translate(error)
+            if isinstance(failure, EndpointError) and error.code != "CANCELLED":
+                self._leave(connection, str(failure))
+            raise DcsError(f"{connection.endpoint}: {failure}") from None
         except EndpointError as error:
             self._leave(connection, str(error))
             raise DcsError(f"{connection.endpoint}: {error}") from None
@@ -466,23 +469,23 @@ class Client:
         return connection is not None and connection is self._connection
 
     def silent_seconds(self) -> float:
-        """Seconds since the present server last sent anything; infinite without a connection."""
+        """Return the seconds since the current server last sent anything, or infinity if there is no connection."""
         connection = self._connection
         return float("inf") if connection is None else time.monotonic() - connection.answered_at
 
     def settled_revision(self) -> int:
-        """The store's revision as of the last answer, if every watch must have received it by now; else 0."""
+        """Return the revision of the last answer if a working watch must have reached it by now, and otherwise 0."""
         with self._lock:
-            return self._revision if time.monotonic() - self._revision_at > _SETTLED else 0
+            return self._revision if time.monotonic() - self._revision_at > _SETTLED_SECONDS else 0
 
     # ---------------------------------------------------------------- the connection
 
     def nodes(self) -> tuple[Endpoint, ...]:
-        """Known servers, the preferred one first. Raises DcsConfigError."""
+        """Return the known servers, with the preferred one first. Raises DcsConfigError."""
         return self.servers.known()
 
-    def _connected(self, endpoint: Endpoint) -> Connection:
-        """The present connection if it leads to this server and the server has not ended it; else a new one."""
+    def _connection_to(self, endpoint: Endpoint) -> Connection:
+        """Return the current connection if it is open and leads to this server. Otherwise replace it with a new one."""
         with self._lock:
             if self.servers.closed.is_set():
                 raise EndpointError("the client is closed")
@@ -495,14 +498,15 @@ class Client:
         return fresh
 
     def _new_connection(self, endpoint: Endpoint) -> Connection:
-        """Raises DcsError."""
+        """Return a new connection, which connects on first use. Raises DcsError."""
         try:
             return Connection(endpoint, self._settings)
-        except EndpointError as error:  # a PEM file: it is the same for all servers
+        except EndpointError as error:  # An unusable PEM file affects all servers.
             raise DcsError(str(error)) from None
 
     def _another_connection(self, endpoint: Endpoint, budget: Budget) -> Connection:
-        """Beside the present one, on which answers may still arrive: so nobody waits for its handshake."""
+        """Return an additional connection. It connects in a thread, because the current one may still get its
+        answers."""
         connection, seconds = self._new_connection(endpoint), budget.remaining()
         start_thread("etcd handshake", connection.channel.connect, seconds)
         return connection
@@ -515,23 +519,23 @@ class Client:
             self._close_if_unused(before)
 
     def _drop(self, connection: Connection) -> None:
-        """Use a connection no more."""
+        """Stop using a connection."""
         with self._lock:
             if self._connection is connection:
                 self._connection = None
         self._close_if_unused(connection)
 
     def _close_if_unused(self, connection: Connection) -> None:
-        """Close a connection that is not the present one, and on which no request waits for a late answer."""
+        """Close a connection unless it is the current one or a request still waits on it."""
         with self._lock:
             unused = connection is not self._connection and not connection.waiting
         if unused:
             connection.close()
 
-    def _leave(self, connection: Connection, trouble: str) -> None:
+    def _leave(self, connection: Connection, failure: str) -> None:
         """Close a connection and prefer the next server."""
         self._drop(connection)
-        self.servers.failed(connection.endpoint, trouble)
+        self.servers.failed(connection.endpoint, failure)
 
     def _note_revision(self, revision: int, sent: Sent) -> bool:
         """Record the revision of an answer. Return True if it has gone back, as it does after a restore of etcd."""
@@ -543,11 +547,11 @@ class Client:
         return went_back
 
     def _check_term(self, answer: Answer, connection: Connection) -> None:
-        """Raises EndpointError if the server does not keep up with the others."""
+        """Raise EndpointError if the answer is stale or comes from another cluster."""
         self.servers.check_term(connection.endpoint, str(answer.header.cluster_id), answer.header.raft_term)
 
     def reconfigure(self, settings: EtcdSettings, configured: tuple[Endpoint, ...] = ()) -> None:
-        """Use other settings from now on. `configured`: see `Servers`."""
+        """Switch to new settings. `configured` is passed to `Servers.reconfigure`."""
         with self._lock:
             if settings == self._settings:
                 return
@@ -558,7 +562,7 @@ class Client:
             connection.close()
 
     def close(self) -> None:
-        """End all calls and streams; later ones raise DcsError."""
+        """Cancel all calls and streams. Later calls raise DcsError."""
         self.servers.closed.set()
         with self._lock:
             connection, self._connection = self._connection, None
@@ -573,14 +577,14 @@ def _new_token(connection: Connection, settings: EtcdSettings, seconds: float) -
         return None
     request = AuthenticateRequest(settings.username, settings.password)
     try:
-        return _decoded(AUTHENTICATE, connection.call(AUTHENTICATE, request.encode(), seconds, None)).token
+        return _decode(AUTHENTICATE, connection.call(AUTHENTICATE, request.encode(), seconds, None)).token
     except Rejected as error:
         if "authentication is not enabled" in str(error):
             return None
         raise AuthenticationFailed(f"Etcd3 authentication failed: {str(error)!r}") from None
 
 
-def _decoded(method: Method[R], data: bytes) -> R:
+def _decode(method: Method[R], data: bytes) -> R:
     try:
         return decoded(method.answer, data)
     except ValueError as error:

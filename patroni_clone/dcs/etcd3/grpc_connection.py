@@ -1,28 +1,28 @@
 """gRPC over one HTTP/2 connection, without a thread of its own.
 
-Several threads use a channel at the same time: the loop renews the lease while the watch waits for events. A separate
-thread that reads the socket would wake up twice for each answer, and a daemon at rest should hardly wake up at all. So
-one of the waiting threads reads for all of them:
+Several threads use a channel at the same time. For example, the HA loop renews the lease while the watch waits for
+events. A separate reader thread would cause two wake-ups for each answer, and an idle daemon should hardly wake up at
+all. Instead, one of the waiting threads reads for all of them:
 
 1. A call sends its request (`stream`) and waits for the answer (`_wait`).
-2. The first thread that waits becomes the reader (`_reading`). It gives the lock free, sleeps until data arrives
-   (`_listen`), takes the lock again and puts each answer into the call that it belongs to (`_receive`).
+2. The first thread that waits becomes the reader (`_reading`). It releases the lock, sleeps until data arrives
+   (`_poll`), takes the lock again, and passes each answer to its call (`_receive`).
 3. The other threads sleep on the condition `_changed`. The reader wakes them when one of their answers has arrived.
-4. A reader that has its own answer leaves, and wakes one other thread, which becomes the reader.
-5. A thread that needs the reader (the socket did not take a whole request, a call was cancelled) sends a byte through
-   `_waker`. The reader sleeps on the other end of that pair, too.
+4. When the reader has its own answer, it leaves and wakes one other thread, which becomes the reader.
+5. A thread that needs the reader, because the socket did not accept a whole request or a call was cancelled, sends a
+   byte through `_waker`. The reader also polls the other end of that socket pair.
 
-All trouble ends the channel: every call gets the first reason (`broken`), and the client makes another channel. While a
-thread reads, the socket is only shut down, because closing it would free its number for another file. The reader then
-returns and closes it.
+Any error breaks the channel for good. All calls fail with the first error (`broken`), and the client creates a new
+channel. While a thread is reading, the socket is only shut down, because closing it would free its descriptor for
+another file. The reader then wakes up and closes it.
 
-A server or proxy that restarts, or that limits the age of a connection, says goodbye and still answers the calls it
-has. They go on, the watch ends, and new calls need another channel (`_part`).
+A server or proxy that restarts, or that limits the age of connections, sends GOAWAY and still answers the calls in
+progress. Those calls continue, the watch ends, and new calls need another channel (`_handle_goaway`).
 
-A server that has died without a word is found by its silence: after `_QUIET_SECONDS` it gets a ping, and after
-`_PONG_SECONDS` more the channel ends, but not before the time of each call is over.
+A dead server is detected by its silence. After `_QUIET_SECONDS` it gets a PING. After another `_PONG_SECONDS` the
+channel breaks, but not before the deadline of every call has passed.
 
-`http2` has the protocol below; PROTOCOL-HTTP2 of gRPC describes the rest.
+The module `http2` implements the layer below. gRPC's document PROTOCOL-HTTP2 specifies this layer.
 """
 
 from __future__ import annotations
@@ -55,16 +55,22 @@ _CODES = (
     *("INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED"),
 )
 _WINDOW = 8 << 20
-"""Bytes that the server may send before it waits for an acknowledgement: a complete read of the keys in one go."""
+"""The receive window in bytes. It is large enough for a complete read of the keys."""
 _LONGEST_MESSAGE = 64 << 20
-"""Bytes. etcd's own limit for a request is 1.5 MB; an answer holds all keys of one cluster."""
+"""The size limit of an answer in bytes. etcd limits a request to 1.5 MB, and an answer can hold all keys of a
+cluster.
+"""
 _CHUNK = 1 << 16
-"""Bytes of one read. TLS records are shorter, so that no decrypted data stays behind unseen by `poll`."""
+"""The size of one read in bytes. TLS records are shorter, so no decrypted data stays buffered where `poll`
+misses it.
+"""
 _QUIET_SECONDS, _PONG_SECONDS = 12.0, 10.0
-"""etcd closes connections that ping more often than every 5 s. With the default `loop_wait` of 10 s an answer arrives
-before a ping is due. A slow server answers a ping as late as everything else: `retry_timeout` is 10 s, too."""
-_AGES = 1e9
-"""Seconds: a watch has no deadline."""
+"""etcd closes connections that ping more often than every 5 seconds. With the default `loop_wait` of 10 seconds, an
+answer arrives before a ping is due. A slow server answers a ping as late as any request, so the second value equals the
+default `retry_timeout`.
+"""
+_NO_DEADLINE = 1e9
+"""The timeout of a watch, in seconds."""
 NOT_GREETED = "the server has closed the connection before it sent anything"
 
 _names = Names(5.0)
@@ -72,8 +78,9 @@ _names = Names(5.0)
 
 
 class CallFailed(Exception):
-    """A call that did not end well. `code` is a name of gRPC's: UNAVAILABLE for all trouble of the connection,
-    CANCELLED when this side gave up."""
+    """A call has failed. `code` is the name of a gRPC status code.
+
+    It is UNAVAILABLE for any problem of the connection, and CANCELLED if the client gave up."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(text)
@@ -81,23 +88,24 @@ class CallFailed(Exception):
 
 
 class Stream:
-    """One call: an iterator of its answers that raises CallFailed."""
+    """One call. Iterating over it yields its answers and can raise CallFailed."""
 
     def __init__(
         self, channel: Channel, number: int, request: bytes, deadline: Deadline, *, stays_open: bool = False
     ) -> None:
         self._channel, self.number, self.deadline = channel, number, deadline
         self.stays_open = stays_open
-        """Whether this side may send more after the request. A proxy ends a call as soon as it has all requests."""
+        """True if the stream stays open after the request. A proxy ends a call as soon as it has received all
+        requests."""
         self.unsent = memoryview(b"\0" + len(request).to_bytes(4, "big") + request)
         self.answers: deque[bytes] = deque()
         self.outcome: tuple[str, str] | None = None
-        """Code and text, as soon as the call has ended."""
+        """The status code and message, once the call has ended."""
         self._buffer = bytearray()
 
     @property
     def settled(self) -> bool:
-        """Whether a call with one answer has it, or has ended."""
+        """True if a call that expects one answer has received it or has ended."""
         return self.outcome is not None or (self.stays_open and bool(self.answers))
 
     def __iter__(self) -> Stream:
@@ -112,11 +120,11 @@ class Stream:
         raise StopIteration
 
     def cancel(self) -> None:
-        """Give the call up, unless it has ended; a thread that waits for it gets CANCELLED."""
+        """Cancel the call unless it has ended. A thread that waits for it gets CANCELLED."""
         self._channel.cancel(self)
 
     def received(self, data: bytes) -> None:
-        """Cut out whole answers: before each stand a flag and its length."""
+        """Add data, and extract the complete answers. Each is preceded by a compression flag and its length."""
         self._buffer += data
         while len(self._buffer) >= 5:
             end = 5 + int.from_bytes(self._buffer[1:5], "big")
@@ -129,7 +137,7 @@ class Stream:
 
 
 class _Lock:
-    """A channel's lock. Trouble while it is held ends the channel and becomes CallFailed."""
+    """The lock of a channel. An exception while it is held breaks the channel and becomes CallFailed."""
 
     def __init__(self, channel: Channel, lock: threading.Condition) -> None:
         self._channel, self._lock = channel, lock
@@ -139,7 +147,7 @@ class _Lock:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         try:
-            if error is not None and not isinstance(error, CallFailed):  # what has arrived may be half applied
+            if error is not None and not isinstance(error, CallFailed):  # Received data may be half applied.
                 failure = self._channel.broken("UNAVAILABLE", str(error) or type(error).__name__)
                 if isinstance(error, (OSError, ValueError)):
                     raise failure from None
@@ -148,7 +156,7 @@ class _Lock:
 
 
 class Channel:
-    """The connection to one server, made by the first call. Thread-safe. It does not survive trouble: make another."""
+    """The connection to one server, which the first call opens. Thread-safe. After an error, create a new channel."""
 
     def __init__(self, host: str, port: int, tls: ssl.SSLContext | None) -> None:
         self._host, self._port, self._tls = host, port, tls
@@ -162,22 +170,24 @@ class Channel:
         self._locked = _Lock(self, self._changed)
         self._streams: dict[int, Stream] = {}
         self._broken: tuple[str, str] | None = None
-        """Code and text of what ended the connection."""
+        """The status code and message of the error that broke the connection."""
         self._reading = False
-        """Whether a thread reads the socket, for all that wait."""
+        """True while a thread reads the socket for all waiting threads."""
         self._waiting: list[Callable[[], bool]] = []
         """The conditions of the threads that wait for the reader."""
-        self._waker, self._wakened = socket.socketpair()
+        self._waker, self._wakeup_end = socket.socketpair()
         self._socket = socket.socket()
         self._connected = self._pinged = self._greeted = False
         self._due = 0.0
-        """When the silence of the server has a consequence: first a ping, then the end (monotonic seconds)."""
+        """When continued silence of the server causes a PING or, after the PING, a failure (monotonic seconds)."""
         self._http2 = Connection(_WINDOW)
 
     # ---------------------------------------------------------------- calls
 
     def call(self, path: str, request: bytes, metadata: Metadata, seconds: float, *, stays_open: bool = False) -> bytes:
-        """One request, one answer. `stays_open`: the method takes a stream of requests. Raises CallFailed."""
+        """Send one request and return its answer. Raises CallFailed.
+
+        `stays_open` must be True for a method that takes a stream of requests."""
         (stream,) = self.send([(path, request, stays_open)], metadata, seconds)
         try:
             with self._locked:
@@ -187,9 +197,9 @@ class Channel:
             stream.cancel()
 
     def send(self, calls: Sequence[Call], metadata: Metadata, seconds: float) -> list[Stream]:
-        """Begin calls with one answer each, all of which are to come within so many seconds. Raises CallFailed.
+        """Start several calls that each expect one answer within `seconds`. Raises CallFailed.
 
-        Together they are one packet, and the server sends one ping to measure the connection in place of several."""
+        They leave in one packet, so the server sends only one PING to measure the connection."""
         timeout = ("grpc-timeout", f"{min(int(seconds * 10) + 1, 999_999)}00m")
         with self._locked:
             streams = [self._begin(*call, (timeout, *metadata), Deadline(seconds)) for call in calls]
@@ -197,7 +207,7 @@ class Channel:
             return streams
 
     def wait_for_all(self, streams: Sequence[Stream], seconds: float) -> bool:
-        """Whether all these calls are settled, at the latest after so many seconds."""
+        """Wait up to `seconds`, and return True if all these calls are settled."""
         if seconds > 0:
             with suppress(CallFailed), self._locked:
                 self._wait(lambda: all(stream.settled for stream in streams), Deadline(seconds))
@@ -206,23 +216,23 @@ class Channel:
         return all(stream.settled for stream in streams)
 
     def answer(self, stream: Stream) -> bytes:
-        """The answer of a settled call. Raises CallFailed."""
+        """Return the answer of a settled call. Raises CallFailed."""
         if stream.outcome is None:
             with self._locked:
                 self._http2.send(stream.number, b"", last=True)
                 self._end(stream.number, "OK", "")
                 self._send()
         code, text = stream.outcome or ("OK", "")
-        if code != "OK" and not (stream.stays_open and stream.answers):  # what ends the call later changes no answer
+        if code != "OK" and not (stream.stays_open and stream.answers):  # A later error does not void the answer.
             raise CallFailed(code, text)
         if len(stream.answers) != 1:
             raise CallFailed("INTERNAL", f"{len(stream.answers)} answers in place of one")
         return stream.answers.popleft()
 
     def stream(
-        self, path: str, request: bytes, metadata: Metadata, seconds: float = _AGES, *, stays_open: bool = False
+        self, path: str, request: bytes, metadata: Metadata, seconds: float = _NO_DEADLINE, *, stays_open: bool = False
     ) -> Stream:
-        """One request, any number of answers within so many seconds. Raises CallFailed."""
+        """Start a call that can have any number of answers within `seconds`. Raises CallFailed."""
         with self._locked:
             stream = self._begin(path, request, stays_open, metadata, Deadline(seconds))
             self._send()
@@ -251,7 +261,7 @@ class Channel:
         return stream
 
     def wait_for(self, stream: Stream) -> None:
-        """Until the call has an answer or its end. Raises CallFailed."""
+        """Wait until the call has an answer or has ended. Raises CallFailed."""
         with self._locked:
             self._wait(lambda: bool(stream.answers) or stream.outcome is not None, stream.deadline)
 
@@ -267,26 +277,26 @@ class Channel:
                 self._send()
 
     def connect(self, seconds: float) -> None:
-        """Only make the connection, unless another thread does. Trouble shows in the calls."""
+        """Open the connection, unless another thread is doing so. Errors are reported by later calls."""
         with suppress(CallFailed), self._locked:
             self._wait(lambda: self._connected, Deadline(seconds))
 
     def usable(self) -> bool:
-        """Whether the connection takes calls, as far as is known without asking the server."""
+        """Return True if the connection accepts calls, as far as is known without asking the server."""
         with suppress(CallFailed), self._locked:
             if self._connected and not self._reading:
                 self._receive()
         return self._broken is None and self._http2.goaway is None
 
     def close(self) -> None:
-        """End all calls."""
+        """Cancel all calls and close the connection."""
         with self._locked:
             self.broken("CANCELLED", "the connection was closed")
 
-    # ---------------------------------------------------------------- waiting, and the end
+    # ---------------------------------------------------------------- waiting and failing
 
     def _wait(self, done: Callable[[], bool], deadline: Deadline) -> None:
-        """Wait until `done`, as the reader if there is none."""
+        """Wait until `done` returns True. Act as the reader if there is none."""
         try:
             while not done():
                 left = deadline.remaining()
@@ -302,37 +312,37 @@ class Channel:
                     self._read_for_all(left)
         finally:
             if not self._reading:
-                self._changed.notify()  # another thread becomes the reader
+                self._changed.notify()  # Another thread becomes the reader.
 
     def _end(self, number: int, code: str, text: str) -> None:
         if number in self._streams:
             self._streams.pop(number).outcome = code, text
 
     def broken(self, code: str, text: str) -> CallFailed:
-        """End all calls, and the connection: at once, or when the reader has returned. Returns the first reason.
+        """Fail all calls, and return the channel's first error. The caller must hold the lock.
 
-        Needs the lock."""
+        The socket is closed at once, or by the reader if there is one."""
         self._broken, self._connected = self._broken or (code, text), False
         for number in list(self._streams):
             self._end(number, *self._broken)
         self._changed.notify_all()
         if self._reading:
-            with suppress(OSError):  # not the method of TLS sockets: it takes away what the other thread uses
+            with suppress(OSError):  # SSLSocket.shutdown would discard state that the reader uses.
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
         else:
-            for end in (self._socket, self._waker, self._wakened):
+            for end in (self._socket, self._waker, self._wakeup_end):
                 end.close()
         return CallFailed(*self._broken)
 
     # ---------------------------------------------------------------- the reader
 
     def _read_for_all(self, seconds: float) -> None:
-        """Be the reader once: connect or sleep without the lock, then hand out what has arrived."""
+        """Act as the reader once: connect or poll without the lock, and then dispatch what has arrived."""
         self._reading = True
         self._changed.release()
         try:
             if self._connected:
-                self._listen(min(seconds, self._due - time.monotonic()))
+                self._poll(min(seconds, self._due - time.monotonic()))
             else:
                 self._connect(Deadline(min(seconds, _QUIET_SECONDS)))
         finally:
@@ -343,7 +353,7 @@ class Channel:
         self._receive()
         if time.monotonic() >= self._due:
             calls = [stream.deadline.remaining() for stream in self._streams.values()]
-            awaited = max((left for left in calls if left < _AGES / 2), default=0.0)
+            awaited = max((left for left in calls if left < _NO_DEADLINE / 2), default=0.0)
             if not self._pinged:
                 self._pinged, self._due = True, time.monotonic() + _PONG_SECONDS
                 self._http2.ping()
@@ -354,7 +364,7 @@ class Channel:
                 raise TimeoutError("the server is silent")
 
     def _connect(self, deadline: Deadline) -> None:
-        """To the first address that answers."""
+        """Connect to the first address of the host that answers."""
         addresses = _names.lookup(self._host, deadline.remaining())
         for left in range(len(addresses), 0, -1):
             try:
@@ -382,22 +392,22 @@ class Channel:
             secure.do_handshake()
         self._socket.setblocking(False)
 
-    def _listen(self, seconds: float) -> None:
+    def _poll(self, seconds: float) -> None:
         """Sleep until data arrives, the socket takes more of what is unsent, or another thread needs the reader."""
         poll = select.poll()
-        poll.register(self._wakened, select.POLLIN)
+        poll.register(self._wakeup_end, select.POLLIN)
         poll.register(self._socket, select.POLLIN | (select.POLLOUT if self._http2.outgoing else 0))
-        if any(end == self._wakened.fileno() for end, _ in poll.poll(milliseconds(seconds))):
-            self._wakened.recv(_CHUNK)
+        if any(end == self._wakeup_end.fileno() for end, _ in poll.poll(milliseconds(seconds))):
+            self._wakeup_end.recv(_CHUNK)
 
     def _wake_reader(self) -> None:
-        """Have the reader look at the socket and the calls again."""
+        """Make the reader check the socket and the calls again."""
         if self._reading:
-            with suppress(BlockingIOError):  # it has enough unread bytes to wake up from
+            with suppress(BlockingIOError):  # A full buffer wakes the reader anyway.
                 self._waker.send(b"\0", socket.MSG_DONTWAIT)
 
     def _send(self) -> None:
-        """Send what the server and the socket take now. The reader sends the rest."""
+        """Send as much as flow control and the socket allow. The reader sends the rest."""
         http2, outgoing = self._http2, self._http2.outgoing
         for number, stream in self._streams.items():
             while stream.unsent and (room := http2.room(number)) > 0:
@@ -408,11 +418,11 @@ class Channel:
                 del outgoing[: self._socket.send(outgoing)]
         except self._would_block:
             self._wake_reader()
-        except ConnectionError:  # the server has gone: the reader finds that out, after the last answers
+        except ConnectionError:  # The reader notices this itself, after reading the last answers.
             self._wake_reader()
 
     def _receive(self) -> None:
-        """Read what has arrived, if anything has, and hand it to the calls."""
+        """Read any data that has arrived, and pass it to the calls."""
         with suppress(*self._would_block):
             try:
                 data = self._socket.recv(_CHUNK)
@@ -423,23 +433,23 @@ class Channel:
             self._greeted = True
             self._pinged, self._due = False, time.monotonic() + _QUIET_SECONDS
             for event in self._http2.receive(data):
-                self._take(event)
+                self._dispatch(event)
         self._send()
         if self._http2.goaway is not None:
-            self._part(*self._http2.goaway)
+            self._handle_goaway(*self._http2.goaway)
         if any(done() for done in self._waiting):
-            self._changed.notify_all()  # at the end, because the threads that wake up need the lock
+            self._changed.notify_all()  # This comes last, because the woken threads need the lock.
 
-    def _part(self, last: int, text: str) -> None:
-        """The server takes no more calls: only those go on that it answers soon."""
+    def _handle_goaway(self, last: int, text: str) -> None:
+        """Fail the watch and the calls that the server will not answer. The other calls continue."""
         for number, stream in list(self._streams.items()):
-            if number > last or stream.deadline.remaining() > _AGES / 2:
+            if number > last or stream.deadline.remaining() > _NO_DEADLINE / 2:
                 self._end(number, "UNAVAILABLE", text)
         if not self._streams:
             self.broken("UNAVAILABLE", text)
 
-    def _take(self, event: Event) -> None:
-        """Apply what the server says to the call that it belongs to."""
+    def _dispatch(self, event: Event) -> None:
+        """Apply an HTTP/2 event to its call."""
         stream = self._streams.get(event.stream)
         if stream is None:
             return
@@ -450,7 +460,7 @@ class Channel:
                 status, code = event.fields.get(b":status", "200"), event.fields.get(b"grpc-status")
                 if status != "200":
                     if status.startswith("1") and not event.last:
-                        return  # the answer is still to come
+                        return  # This is only an informational response.
                     self._end(event.stream, "UNAVAILABLE", f"HTTP status {status}")
                 elif code is not None:
                     name = _CODES[int(code)] if code.isdecimal() and int(code) < len(_CODES) else "UNKNOWN"

@@ -1,7 +1,7 @@
-"""The client's half of HTTP/2 (RFC 9113), as far as gRPC uses it. It neither sends nor receives: bytes go in and out.
+"""The client side of HTTP/2 (RFC 9113), as far as gRPC uses it. This module does no I/O: it takes and returns bytes.
 
-A renewal of the lock is half of what a resting leader does. A library for all of HTTP/2 spends most of that time on
-checks and events that one client of one server does not need. Compressed headers (RFC 7541) are read by `hpack`.
+Renewing the leader lock is half the work of an idle primary. A complete HTTP/2 library spends most of that time on
+checks and events that one client of one server does not need. `hpack` decodes the compressed headers (RFC 7541).
 """
 
 from __future__ import annotations
@@ -32,27 +32,27 @@ _ERRORS = (
     *("INADEQUATE_SECURITY", "HTTP_1_1_REQUIRED"),
 )
 _DEFAULT_WINDOW_SIZE = 65_535
-"""Bytes that either side may send before it hears of the other's settings."""
+"""The bytes that either side may send before it has received the other's SETTINGS."""
 _DEFAULT_FRAME_SIZE = 16_384
-"""Bytes. The server may not send longer ones, as we do not allow it."""
+"""The default MAX_FRAME_SIZE in bytes. This client never allows the server to send longer frames."""
 _HEADER_LIMIT = 65_536
-"""Bytes of the headers of one answer."""
+"""The size limit for the headers of one answer, in bytes."""
 _MAX_31_BITS = (1 << 31) - 1
-"""Number of a stream."""
+"""The highest stream identifier, and the mask that removes the reserved bit from a field."""
 _TABLE_SIZE_ZERO = b"\x20"
-"""Tells the server before the first header that its compression table stays empty."""
+"""An HPACK dynamic table size update, sent before the first header. The server's table stays empty."""
 
 _frame_header = Layout(">HBBBI")
-"""Before each frame: its length in three bytes, kind, flags, stream."""
+"""The frame header: length (three bytes), type, flags and stream identifier."""
 _setting = Layout(">HI")
 
 
 class ProtocolError(ValueError):
-    """The server speaks something else, or the connection has come to its end."""
+    """The server has violated the protocol, or the connection cannot be used any further."""
 
 
 class Headers(Struct, frozen=True):
-    """At the begin or the end of an answer."""
+    """The headers or trailers of an answer. `last` is the END_STREAM flag."""
 
     stream: int
     fields: dict[bytes, str]
@@ -66,7 +66,7 @@ class Data(Struct, frozen=True):
 
 
 class Reset(Struct, frozen=True):
-    """The server has given the stream up."""
+    """The server has sent RST_STREAM."""
 
     stream: int
     reason: str
@@ -76,17 +76,17 @@ Event = Headers | Data | Reset
 
 
 class _FlowControl:
-    """Of one stream or of the connection, in bytes."""
+    """The flow control state of one stream or of the connection."""
 
     __slots__ = ("end_stream_sent", "received", "send_window")
 
     def __init__(self, send_window: int) -> None:
         self.send_window = send_window
-        """What may still be sent."""
+        """The bytes that may still be sent."""
         self.received = 0
-        """What has arrived since the server was last told to go on."""
+        """The bytes received since the last WINDOW_UPDATE was sent."""
         self.end_stream_sent = False
-        """Whether the server knows that it has the whole request."""
+        """True once the request has been completed with END_STREAM."""
 
 
 def _frame(kind: int, flags: int, stream: int, content: bytes = b"") -> bytes:
@@ -96,44 +96,47 @@ def _frame(kind: int, flags: int, stream: int, content: bytes = b"") -> bytes:
 
 @lru_cache(maxsize=64)
 def header_block(headers: tuple[tuple[str, str], ...]) -> bytes:
-    """Headers as they are sent: always the same bytes, because none of them enters the server's compression table. So
-    no secret gets there."""
+    """Encode request headers.
+
+    No header enters the server's dynamic table. The result is therefore always the same, and no secret is stored there.
+    """
     one = Encoder()
     return b"".join(one.encode([NeverIndexedHeaderTuple(name.encode(), value.encode())]) for name, value in headers)
 
 
 class Connection:
-    """What both sides have said. Not thread-safe."""
+    """The state of one HTTP/2 connection. Not thread-safe."""
 
     def __init__(self, window: int) -> None:
-        """`window`: how many bytes the server may send on each stream before it waits for an acknowledgement."""
+        """`window` is the number of bytes that the server may send on each stream before it needs a WINDOW_UPDATE."""
         settings = ((_ENABLE_PUSH, 0), (_INITIAL_WINDOW_SIZE, window), (_MAX_HEADER_LIST_SIZE, _HEADER_LIMIT))
         self.outgoing = bytearray(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        """What is to be sent; the caller takes it out."""
+        """The bytes to send. The caller removes what it has sent."""
         self.outgoing += _frame(_SETTINGS, 0, 0, b"".join(_setting.pack(*pair) for pair in settings))
         self.outgoing += _frame(_WINDOW_UPDATE, 0, 0, window.to_bytes(4, "big"))
         self.max_streams = _MAX_31_BITS
-        """How many streams the server allows at the same time. etcd names no limit unless it is told to."""
+        """The server's MAX_CONCURRENT_STREAMS. By default, etcd sets no limit."""
         self.goaway: tuple[int, str] | None = None
-        """The last stream that the server still answers, and its words. It takes no new ones."""
+        """After a graceful GOAWAY: the last stream that the server will answer, and a message. It accepts no new
+        streams."""
         self.streams: dict[int, _FlowControl] = {}
-        """The open ones."""
+        """The open streams, by identifier."""
         self._window = window
         self._connection_window = _FlowControl(_DEFAULT_WINDOW_SIZE)
         self._last_stream = -1
         self._initial_window, self._max_frame_size = _DEFAULT_WINDOW_SIZE, _DEFAULT_FRAME_SIZE
         self._partial_frame = b""
-        """The begin of a frame."""
+        """The start of a frame that has not arrived completely."""
         self._partial_headers: tuple[int, int, bytes] | None = None
-        """Stream, flags and begin of headers that go on in the next frame."""
+        """The stream, flags and content so far of a header block that awaits a CONTINUATION frame."""
         self._decoder = Decoder()
         self._decoded_blocks: dict[bytes, dict[bytes, str]] = {}
-        """Headers that only point into the present compression table, which is all but the first ones."""
+        """A cache of header blocks that consist only of table indexes, as all but the first few do."""
 
     # ---------------------------------------------------------------- sending
 
     def begin(self, block: bytes) -> int:
-        """Open a stream with these headers. Returns its number."""
+        """Open a stream with this header block, and return its identifier."""
         if self._last_stream < 0:
             block = _TABLE_SIZE_ZERO + block
         elif self._last_stream == _MAX_31_BITS:
@@ -148,7 +151,7 @@ class Connection:
         return number
 
     def room(self, stream: int) -> int:
-        """How many bytes `send` takes now."""
+        """Return the number of bytes that `send` accepts now."""
         windows = self.streams.get(stream)
         return (
             0
@@ -174,14 +177,14 @@ class Connection:
     # ---------------------------------------------------------------- receiving
 
     def receive(self, data: bytes) -> Iterator[Event]:
-        """What the server says about the streams. Raises ProtocolError."""
+        """Process received bytes, and yield the events of the streams. Raises ProtocolError."""
         if self._partial_frame:
             data = self._partial_frame + data
         begin = 0
         while len(data) - begin >= _frame_header.size:
             high, low, kind, flags, stream = _frame_header.unpack_from(data, begin)
             end = begin + _frame_header.size + (high << 8 | low)
-            if end - begin - _frame_header.size > _DEFAULT_FRAME_SIZE:  # the content may be secret
+            if end - begin - _frame_header.size > _DEFAULT_FRAME_SIZE:  # Do not show the content, which may be secret.
                 raise ProtocolError(f"the server speaks no HTTP/2: {data[begin : begin + _frame_header.size]!r}")
             if end > len(data):
                 break
@@ -223,7 +226,7 @@ class Connection:
             self.goaway = int.from_bytes(content[:4], "big") & _MAX_31_BITS, text
         elif kind in (_PUSH_PROMISE, _CONTINUATION):
             raise ProtocolError("the server sends what nobody has asked for")
-        return None  # other frames mean nothing to us, as the protocol demands
+        return None  # The protocol requires that unknown frame types be ignored.
 
     def _handle_headers(self, stream: int, flags: int, block: bytes) -> Headers | None:
         if len(block) > _HEADER_LIMIT:
@@ -239,14 +242,15 @@ class Connection:
         return Headers(stream, fields, last) if self._check_stream(stream, last) else None
 
     def _decode(self, block: bytes) -> dict[bytes, str]:
-        """Also those of closed streams have to be read, because they change the table."""
+        """Decode a header block. Blocks of closed streams must be decoded too, because they change the dynamic
+        table."""
         try:
             fields = {
                 bytes(name): bytes(value).decode("latin-1") for name, value in self._decoder.decode(block, raw=True)
             }
         except HPACKError as error:
             raise ProtocolError(f"unreadable headers: {error or type(error).__name__}") from None
-        if all(0x80 < byte < 0xFF for byte in block):  # each byte is the number of a header in the table
+        if all(0x80 < byte < 0xFF for byte in block):  # Each byte is an index into the table.
             self._decoded_blocks[block] = fields
         else:
             self._decoded_blocks.clear()
@@ -262,15 +266,17 @@ class Connection:
         return Data(stream, _without_padding(flags, content), last)
 
     def _replenish_window(self, stream: int, windows: _FlowControl, size: int) -> None:
-        """Let the server go on, when half of what it may send has arrived."""
+        """Send a WINDOW_UPDATE once half of the receive window has been used."""
         windows.received += size
         if windows.received > self._window // 2:
             self.outgoing += _frame(_WINDOW_UPDATE, 0, stream, windows.received.to_bytes(4, "big"))
             windows.received = 0
 
     def _check_stream(self, stream: int, last: bool) -> bool:
-        """Whether the stream is open. The server's end closes it: gRPC has no use for the other half then. A server
-        that lacks the end of the request hears of it: otherwise it may count the stream as open indefinitely."""
+        """Return True if the stream is open, and close it if `last` is set.
+
+        gRPC has no use for a stream after the server's END_STREAM. If the request is still open then, RST_STREAM is
+        sent, because the server might otherwise count the stream as open indefinitely."""
         if stream > self._last_stream or not stream & 1:
             raise ProtocolError("the server answers what nobody has asked")
         known = stream in self.streams
@@ -279,7 +285,7 @@ class Connection:
         return known
 
     def _apply_settings(self, content: bytes) -> None:
-        """The server's settings."""
+        """Apply and acknowledge the server's SETTINGS."""
         if len(content) % _setting.size:
             raise ProtocolError("unreadable settings")
         for name, value in _setting.iter_unpack(content):

@@ -1,7 +1,7 @@
-"""A local copy of all keys below a prefix, kept current by one watch.
+"""The watch cache for etcd's API version 3.
 
-The copy is built by a linearizable read and then follows the watch from the revision of that read. It is only handed
-out while the watch's own connection is the one the client uses; anything doubtful drops it, and it is built again.
+The cache is filled by a linearizable read and then follows a watch that starts at the revision of that read. It is used
+only while the watch runs on the client's current connection. In any doubt, it is dropped and rebuilt.
 """
 
 from __future__ import annotations
@@ -35,16 +35,16 @@ logger = logging.getLogger(__name__)
 
 
 def raw_key(kv: KeyValue) -> RawKey:
-    """Bytes that are no UTF-8 are kept recognisably wrong, for the codec to report."""
+    """Convert a key. Bytes that are not UTF-8 become replacement characters, so that the codec reports the value."""
     return RawKey(kv.value.decode("utf-8", "replace"), kv.mod_revision, str(kv.lease) if kv.lease else "")
 
 
 Read = Callable[[RangeRequest, Budget], RangeResponse]
-"""Carries out a linearizable read; raises as `Client.call`."""
+"""Carries out a linearizable read. Raises the same exceptions as `Client.call`."""
 
 
 def read_tree(client: Client, base: str, budget: Budget, read: Read | None = None) -> tuple[dict[str, RawKey], int]:
-    """All keys below `base`, relative to it, and the revision of the read. `read`: what asks in place of the client."""
+    """Return all keys below `base`, relative to it, and the revision of the read. `read` replaces the client's call."""
     prefix = base.encode()
     answer = (read or partial(client.call, RANGE))(RangeRequest(prefix, prefix_end(prefix)), budget)
     return _relative(answer.kvs, prefix), answer.header.revision
@@ -67,14 +67,14 @@ class V3WatchCache(WatchCache[WatchResponse]):
         super().__init__(base, seconds, notify)
         self._client = client
         self._own: dict[str, tuple[RawKey | None, int]] = {}
-        """My last write of each key and its revision; None: deleted."""
+        """This member's last write of each key, with its revision. None stands for a deletion."""
         self._revision = 0
-        """All changes of the store up to this revision are in the copy."""
+        """The cache contains all changes up to this revision."""
         self._verified_at = 0.0
         self._connection: Connection | None = None
-        """Of the watch; None while the copy may not be used."""
-        self._outrun = False
-        """A write of mine is newer than the read that a new copy is being built from."""
+        """The connection of the watch, or None while the cache must not be used."""
+        self._read_outdated = False
+        """True if the read from which a new cache is being built is already known to be outdated."""
         self._unanswered = False
         """True if the last attempt to watch got no answer."""
         self._stream: Stream | None = None
@@ -82,59 +82,60 @@ class V3WatchCache(WatchCache[WatchResponse]):
     # ---------------------------------------------------------------- readers and writers
 
     def snapshot(self) -> Mapping[str, RawKey] | None:
-        """The keys, or None while there is no trustworthy copy."""
+        """Return the keys, or None while the cache cannot be trusted."""
         with self._condition:
             return dict(self._keys) if self._usable() else None
 
     def begin_with(self, keys: Mapping[str, RawKey]) -> None:
-        """The loop has read these keys. If there was no copy before, the first one tells what has changed since."""
+        """Remember the keys that the HA loop has read before the cache existed, so that later changes are reported."""
         with self._condition:
             if not self._built:
                 self._keys, self._built = dict(keys), True
 
     def wrote(self, key: str, raw: RawKey | None, revision: int) -> None:
-        """My write succeeded: readers see it at once."""
+        """Record a successful own write, so that readers see it at once."""
         with self._condition:
             self._own[key] = (raw, revision)
             self._store(key, raw, revision)
 
     def absorb(self, kvs: Iterable[KeyValue], revision: int) -> None:
-        """Everything below the base path as of `revision`, read along with a write of mine. Readers see it at once."""
+        """Apply a complete read at `revision` that was part of an own transaction. Readers see it at once."""
         keys = _relative(kvs, self._base.encode())
         with self._condition:
-            self._outrun = True
+            self._read_outdated = True
             for key in self._keys.keys() - keys.keys():
                 self._store(key, None, revision)
             for key, raw in keys.items():
                 self._store(key, raw, raw.revision)
 
     def verify(self, budget: Budget, interval: float, read: Read | None = None) -> None:
-        """Drop the copy if the store has gone on without the watch telling.
+        """Drop the cache if etcd has changes that the watch has not reported. Raises the same exceptions as
+        `Client.call`.
 
-        In a store of our own the revisions agree and nothing is asked. In a shared one they never do: then a small
-        read, at most every `interval` seconds, proves that nothing newer is below our prefix. Raises as `Client.call`.
+        If this cluster is etcd's only user, the revisions agree and no request is needed. In a shared etcd they never
+        agree. A small read, at most once in `interval` seconds, then proves that no key below the base path is newer.
         """
         with self._condition:
-            level, connection = self._revision, self._connection
+            cached_revision, connection = self._revision, self._connection
         now = time.monotonic()
-        if self._client.settled_revision() <= level or now - self._verified_at < interval:
+        if self._client.settled_revision() <= cached_revision or now - self._verified_at < interval:
             return
         prefix = self._base.encode()
-        request = RangeRequest(prefix, prefix_end(prefix), keys_only=True, min_mod_revision=level + 1)
+        request = RangeRequest(prefix, prefix_end(prefix), keys_only=True, min_mod_revision=cached_revision + 1)
         answer = (read or partial(self._client.call, RANGE))(request, budget)
         with self._condition:
             agrees = not answer.kvs and answer.count == len(self._keys)
-            if self._revision > level or self._connection is not connection:
-                return  # the watch has reported something meanwhile
+            if self._revision > cached_revision or self._connection is not connection:
+                return  # The watch has reported a change in the meantime.
             if agrees:
-                self._revision, self._verified_at = max(level, answer.header.revision), now
+                self._revision, self._verified_at = max(cached_revision, answer.header.revision), now
         if not agrees:
             self.doubt("the watch is behind the store")
 
     def doubt(self, why: str) -> None:
-        """The copy is outdated: build it again."""
+        """Stop using the cache, and have the thread rebuild it."""
         with self._condition:
-            self._outrun = True
+            self._read_outdated = True
             self._connection, stream = None, self._stream
         logger.debug("Reading all keys again: %s", why)
         if stream is not None:
@@ -154,21 +155,21 @@ class V3WatchCache(WatchCache[WatchResponse]):
     def _watch(self) -> Iterator[WatchResponse]:
         with self._condition:
             known = max(self._revision, *(written_at for _, written_at in self._own.values()), 0)
-            self._outrun = False
+            self._read_outdated = False
         keys, revision = read_tree(self._client, self._base, Budget(self._seconds()))
         prefix = self._base.encode()
         request = WatchRequest(WatchCreateRequest(prefix, prefix_end(prefix), revision + 1))
         connection, stream = self._client.stream(WATCH, request)
         try:
             with self._condition:
-                if self._outrun:
+                if self._read_outdated:
                     return
                 self._stream = stream
-                if revision < known:  # the store was set up again
+                if revision < known:  # etcd was rebuilt.
                     self._own.clear()
                 changes = self._replace(keys, revision)
             self._report(changes)
-            if not self._confirmed(connection, stream):
+            if not self._wait_for_confirmation(connection, stream):
                 return
             for response in self._client.answers(WATCH, connection, stream):
                 if response.canceled:
@@ -181,7 +182,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
         finally:
             stream.cancel()
 
-    def _confirmed(self, connection: Connection, stream: Stream) -> bool:
+    def _wait_for_confirmation(self, connection: Connection, stream: Stream) -> bool:
         """Wait for the first answer to a watch. grpc-proxy gives none while it uses a token that etcd does not know."""
         answered = connection.channel.wait_for_all([stream], self._seconds())
         if not answered and not self._unanswered:
@@ -197,7 +198,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
         return answered
 
     def _replace(self, keys: dict[str, RawKey], revision: int) -> Changes:
-        """Take over a complete read. What others changed since the last copy."""
+        """Replace the cache with a complete read, and return what other clients have changed."""
         before, self._keys, self._revision = self._keys, keys, revision
         self._revisions = {key: raw.revision for key, raw in keys.items()}
         for key, (raw, written_at) in self._own.items():

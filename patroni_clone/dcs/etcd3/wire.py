@@ -1,8 +1,8 @@
-"""The messages of the etcd v3 API that we use, and their protobuf encoding.
+"""The messages of the etcd v3 API that the client uses, and their protobuf encoding.
 
-Field numbers are those of etcd's `rpc.proto`, `kv.proto` and their kin. Two dozen small messages do not need a protobuf
-runtime, which would cost the daemon several megabytes for as long as it lives; unknown fields are skipped, as protobuf
-demands, so newer servers are understood.
+The field numbers come from etcd's `rpc.proto`, `kv.proto` and related files. Two dozen small messages do not justify a
+protobuf runtime, which would add several megabytes to the daemon. Unknown fields are skipped, as protobuf requires, so
+newer servers are understood.
 """
 
 from __future__ import annotations
@@ -44,18 +44,18 @@ def _read_varint(data: bytes, position: int) -> tuple[int, int]:
     raise ValueError("a varint is longer than ten bytes")
 
 
-def _encoded(number: int, value: Any) -> bytes:
+def _encode_field(number: int, value: Any) -> bytes:
     if isinstance(value, int):
         return _varint(number << 3 | _VARINT) + _varint(value)
     content = value.encode() if isinstance(value, (Message, str)) else value
     return _varint(number << 3 | _BYTES) + _varint(len(content)) + content
 
 
-def _decoded(kind: Any, value: Any) -> Any:
+def _decode_field(kind: Any, value: Any) -> Any:
     if isinstance(value, int) is not (kind in (int, bool)):
         raise ValueError("a field has another wire type than expected")
     if isinstance(value, int):
-        # int64 and uint64 look alike on the wire; nothing here needs the upper half of uint64
+        # int64 and uint64 look alike on the wire. No field here needs the upper half of uint64.
         return bool(value) if kind is bool else value - (1 << 64) if value >> 63 else value
     if kind is str:
         return value.decode("utf-8", "replace")
@@ -63,7 +63,7 @@ def _decoded(kind: Any, value: Any) -> Any:
 
 
 class _Field(Struct, frozen=True):
-    """`kind`: what a value is, or each value where the field is repeated."""
+    """A field of a message. `kind` is the type of its value, or of each value if the field is repeated."""
 
     name: str
     kind: Any
@@ -72,7 +72,7 @@ class _Field(Struct, frozen=True):
 
 @cache
 def _by_number(message: type[Message]) -> dict[int, _Field]:
-    """The fields of a message; read from its annotations when the first one is written or read."""
+    """Return the fields of a message class by number, from its annotations."""
     hints = get_type_hints(message, include_extras=True)
     found = {}
     for name, default in zip(message.__struct_fields__, message.__struct_defaults__, strict=True):
@@ -82,21 +82,22 @@ def _by_number(message: type[Message]) -> dict[int, _Field]:
 
 
 def decoded(message: type[M], data: bytes) -> M:
-    """Short messages are remembered: in a quiet cluster each renewal brings the same bytes. Raises ValueError."""
-    return _remembered(message, data) if len(data) <= _SHORT else message.decode(data)
+    """Decode a message. Raises ValueError.
+
+    Short messages are cached, because each renewal in a quiet cluster returns the same bytes."""
+    return _decode_cached(message, data) if len(data) <= _SHORT else message.decode(data)
 
 
 @lru_cache(maxsize=32)
-def _remembered(message: type[M], data: bytes) -> M:
+def _decode_cached(message: type[M], data: bytes) -> M:
     return message.decode(data)
 
 
 class Message(Struct, frozen=True):
-    """A protobuf message; subclasses only list their fields, with their numbers.
+    """A protobuf message. Subclasses only list their fields with the field numbers.
 
-    A default of None means explicit presence (oneof members, sub-messages): every value, even 0, is written; other
-    defaults are left out. A tuple as default makes the field repeated.
-    """
+    A field whose default is None has explicit presence, as oneof members and sub-messages do, so even a value of 0 is
+    written. Other fields are omitted if they have their default. A field whose default is a tuple is repeated."""
 
     def encode(self) -> bytes:
         parts: list[bytes] = []
@@ -104,12 +105,12 @@ class Message(Struct, frozen=True):
             value = getattr(self, item.name)
             if value == item.default and (value is None or item.default is not None):
                 continue
-            parts.extend(_encoded(number, one) for one in (value if isinstance(value, tuple) else (value,)))
+            parts.extend(_encode_field(number, one) for one in (value if isinstance(value, tuple) else (value,)))
         return b"".join(parts)
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Raises ValueError when the bytes are no such message."""
+        """Decode the message. Raises ValueError if the bytes are not a message of this class."""
         values: dict[str, Any] = {}
         position = 0
         known = _by_number(cls)
@@ -120,7 +121,7 @@ class Message(Struct, frozen=True):
                 item = known.get(key >> 3)
                 if item is None:
                     continue
-                one = _decoded(item.kind, value)
+                one = _decode_field(item.kind, value)
                 repeated = isinstance(item.default, tuple)
                 values[item.name] = (*values.get(item.name, ()), one) if repeated else one
         except (IndexError, AttributeError, TypeError) as error:
@@ -158,7 +159,7 @@ class Answer(Message, frozen=True):
 
 
 class Method(Generic[R]):
-    """A remote procedure: its path, what it answers, and whether it takes a stream of requests."""
+    """A gRPC method: its path, the class of its answer, and whether it takes a stream of requests."""
 
     def __init__(self, path: str, answer: type[R], *, streams: bool = False) -> None:
         self.path, self.answer, self.streams = f"/etcdserverpb.{path}", answer, streams
@@ -181,7 +182,7 @@ class RangeRequest(Message, frozen=True):
 
 
 class RangeResponse(Answer, frozen=True):
-    """`count` is the number of keys in the range, whatever a limit or filter left of them in `kvs`."""
+    """The result of a read. `count` includes the keys of the range that a limit or filter has removed from `kvs`."""
 
     kvs: Annotated[tuple[KeyValue, ...], 2] = ()
     count: Annotated[int, 4] = 0
@@ -203,7 +204,7 @@ class DeleteResponse(Answer, frozen=True):
 
 
 class Compare(Message, frozen=True):
-    """Equality of one attribute of a key with a value. `target` says which; use the three constructors."""
+    """A condition that one attribute of a key, selected by `target`, equals a value. Use the three constructors."""
 
     CREATE: ClassVar[int] = 1
     MOD: ClassVar[int] = 2
@@ -229,7 +230,7 @@ class Compare(Message, frozen=True):
 
 
 class Operation(Message, frozen=True):
-    """One step of a transaction: exactly one of the fields."""
+    """One step of a transaction. Exactly one of the fields is set."""
 
     range: Annotated[RangeRequest | None, 1] = None
     put: Annotated[PutRequest | None, 2] = None
@@ -243,7 +244,7 @@ class TxnRequest(Message, frozen=True):
 
 
 class OperationResult(Message, frozen=True):
-    """Answer to an `Operation`; None for all but a read."""
+    """The result of an `Operation`. `range` is None unless the operation was a read."""
 
     range: Annotated[RangeResponse | None, 1] = None
 
@@ -258,7 +259,8 @@ class LeaseGrantRequest(Message, frozen=True):
 
 
 class LeaseResponse(Answer, frozen=True):
-    """Of a grant and of a renewal; `ttl` 0 after a renewal: the lease does not exist any more. Seconds."""
+    """The answer to a grant or a renewal. `ttl` is in seconds, and 0 after a renewal means that the lease has
+    expired."""
 
     id: Annotated[int, 2] = 0
     ttl: Annotated[int, 3] = 0
@@ -310,7 +312,7 @@ class AuthenticateRequest(Message, frozen=True):
     password: Annotated[str, 2] = ""
 
     def __repr__(self) -> str:
-        return f"AuthenticateRequest({self.name!r})"  # without the password: it may end in a log
+        return f"AuthenticateRequest({self.name!r})"  # The password must never reach a log.
 
 
 class AuthenticateResponse(Answer, frozen=True):
@@ -326,12 +328,12 @@ DELETE = Method("KV/DeleteRange", DeleteResponse)
 TXN = Method("KV/Txn", TxnResponse)
 LEASE_GRANT = Method("Lease/LeaseGrant", LeaseResponse)
 LEASE_KEEP_ALIVE = Method("Lease/LeaseKeepAlive", LeaseResponse, streams=True)
-"""A stream in both directions; one request on it and one answer look like an ordinary call on the wire."""
+"""This method streams in both directions. With one request and one answer, it looks like an ordinary call."""
 WATCH = Method("Watch/Watch", WatchResponse, streams=True)
 MEMBER_LIST = Method("Cluster/MemberList", MemberListResponse)
 AUTHENTICATE = Method("Auth/Authenticate", AuthenticateResponse)
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """End of the range of all keys that begin with `prefix` (whose last byte is not 0xff)."""
+    """Return the end of the range of all keys that start with `prefix`. Its last byte must not be 0xff."""
     return prefix[:-1] + bytes([prefix[-1] + 1])

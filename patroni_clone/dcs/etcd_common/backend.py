@@ -1,5 +1,4 @@
-"""What the two versions of etcd's API have in common: the contact at start, the settings, the time of a request, and a
-copy of the keys that a thread keeps current."""
+"""The part of a back end that both versions of the etcd API share: start, reload and shutdown."""
 
 from __future__ import annotations
 
@@ -22,12 +21,12 @@ from .watch_cache import WatchCache
 
 logger = logging.getLogger(__name__)
 
-_RETRY_SECONDS = 5.0  # between attempts to reach the store at start
-_REFRESH_FACTOR = 10  # the list of servers is asked for every ttl * this
+_RETRY_SECONDS = 5.0  # The pause between attempts to reach etcd at start.
+_REFRESH_FACTOR = 10  # The list of servers is refreshed once in this many times ttl.
 
 
 class AnyClient(Protocol):
-    """The calls of one version of the API."""
+    """What the base class needs from the client of either API."""
 
     servers: Servers
 
@@ -41,13 +40,13 @@ W = TypeVar("W", bound=WatchCache[Any])
 
 
 class EtcdBackendBase(Backend, Generic[C, W]):
-    """A store that is etcd, whatever the version of its API."""
+    """A back end for etcd. `C` is its client and `W` is its watch cache."""
 
     completes_abandoned_writes = True
     section: ClassVar[str]
-    """Of the configuration."""
+    """The name of the configuration section."""
     _exclusive_purpose: ClassVar[str]
-    """What `_exclusive` protects, as it is called in messages."""
+    """What `_exclusive` protects, in the words of its error message."""
 
     def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool] = lambda: False) -> None:
         super().__init__(settings, loop_hangs)
@@ -62,24 +61,26 @@ class EtcdBackendBase(Backend, Generic[C, W]):
 
     @abstractmethod
     def _new_client(self, settings: EtcdSettings, refresh_seconds: float) -> C:
-        """Raises DcsConfigError."""
+        """Return a client for these settings. Raises DcsConfigError."""
 
     @abstractmethod
     def _new_cache(self) -> W: ...
 
     @abstractmethod
     def _contact(self, client: C, *, writes: bool = False) -> None:
-        """Read something. `writes`: also make sure that my member key may be written, without changing it. Raises
-        DcsRefused, DcsConfigError, DcsError."""
+        """Test the connection with a read. With `writes`, also check the permission to write the member key, without
+        changing it.
+
+        Raises DcsRefused, DcsConfigError or DcsError."""
 
     @property
     def _caches_ca_files(self) -> bool:
-        """Whether the client goes on trusting the authorities that it has read, whatever their files say now."""
+        """True if the client keeps trusting the CAs that it has loaded, even after their file has changed."""
         return False
 
     @abstractmethod
     def _ttl_changed(self) -> None:
-        """The next write or renewal must bring the new one to the store."""
+        """Make sure that the next write or renewal sends the new ttl to etcd."""
 
     def start(self, on_change: OnChange | None = None) -> None:
         while not self._closed.is_set():
@@ -112,28 +113,28 @@ class EtcdBackendBase(Backend, Generic[C, W]):
             self._ttl_changed()
 
     def reload(self, section: Mapping[str, Any]) -> None:
-        """Other settings are used as soon as the same etcd cluster has answered to them."""
+        """Switch to the new settings as soon as they work with the etcd cluster that is in use."""
         try:
             settings = EtcdSettings.parse(section, self.section)
         except (DcsConfigError, OSError, ValueError) as error:
             logger.error("The new settings of etcd are not used: %s", error)
             return
-        present = self._client.servers
+        current = self._client.servers
 
         def attempt() -> Callable[[], None]:
-            with closing(self._new_client(settings, present.refresh_seconds)) as client:
-                client.servers.only = present.cluster_id
+            with closing(self._new_client(settings, current.refresh_seconds)) as client:
+                client.servers.only = current.cluster_id
                 self._contact(client, writes=True)
             return lambda: self._client.reconfigure(settings, client.servers.configured)
 
-        if settings == present.settings and not self._caches_ca_files:
+        if settings == current.settings and not self._caches_ca_files:
             self._reload_probe.cancel()
         else:
             self._reload_probe.begin(attempt)
 
     @contextmanager
     def _exclusive(self, budget: Budget) -> Iterator[None]:
-        """For one thread at a time. Raises DcsError when another one takes too long."""
+        """Hold the back end's mutex. Raises DcsError if another thread does not release it within the budget."""
         if not self._lock.acquire(timeout=budget.remaining()):
             raise DcsError(f"another request still waits for etcd to {self._exclusive_purpose}")
         try:
@@ -142,5 +143,5 @@ class EtcdBackendBase(Backend, Generic[C, W]):
             self._lock.release()
 
     def _writing(self, key: str, value: str | None) -> AbstractContextManager[None]:
-        """Around a write: the copy expects the event."""
+        """Mark a write as in flight, so that the watch cache does not report its event."""
         return nullcontext() if self._cache is None else self._cache.writing(key, value)

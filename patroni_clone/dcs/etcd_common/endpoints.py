@@ -1,4 +1,4 @@
-"""Where etcd is: the addresses of a configuration section, and how to spread a time budget over them."""
+"""The addresses of the etcd servers: parsing the configuration, SRV discovery, and dividing a timeout among them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _SRV_SERVICES = ("-client-ssl", "-client", "-ssl", "", "-server-ssl", "-server")
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """Address of one etcd server."""
+    """The address of one etcd server."""
 
     host: str
     port: int
@@ -38,7 +38,7 @@ class Endpoint:
 
     @classmethod
     def parse(cls, text: str, *, tls: bool = False, port: int = DEFAULT_PORT) -> Endpoint:
-        """`host`, `host:port` or a URL. Raises ValueError."""
+        """Parse `host`, `host:port` or a URL. Raises ValueError."""
         if "://" in text:
             parts = urlsplit(text)
             if parts.scheme not in ("http", "https"):
@@ -54,7 +54,7 @@ class Endpoint:
 
 @dataclass(frozen=True)
 class EtcdSettings:
-    """What a section `etcd3` (or `etcd`) says. Certificates and keys are paths of PEM files."""
+    """The settings of the section `etcd3` or `etcd`. Certificates and keys are paths of PEM files."""
 
     static: tuple[Endpoint, ...]
     fixed: bool = False
@@ -68,14 +68,14 @@ class EtcdSettings:
 
     @classmethod
     def parse(cls, section: Mapping[str, Any], what: str = "etcd3") -> EtcdSettings:
-        """Raises DcsConfigError naming the setting that cannot be used."""
+        """Parse the section named `what`. Raises DcsConfigError, which names the invalid setting."""
         url = section.get("proxy") or section.get("url")
         username, password = _text(section, "username"), _text(section, "password")
         if url:
             given = urlsplit(str(url))
             if given.username:
                 username, password = unquote(given.username), unquote(given.password or "")
-        static = _static(section, what)
+        static = _static_endpoints(section, what)
         srv = _text(section, "srv")
         if not static and not srv:
             raise DcsConfigError(f"Neither srv, hosts, host nor url are defined in {what} section of config")
@@ -88,14 +88,15 @@ class EtcdSettings:
             _text(section, "srv_suffix"),
             username,
             password,
-            _file(section, "cacert", what),
-            _file(section, "cert", what),
-            _file(section, "key", what),
+            _readable_file(section, "cacert", what),
+            _readable_file(section, "cert", what),
+            _readable_file(section, "key", what),
         )
 
     def endpoints(self) -> tuple[Endpoint, ...]:
-        """All configured addresses, with DNS resolved again: that may take many seconds. Raises DcsConfigError; OSError
-        if DNS does not answer."""
+        """Return all configured addresses. With `srv`, this queries DNS and can take many seconds.
+
+        Raises DcsConfigError, or OSError if DNS does not answer."""
         if self.srv:
             found = discover_srv(self.srv, self.srv_suffix, self)
             if found:
@@ -110,7 +111,7 @@ def _text(section: Mapping[str, Any], name: str) -> str | None:
     return None if value is None or value == "" else str(value)
 
 
-def _file(section: Mapping[str, Any], name: str, what: str) -> str | None:
+def _readable_file(section: Mapping[str, Any], name: str, what: str) -> str | None:
     path = _text(section, name)
     if path is not None:
         try:
@@ -120,7 +121,7 @@ def _file(section: Mapping[str, Any], name: str, what: str) -> str | None:
     return path
 
 
-def _static(section: Mapping[str, Any], what: str) -> tuple[Endpoint, ...]:
+def _static_endpoints(section: Mapping[str, Any], what: str) -> tuple[Endpoint, ...]:
     port = DEFAULT_PORT
     if section.get("port") is not None:
         number = parse_int(section["port"])
@@ -137,7 +138,7 @@ def _static(section: Mapping[str, Any], what: str) -> tuple[Endpoint, ...]:
         try:
             return unique(Endpoint.parse(text, tls=tls, port=port) for text in texts if text)
         except ValueError as error:
-            reason = str(error) if name in ("hosts", "host") else "expected http(s)://host:port"  # may hold a password
+            reason = str(error) if name in ("hosts", "host") else "expected http(s)://host:port"  # It may be secret.
             raise DcsConfigError(f"{what}.{name}: {reason}") from None
     return ()
 
@@ -149,10 +150,11 @@ def unique(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
 def begun_again(
     known: tuple[Endpoint, ...], configured: tuple[Endpoint, ...], *, fixed: bool = False
 ) -> tuple[Endpoint, ...]:
-    """The order in which to try servers after none of `known` answered; `fixed`: only configured ones count.
+    """Return the order in which to try the servers after none of `known` has answered.
 
-    The first server stays first: a short budget reaches only one server, and would otherwise ask the same dead one each
-    time. New addresses (DNS has changed) come right after it."""
+    With `fixed`, only configured servers are kept. The first server stays first, because a short budget reaches only
+    one server and would otherwise ask the same dead one every time. Addresses that are new in DNS come right after it.
+    """
     if fixed:
         known = tuple(endpoint for endpoint in known if endpoint in configured)
     added = tuple(endpoint for endpoint in configured if endpoint not in known)
@@ -160,11 +162,10 @@ def begun_again(
 
 
 def slices(remaining: float, nodes: int) -> tuple[int, float]:
-    """How to share `remaining` seconds among `nodes`: (tries per node, seconds of one try).
+    """Divide `remaining` seconds among `nodes` servers. Return the attempts per server and the seconds per attempt.
 
-    No try is planned with less than a second (of a short budget: 0.6), so it reaches every node only when some refuse
-    at once.
-    """
+    An attempt gets at least one second, or 0.6 seconds if the budget is short. A short budget therefore reaches all
+    servers only if some of them fail at once."""
     shortest = max(0.6, min(1.0, remaining / 3))
     fitting = max(1, min(nodes, int(remaining / shortest + 1e-6)))
     tries = max(1, min({1: 3, 2: 2}.get(fitting, 1), int(remaining / fitting)))
@@ -172,9 +173,10 @@ def slices(remaining: float, nodes: int) -> tuple[int, float]:
 
 
 def discover_srv(domain: str, suffix: str | None, settings: EtcdSettings | None = None) -> tuple[Endpoint, ...]:
-    """Addresses that DNS names for `domain`, from the first kind of record that exists. `settings`: how to prove
-    servers by TLS. Raises DcsConfigError; OSError if an answer is missing and TLS or a password is configured: the
-    next kind may name servers without TLS, and it would go there."""
+    """Return the addresses from the first kind of SRV record that exists for `domain`. Raises DcsConfigError.
+
+    `settings` provides the TLS files. If a query gets no answer and TLS or a password is configured, this raises
+    OSError instead of trying the next kind of record, because that could name servers without TLS."""
     try:
         import dns.exception
         import dns.resolver
@@ -195,7 +197,7 @@ def discover_srv(domain: str, suffix: str | None, settings: EtcdSettings | None 
         tls = service.endswith("-ssl")
         found = [Endpoint(str(r.target).rstrip("."), r.port, tls) for r in records]
         if service.startswith("-server"):
-            found = [endpoint for peer in found for endpoint in _clients_of_peer(peer, settings)]
+            found = [endpoint for peer in found for endpoint in _fetch_client_endpoints(peer, settings)]
             if not found:
                 raise OSError(f"Can not resolve SRV for {domain}: no server of {name} lists the others")
         if found:
@@ -206,9 +208,10 @@ def discover_srv(domain: str, suffix: str | None, settings: EtcdSettings | None 
     return ()
 
 
-def _clients_of_peer(peer: Endpoint, settings: EtcdSettings | None) -> list[Endpoint]:
-    """The client addresses of the whole cluster, as an etcd server lists them on its peer port. A server with TLS has
-    to name addresses with TLS: the password goes there."""
+def _fetch_client_endpoints(peer: Endpoint, settings: EtcdSettings | None) -> list[Endpoint]:
+    """Ask an etcd server on its peer port for the client addresses of the whole cluster.
+
+    If the server uses TLS, addresses without TLS are dropped, because the password would be sent to them."""
     import urllib3  # Only this rare case needs it.
 
     from ...system.tls import client_context

@@ -1,17 +1,22 @@
-"""Which etcd server is asked, for both versions of the API.
+"""The choice of an etcd server for each request, for both versions of the API.
 
-The servers stand in a list. The first one is preferred: every request goes to it until it fails, and then it moves to
-the end. A request has a time budget, which is shared among the servers (`endpoints.slices`), so that a server that
-hangs does not use it up. A request that no server answered is repeated after a pause, until the budget is used up.
+The servers are kept in a list. Every request goes to the first server until that one fails and moves to the end. The
+time budget of a request is divided among the servers (`endpoints.slices`), so that one hanging server does not use it
+up. If no server answers, the request is repeated after a pause until the budget is spent.
 
-A server that was cut off from the others still answers, but with an old view. It shows by its raft term, which is lower
-than one that another server has reported. A server that was set up by mistake as a cluster of its own has an empty one.
-Such answers are discarded. If there are no others for some seconds, the cluster was set up again, and they count. Those
-of another cluster count only if most servers belong to it (`_set_up_again`): else a leader that reaches no server but
-that one would lead there, beside the next leader.
+Two kinds of answer are discarded:
 
-That rule is for servers that are in use. Addresses that a reload brings are tried first (`trial`), and never lead into
-another cluster (`only`): members that have not been reloaded would elect a second leader in the former one.
+* A server that is cut off from the others still answers, but with stale data. It is recognized by its raft term, which
+  is lower than one that another server has reported.
+* A server that was mistakenly set up as a cluster of its own has no keys. It is recognized by its cluster ID.
+
+If only such answers arrive for some seconds, etcd is assumed to have been rebuilt, and they are accepted. A new cluster
+ID is accepted only if most servers have it (`_was_rebuilt`). Otherwise a primary that can reach only the stray server
+would take the leader lock there, while another member is promoted in the real cluster.
+
+These rules apply to the servers in use. Addresses from a reload are tested first (`reload_probe`) and must belong to
+the same cluster (`only`). Otherwise the members that have not been reloaded would elect a second primary in the old
+cluster.
 """
 
 from __future__ import annotations
@@ -38,19 +43,24 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _FIRST_PAUSE, _LONGEST_PAUSE, _JITTER = 0.1, 1.0, 0.8
-"""Seconds between rounds over all servers. The jitter keeps the members from asking a restarted server all at once."""
+"""Seconds between rounds over all servers. The jitter keeps the members from all asking a restarted server at once."""
 _LAG_SECONDS = 10.0
-"""A server that was cut off answers nothing any more after the time of an election, which is less."""
+"""How long stale answers are discarded. A server that is cut off stops answering after an election timeout, which is
+shorter.
+"""
 LIST_SECONDS, _SPARE_SECONDS = 1.0, 0.5
-"""How long a server may take to list the others, and what an operation must have left for that."""
+"""How long a server may take to list the cluster's members, and how much time an operation must have left to ask."""
 _LIST_AGAIN_SECONDS = 10.0
-"""After a list that did not come: a member may know one server only. A proxy may refuse each list, so not at once."""
+"""The pause after a failed request for the member list. It is short because the daemon may know only one server, and
+not zero because a proxy may refuse every such request.
+"""
 _SRV_SECONDS = 3.0
-"""How long to wait for DNS when nothing else is known, and the caller has no time of its own."""
+"""How long to wait for DNS if no server is known and the caller has no timeout of its own."""
 
 
 class EndpointError(Exception):
-    """This server gave no usable answer. Another one may. `sent`: the server may have carried out the request."""
+    """One server gave no usable answer, but another one may. If `sent` is True, the request may have been
+    carried out."""
 
     def __init__(self, text: str, *, sent: bool = True) -> None:
         super().__init__(text)
@@ -58,12 +68,11 @@ class EndpointError(Exception):
 
 
 class EndpointTimeout(EndpointError):
-    """The server has not answered yet. It may be slow, and all others may be, too."""
+    """The server has not answered yet. It may only be slow, and so may all the others."""
 
 
 class EndpointRefused(EndpointError):
-    """This server refuses what others may accept, because it is set up in another way. `reason` is raised once all of
-    them refuse."""
+    """One server refuses a request because of its own configuration. `reason` is raised if all servers refuse."""
 
     def __init__(self, reason: Exception) -> None:
         super().__init__(str(reason), sent=False)
@@ -71,50 +80,51 @@ class EndpointRefused(EndpointError):
 
 
 class Servers:
-    """The servers of one etcd cluster, the preferred one first. Thread-safe."""
+    """The servers of one etcd cluster, with the preferred one first. Thread-safe."""
 
     def __init__(self, settings: EtcdSettings, refresh_seconds: float) -> None:
         self.settings = settings
         self.refresh_seconds = refresh_seconds
-        """How often a server is asked for the list of all. It is also asked after each failure."""
+        """How often the member list is requested. It is also requested after each failure."""
         self.closed = threading.Event()
         self._lock = threading.Lock()
         self._known: tuple[Endpoint, ...] = ()
         self._listed: frozenset[Endpoint] = frozenset()
-        """Servers that the store has named. They may be known by two addresses each, and share the time once."""
+        """The servers that etcd has advertised. A server may also be known by a configured address, but gets only one
+        share of a budget."""
         self._advertised = 0
-        """How many addresses those were: all servers may advertise the same one, as 0.0.0.0 or localhost."""
+        """The number of advertised addresses, including duplicates. All servers may advertise 0.0.0.0 or localhost."""
         self.configured = () if settings.srv else settings.static
-        """The configured addresses; with `srv` those that DNS named last."""
+        """The configured addresses. With `srv`, these are the addresses from the last DNS answer."""
         self._looked_up = threading.Event()
-        """No look-up of `srv` is under way."""
+        """Set while no lookup of `srv` is in progress."""
         self._looked_up.set()
         self._refresh_at = 0.0
         self._refreshing = threading.Lock()
         self._list_failures = LogOnce(logger)
-        self._complained: set[Endpoint] = set()
-        """Servers whose failure is in the log."""
+        self._logged_failures: set[Endpoint] = set()
+        """The servers whose failure has been logged."""
         self._selected: Endpoint | None = None
         """The server that gave the last answer."""
         self._cluster_id, self._term = "", 0
-        """The highest raft term that was seen, and the cluster it belongs to."""
+        """The ID of the cluster in use, and the highest raft term that it has reported."""
         self._behind_since = float("inf")
-        """Since when all answers have been from an older term or another cluster (monotonic seconds)."""
-        self._strangers: dict[Endpoint, str] = {}
-        """Servers that have answered since then for another cluster, and its id."""
+        """Since when all answers have come from an older term or from another cluster (monotonic seconds)."""
+        self._foreign: dict[Endpoint, str] = {}
+        """The servers that have answered for another cluster since then, with the ID of that cluster."""
         self.only: str | None = None
-        """While addresses are tried: the id of the cluster they must belong to (empty: unknown). Then the caller
-        reports what fails. None: they are in use."""
+        """While new addresses are tested, the ID of the cluster that they must belong to, or an empty string if it is
+        unknown. The caller then logs the failures. It is None for the servers in use."""
 
     @property
     def cluster_id(self) -> str:
-        """Of the servers in use; empty before their first answer."""
+        """The ID of the cluster in use. It is empty until a server has answered."""
         return self._cluster_id
 
     def known(self, seconds: float = _SRV_SECONDS) -> tuple[Endpoint, ...]:
-        """All servers, the preferred one first. `seconds`: how long to wait for DNS if there are none."""
+        """Return all servers, with the preferred one first. If none is known, wait up to `seconds` for DNS."""
         if not self._known:
-            self._start_over()
+            self._reload_addresses()
         if not self._known:
             self._looked_up.wait(seconds)
         return self._known
@@ -122,9 +132,10 @@ class Servers:
     # ---------------------------------------------------------------- requests
 
     def ask(self, attempt: Callable[[Endpoint, Deadline], T], budget: Budget) -> T:
-        """The answer of any server. `attempt` sends the request to one server and raises EndpointError if that fails.
+        """Return the answer of any server. Raises DcsError if none answers in time.
 
-        Other exceptions of `attempt` end the operation. Raises DcsError when no server answered in time."""
+        `attempt` sends the request to one server and raises EndpointError if that fails. Any other exception ends the
+        operation."""
         backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
         while True:
             try:
@@ -133,7 +144,7 @@ class Servers:
                 trouble = str(error)
             if budget.quick or self.closed.is_set():
                 raise DcsError(trouble)
-            self._start_over()
+            self._reload_addresses()
             pause = backoff.next_pause() + random.random() * _JITTER
             if pause >= budget.remaining():
                 raise DcsError(f"etcd gave no answer within {budget.seconds:g} seconds: {trouble}")
@@ -151,7 +162,7 @@ class Servers:
         tried: Counter[Endpoint] = Counter()
         refusing, trouble = set[Endpoint](), "no server is known"
         while not tried or (not budget.quick and budget.remaining() >= seconds / 2):
-            endpoint = self._next(tried, tries)
+            endpoint = self._next_server(tried, tries)
             if endpoint is None:
                 break
             tried[endpoint] += 1
@@ -164,29 +175,29 @@ class Servers:
                     refusing.add(endpoint)
                     if refusing.issuperset(self._known):
                         raise error.reason from None
-                if not (budget.quick and isinstance(error, EndpointTimeout)):  # the next call with more time finds out
+                if not (budget.quick and isinstance(error, EndpointTimeout)):  # A call with more time decides.
                     self.failed(endpoint, str(error))
                 trouble = f"{endpoint}: {error}"
         raise EndpointError(trouble)
 
-    def _next(self, tried: Counter[Endpoint], tries: int) -> Endpoint | None:
-        """The first server that has tries left."""
+    def _next_server(self, tried: Counter[Endpoint], tries: int) -> Endpoint | None:
+        """Return the first server that has attempts left."""
         if self.closed.is_set():
             return None
         endpoint = next((server for server in self._known if tried[server] < tries), None)
-        if tried and endpoint is not None and endpoint not in self._complained and self.only is None:
+        if tried and endpoint is not None and endpoint not in self._logged_failures and self.only is None:
             logger.info("Retrying on %s", endpoint)
         return endpoint
 
-    # ---------------------------------------------------------------- what the answers say about a server
+    # ---------------------------------------------------------------- the state of each server
 
     def answered(self, endpoint: Endpoint) -> None:
         """Prefer this server from now on."""
         with self._lock:
             if self._known[:1] != (endpoint,):
                 self._known = unique((endpoint, *self._known))
-            recovered = endpoint in self._complained
-            self._complained.discard(endpoint)
+            recovered = endpoint in self._logged_failures
+            self._logged_failures.discard(endpoint)
             moved = self._selected not in (None, endpoint)
             self._selected = endpoint
         if moved:
@@ -200,17 +211,21 @@ class Servers:
             self._refresh_at = 0.0
             if self._known[:1] == (endpoint,):
                 self._known = self._known[1:] + self._known[:1]
-            complain = endpoint not in self._complained and not self.closed.is_set() and self.only is None
-            self._complained.add(endpoint)
+            is_new = endpoint not in self._logged_failures and not self.closed.is_set() and self.only is None
+            self._logged_failures.add(endpoint)
             if endpoint not in self.configured:
-                trouble += " (not configured: etcd advertises this address, see its option --advertise-client-urls)"
-        level = logging.WARNING if complain else logging.DEBUG
+                trouble += (
+                    " (not configured: etcd advertises this address, see other_id option --advertise-client-urls)"
+                )
+        level = logging.WARNING if is_new else logging.DEBUG
         logger.log(level, "Request to server %s failed: %s", endpoint, trouble)
         logger.log(level, "Reconnection allowed, looking for another server.")
 
     def check_term(self, endpoint: Endpoint, cluster_id: str, term: int) -> None:
-        """Raises EndpointError if the answer is older than one that was seen before, or another cluster's; DcsError if
-        only one cluster counts, and this is another one. `term` 0, `cluster_id` "" or "0": the answer has none."""
+        """Raise EndpointError if an answer is from an older raft term or from another cluster.
+
+        Raise DcsError if `only` requires a different cluster. An answer without a term has `term` 0, and one without a
+        cluster ID has "" or "0"."""
         if cluster_id in ("", "0"):
             return
         if self.only and self.only != cluster_id:
@@ -221,35 +236,41 @@ class Servers:
         if not term and self._cluster_id in ("", cluster_id):
             self._cluster_id = cluster_id
             return
-        now, trouble, few = time.monotonic(), None, False
+        now, trouble, minority = time.monotonic(), None, False
         self._behind_since = min(self._behind_since, now)
         if self._cluster_id not in ("", cluster_id):
-            self._strangers[endpoint] = cluster_id
-            few = not self._set_up_again({server for server, its in self._strangers.items() if its == cluster_id})
+            self._foreign[endpoint] = cluster_id
+            minority = not self._was_rebuilt(
+                {server for server, other_id in self._foreign.items() if other_id == cluster_id}
+            )
             trouble = "belongs to another etcd cluster than the other servers"
-            if few:
+            if minority:
                 trouble += ". If that is the store that was set up again, restart this daemon"
         elif term < self._term:
             trouble = "is behind the other servers"
             logger.warning(
                 "Connected to Etcd node with term %d. Old known term %d. Switching to another node.", term, self._term
             )
-        if trouble is not None and (few or now - self._behind_since < _LAG_SECONDS):
+        if trouble is not None and (minority or now - self._behind_since < _LAG_SECONDS):
             raise EndpointError(trouble)
-        self._cluster_id, self._term, self._behind_since, self._strangers = cluster_id, term, float("inf"), {}
+        self._cluster_id, self._term, self._behind_since, self._foreign = cluster_id, term, float("inf"), {}
 
-    def _set_up_again(self, strangers: set[Endpoint]) -> bool:
-        """Whether most servers belong to another cluster now. One may be known by several addresses: beside the
-        advertised one by a name, or as localhost. So most addresses of one list must, and as many as half of the
+    def _was_rebuilt(self, foreign: set[Endpoint]) -> bool:
+        """Return True if most servers now belong to another cluster.
+
+        One server can be known by several addresses, such as the advertised one, a host name and localhost. The foreign
+        addresses must therefore be the majority of one list (configured or advertised), and at least half the number of
         servers."""
-        found = ((len(strangers.intersection(each)), len(set(each))) for each in (self.configured, self._listed))
+        found = ((len(foreign.intersection(each)), len(set(each))) for each in (self.configured, self._listed))
         return any(2 * count > size and 2 * count >= self._advertised for count, size in found)
 
     # ---------------------------------------------------------------- the list
 
-    def _start_over(self) -> None:
-        """No server answered: add the configured addresses again. DNS may have changed. It is asked beside the loop,
-        because it may be silent for longer than a request may take."""
+    def _reload_addresses(self) -> None:
+        """Add the configured addresses again, after no server has answered.
+
+        With `srv`, DNS may have changed. It is queried in a thread, because it can hang for longer than a request may
+        take."""
         with self._lock:
             self._add_configured()
             if not self.settings.srv or not self._looked_up.is_set():
@@ -262,7 +283,7 @@ class Servers:
         self._known = begun_again(self._known, self.configured, fixed=self.settings.fixed)
 
     def _look_up(self, settings: EtcdSettings) -> None:
-        """Use what DNS names now. Without an answer its last one counts."""
+        """Use the current SRV records. If DNS does not answer, keep its last answer."""
         try:
             try:
                 found = settings.endpoints()
@@ -277,15 +298,16 @@ class Servers:
             self._looked_up.set()
 
     def refresh(self, endpoint: Endpoint, listed: Callable[[Deadline], Iterable[str]], budget: Budget) -> None:
-        """Ask `endpoint` for the addresses of all servers, if that is due. `listed` may raise EndpointError: then an
-        operation asks again soon."""
+        """Ask `endpoint` for the addresses of all servers, if that is due.
+
+        If `listed` raises EndpointError, a later operation asks again soon."""
         if self.settings.fixed or budget.quick or time.monotonic() < self._refresh_at:
             return
         if budget.remaining() < _SPARE_SECONDS or not self._refreshing.acquire(blocking=False):
             return
         try:
             self._refresh_at = time.monotonic() + self.refresh_seconds
-            self._learn(endpoint, listed(Deadline(min(LIST_SECONDS, budget.remaining()))))
+            self._use_advertised(endpoint, listed(Deadline(min(LIST_SECONDS, budget.remaining()))))
             self._list_failures.forget()
         except EndpointError as error:
             self._refresh_at = time.monotonic() + min(_LIST_AGAIN_SECONDS, self.refresh_seconds)
@@ -294,10 +316,11 @@ class Servers:
         finally:
             self._refreshing.release()
 
-    def _learn(self, endpoint: Endpoint, urls: Iterable[str]) -> None:
-        """Use the advertised addresses, in random order to spread the load. The server that works stays first. The
-        configured ones stay, too, in turn with these: members may be unable to reach what etcd advertises, which nobody
-        notices before, and a configured server may have gone."""
+    def _use_advertised(self, endpoint: Endpoint, urls: Iterable[str]) -> None:
+        """Use the advertised addresses, in random order to spread the load. The working server stays first.
+
+        They alternate with the configured addresses, because either kind can turn out to be useless: the advertised
+        ones may be unreachable from this member, and a configured server may have been removed."""
         found = []
         for url in urls:
             try:
@@ -315,8 +338,9 @@ class Servers:
                 self._known = unique((endpoint, *turns))
 
     def reconfigure(self, settings: EtcdSettings, configured: tuple[Endpoint, ...] = ()) -> None:
-        """Use the servers of other settings from now on. They belong to the same cluster. `configured`: what DNS has
-        named for them."""
+        """Switch to the servers of new settings, which belong to the same cluster.
+
+        With `srv`, `configured` contains the addresses that DNS has returned for them."""
         with self._lock:
             self.settings, self._known, self._refresh_at = settings, (), 0.0
             self.configured = configured if settings.srv else settings.static

@@ -1,8 +1,8 @@
-"""The embedded store: raft inside the daemons themselves, no other service needed.
+"""The operations on the embedded DCS, which runs raft inside the daemons and needs no other service.
 
-Reads come from the local copy as long as this node is in touch with the majority; in doubt (no raft leader heard, a
-new term, a pause of the process) a read first goes through the log and waits for the answer, so that a node
-without quorum never shows its old view as fresh. The command line tool does that for each read.
+Reads come from the local state as long as this node is in contact with the majority. In any doubt (no raft leader, a
+new term, a pause of the process), a read first waits for a command to pass through the raft log. A node without quorum
+therefore never presents stale data as current. `patronictl` does this for every read.
 """
 
 from __future__ import annotations
@@ -31,20 +31,20 @@ _SEAT_SECONDS = 30.0
 
 
 class RaftBackend(Backend):
-    """The raft back end. Without `self_addr`, and in the command line tool, the node has no vote and no files."""
+    """The back end for raft. Without `self_addr`, and in `patronictl`, the node has no vote and no files."""
 
     runs_in_members = True
 
     def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
         super().__init__(settings, loop_hangs)
         self._node = RaftNode(
-            RaftSettings.parse(settings.section, observer=settings.ctl), settings.timing, self._applied
+            RaftSettings.parse(settings.section, observer=settings.ctl), settings.timing, self._on_applied
         )
         self._own_stamps: set[float] = set()
         self._own_deletes: set[str] = set()
         self._watching = False
 
-    # ---------------------------------------------------------------- life
+    # ---------------------------------------------------------------- life cycle
 
     def start(self, on_change: OnChange | None = None) -> None:
         self._on_change = on_change
@@ -70,7 +70,7 @@ class RaftBackend(Backend):
                         "Do a majority of its members run, with the same raft.password?"
                     ) from None
                 logger.info("waiting on raft")
-        if not self.settings.ctl:  # automation stops the next member as soon as this one is up
+        if not self.settings.ctl:  # Automation may stop the next member as soon as this one is up.
             self._node.seated.wait(_SEAT_SECONDS)
         self._watching = True
 
@@ -82,8 +82,8 @@ class RaftBackend(Backend):
         super().set_timing(timing)
         self._node.set_timing(timing)
 
-    def _applied(self, key: str, old: Entry | None, new: Entry | None) -> None:
-        """A change was applied. Notify the loop unless it made the change itself, or only a lease was renewed."""
+    def _on_applied(self, key: str, old: Entry | None, new: Entry | None) -> None:
+        """Report an applied change to the HA loop, unless this member made it or it only renewed a TTL."""
         if not self._watching or not key.startswith(self.base):
             return
         if new is None:
@@ -107,10 +107,11 @@ class RaftBackend(Backend):
     # ---------------------------------------------------------------- writes
 
     def _write(self, key: str, value: str, timeout: float, *, lease: bool = False, **conditions: Any) -> Entry | None:
-        """Set a key; its new entry, or None if a condition did not hold. `lease`: the key lives for ttl.
+        """Set a key. Return its new entry, or None if a condition does not hold. With `lease`, the key expires after
+        ttl.
 
-        The time of the call marks the write as ours: when the command was applied but the answer got lost, the
-        repeated command is refused, and the mark shows that the write was ours."""
+        The timestamp identifies the write. If the command was applied but its answer was lost, the repeated command is
+        refused, and the timestamp in the entry shows that the first one succeeded."""
         stamp, path = time.time(), self.base + key
         entry: dict[str, Any] = {"value": value, "created": stamp, "updated": stamp, "index": 0}
         if lease:
@@ -126,7 +127,7 @@ class RaftBackend(Backend):
         return present if present and present.get("updated") == stamp and present.get("value") == value else None
 
     def _remove(self, key: str, timeout: float, **conditions: Any) -> bool:
-        """Delete a key; True also if it is absent."""
+        """Delete a key. Also return True if it does not exist."""
         path = self.base + key
         self._own_deletes.add(path)
         try:
@@ -136,7 +137,7 @@ class RaftBackend(Backend):
         return bool(done) or path not in self._node.entries()
 
     def _quick_timeout(self, seconds: float, timeout: float) -> float:
-        """A person at the command line waits longer than the loop may."""
+        """Limit a quick operation to `seconds`, except in `patronictl`, which has no next cycle to repeat it."""
         return timeout if self.settings.ctl else min(seconds, timeout)
 
     def acquire(self, timeout: float) -> Grant | None:

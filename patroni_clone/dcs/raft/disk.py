@@ -1,17 +1,18 @@
-"""What a voter must remember after a power cut, written by a thread of its own.
+"""The durable state of a voter, written by a thread of its own.
 
-A voter makes two promises: an entry that it has confirmed is in its log, and it votes once in each term. Both hold only
-if they are on disk before the message goes out. A disk can take seconds, and a raft leader that is silent for
-`max_timeout` is replaced. So the thread that talks to the other voters never touches the disk:
+A voter promises that an acknowledged entry is in its log, and that it votes only once per term. Both promises survive a
+power failure only if they are on disk before the message is sent. A disk can take seconds, however, and a raft leader
+that is silent for `max_timeout` is replaced. The thread that talks to the other voters therefore never touches the
+disk:
 
-1. It changes the log in memory and goes on sending heartbeats.
-2. The disk thread writes all that is new, and forces it to disk with one call (`_write`).
-3. The messages that depend on it wait (`transport.Transport`), and the raft leader counts its own log only as far as it
-   is on disk (`store.KVStoreTTL`).
+1. It changes the log in memory and keeps sending heartbeats.
+2. The disk thread writes everything that is new and flushes it with one call (`_write`).
+3. Messages that depend on the write wait for it (`transport.Transport`), and the raft leader counts its own log only as
+   far as it is on disk (`store.KVStoreTTL`).
 
-Nothing is overwritten in place but the end of the journal. A journal from which entries were removed, the dump and the
-vote are each written to a new file, which then replaces the old one; a full disk has no room for that, and the vote is
-written over the old one. The files are those of the library.
+Only the end of the journal is changed in place. A truncated journal, the dump and the vote are each written to a new
+file that then replaces the old one. If the disk is too full for that, the vote is overwritten in place. The files have
+pysyncobj's formats.
 """
 
 from __future__ import annotations
@@ -36,21 +37,21 @@ from .journal import END_PLACE, Record, decoded, encoded, encoded_end, new_file
 logger = logging.getLogger(__name__)
 
 RESERVED = 4 << 20
-"""Bytes of a new journal: it can go on for hours after the disk is full."""
+"""The bytes that are preallocated for a journal, so that it can grow for hours after the disk is full."""
 _SECTOR = 512
-"""Bytes that a disk writes whole or not at all. A record that touches two of them cannot lose its middle."""
+"""The bytes that a disk writes atomically. A record that spans at most two sectors cannot lose its middle."""
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 _RETRY_SECONDS = 1.0
 _CLOSE_SECONDS = 4.0
 FIRST: Record = (b"\1", 1, 0)
-"""The entry that every log begins with: the library's command for "do nothing"."""
+"""The entry with which every log starts: pysyncobj's no-op command."""
 
 _NO, _MAY, _MUST = 0, 1, 2
-"""Whether the journal has to be written as a new file. It may be if it only became shorter."""
+"""Whether the journal must be rewritten as a new file. It is optional if the log has only lost its first entries."""
 
 
 class _Work(Struct):
-    """What the disk thread writes at a time."""
+    """One batch of writes for the disk thread."""
 
     cuts: int
     snapshot: bytes | None
@@ -62,10 +63,10 @@ class _Work(Struct):
 
 
 class Disk:
-    """The files of one voter. Everything but `_run` and what it calls is for the thread that talks to the others."""
+    """The files of one voter. `_run` and its callees run on the disk thread, and the rest on the ticking thread."""
 
     def __init__(self, journal: Path, dump: Path) -> None:
-        """Read the files, and repair what a power cut has left. Raises OSError."""
+        """Read the files, and repair the damage of a power failure. Raises OSError."""
         self._journal, self._dump, self._votes = journal, dump, Path(f"{journal}.meta")
         self.wake: Callable[[], object] = lambda: None
         """Called from the disk thread when more is on disk."""
@@ -73,12 +74,13 @@ class Disk:
         self.snapshot = _content(dump)
         found = _content(journal) or b""
         in_file, self._end = decoded(found)
-        self.log = self._matched(in_file) or [FIRST]
+        self.log = self._match_dump(in_file) or [FIRST]
         self._changed = threading.Condition()
         self._new: list[Record] = []
         self._rewrite = _NO
         self._cuts = 0
-        """How often entries were removed. After a cut the end of an earlier write does not count as safe."""
+        """How often the log has been truncated. A write that started before a truncation does not advance
+        `safe_index`."""
         self._new_snapshot: bytes | None = None
         self._new_meta = self._needed = False
         self.safe_index = self.log[-1][1]
@@ -88,10 +90,10 @@ class Disk:
         self._seconds = 0.0, 0.0
         self._closing = self._failing = False
         self._work: _Work | None = None
-        """What is being written."""
-        if self.incomplete_until:  # before the journal loses what tells it
+        """The batch that is being written."""
+        if self.incomplete_until:  # Save this before rewriting the journal, which is the only evidence.
             self._write_votes(pickle.dumps(self.meta, 2))
-        self._descriptor = self._reopened(found)
+        self._descriptor = self._reopen(found)
         if self.log != in_file[-len(self.log) :]:
             self._rewrite, self.safe_index = _MUST, 0
         elif self.log != in_file:
@@ -99,48 +101,55 @@ class Disk:
         self._thread = Thread(target=self._run, name="raft-disk")
         self._thread.start()
 
-    def _reopened(self, found: bytes) -> int:
-        """The journal as it was found: its end is corrected, and what stands behind it is erased."""
+    def _reopen(self, found: bytes) -> int:
+        """Open the existing journal, correct its end offset, and erase what follows. Return the file descriptor."""
         descriptor = os.open(self._journal, os.O_RDWR | os.O_CREAT, 0o600)
         os.fchmod(descriptor, 0o600)
         if not found:
             return descriptor
         _write_all(descriptor, encoded_end(self._end), END_PLACE)
         os.fsync(descriptor)
-        behind = max(len(found) - self._end, 0)
-        if found.count(0, self._end) != behind:
-            _write_all(descriptor, bytes(behind), self._end)
-        with suppress(OSError):  # the disk is full: the journal has the room that it has
+        tail = max(len(found) - self._end, 0)
+        if found.count(0, self._end) != tail:
+            _write_all(descriptor, bytes(tail), self._end)
+        with suppress(OSError):  # If the disk is full, the journal keeps its size.
             _reserve(descriptor, RESERVED)
-        for path in (self._journal, self._dump, self._votes, self._journal.parent):  # a killed daemon forces nothing
-            _force(path)
+        for path in (
+            self._journal,
+            self._dump,
+            self._votes,
+            self._journal.parent,
+        ):  # The previous daemon may not have flushed.
+            _fsync_path(path)
         return descriptor
 
-    # ---------------------------------------------------------------- what was found
+    # ---------------------------------------------------------------- the state at start
 
     @property
     def incomplete_until(self) -> tuple[int, int] | None:
-        """Term and index that the log had when the state was lost. Until the log is there again this voter neither
-        votes nor leads: it has confirmed entries that it does not have any more."""
+        """The term and index that the log had reached when this voter lost its state, if it did.
+
+        Until the log is back at that point, the voter neither votes nor stands for election, because it has
+        acknowledged entries that it no longer has."""
         found: tuple[int, int] | None = self.meta.get("incomplete_until")
         return found
 
-    def _matched(self, log: list[Record]) -> list[Record]:
-        """The log as it continues the dump, which holds the state up to one of its entries. Empty: nothing is left."""
+    def _match_dump(self, log: list[Record]) -> list[Record]:
+        """Return the part of the log that continues the dump, or an empty list if nothing is usable."""
         state = None if self.snapshot is None else state_of(self.snapshot)
         if self.snapshot is not None and state is None:
             logger.error("%s is damaged. It is kept as %s.broken", self._dump, self._dump.name)
             os.replace(self._dump, f"{self._dump}.broken")
             self.snapshot = None
         if state is None:
-            return log if not log or log[0][1] == 1 else self._lost(log)
+            return log if not log or log[0][1] == 1 else self._discard_log(log)
         last, before = state
         if log and log[0][1] > last[1] + 1:
-            return self._lost(log)
+            return self._discard_log(log)
         same = next((entry for entry in log if entry[1] == last[1]), last)
         return [before, last, *(entry for entry in log if entry[1] > last[1] and same[2] == last[2])]
 
-    def _lost(self, log: list[Record]) -> list[Record]:
+    def _discard_log(self, log: list[Record]) -> list[Record]:
         logger.error(
             "The journal in %s begins with entry %d, and the state before it is lost. This voter gets the state from "
             "the others. Until then it neither votes nor leads. If no voter has it, stop all and delete the raft files",
@@ -153,7 +162,7 @@ class Disk:
 
     @property
     def committed(self) -> int:
-        """Index up to which the log is known to be committed."""
+        """The index up to which the log is known to be committed."""
         return min(int(self.meta["raftCommitIndex"]), self.log[-1][1])
 
     # ---------------------------------------------------------------- changes
@@ -170,7 +179,7 @@ class Disk:
             self._changed.notify_all()
 
     def cut(self, log: list[Record], common: int) -> None:
-        """Another log, which is the same as the present one up to index `common` only."""
+        """Replace the log with one that matches the current log only up to index `common`."""
         with self._changed:
             self.log, self._new, self._rewrite = log, [], _MUST
             self._cuts += 1
@@ -178,32 +187,33 @@ class Disk:
             self._changed.notify_all()
 
     def shorten(self, log: list[Record]) -> None:
-        """The same log without its first entries, which the dump holds."""
+        """Replace the log with the same log minus its first entries, which the dump contains."""
         with self._changed:
             self.log, self._rewrite = log, max(self._rewrite, _MAY)
             self._changed.notify_all()
 
     def save_meta(self, *, vote: bool) -> None:
-        """`vote`: messages wait for it."""
+        """Save the term, vote and commit index. With `vote`, outgoing votes wait until they are on disk."""
         with self._changed:
             self._new_meta = True
             self.safe_vote = self.safe_vote and not vote
             self._changed.notify_all()
 
     def save_snapshot(self, content: bytes | None, *, needed: bool) -> None:
-        """`needed`: the log does not hold what is in it."""
+        """Save a snapshot. `needed` means that the log does not contain its entries."""
         with self._changed:
             self._new_snapshot, self._needed, self.safe_snapshot = content, needed, False
             self._changed.notify_all()
 
     @property
     def seconds(self) -> float:
-        """How long the disk takes: the quicker one of the last two writes. A single slow one says little, as all disks
-        hang for a while when storage is moved."""
+        """The duration of the faster of the last two writes.
+
+        A single slow write means little, because any disk can stall briefly while its storage is migrated."""
         return min(self._seconds)
 
     def close(self) -> None:
-        """Write what is left, for some seconds at most."""
+        """Write what is pending, waiting a few seconds at most."""
         with self._changed:
             self._closing = True
             self._changed.notify_all()
@@ -215,7 +225,7 @@ class Disk:
         return bool(self._new or self._rewrite or self._new_meta or self._new_snapshot is not None)
 
     def _take(self) -> None:
-        """All that is to be written now. Memory may be short, so that everything is made before anything is taken."""
+        """Move all pending writes into a batch. It is allocated first, so that a MemoryError loses nothing."""
         nothing_new: list[Record] = []
         self._work = _Work(
             self._cuts,
@@ -230,7 +240,8 @@ class Disk:
         self._rewrite, self._new_meta = _NO, False
 
     def _run(self) -> None:
-        """Whatever fails is tried again: without this thread the voter neither confirms nor votes."""
+        """Write batches and retry every failure, because without this thread the voter can neither acknowledge nor
+        vote."""
         while True:
             try:
                 if not self._write_next():
@@ -245,10 +256,10 @@ class Disk:
         os.close(self._descriptor)
 
     def _write_next(self) -> bool:
-        """Wait for something new, and write it. False: the voter ends."""
+        """Wait for pending writes and carry them out. Return False if the voter is stopping."""
         with self._changed:
             if self._failing and self._changed.wait_for(lambda: self._closing, _RETRY_SECONDS):
-                return False  # what is newer continues what could not be written
+                return False  # Newer entries are useless without the batch that failed.
             self._changed.wait_for(lambda: self._work is not None or self._pending() or self._closing)
             if self._work is None and self._pending():
                 self._take()
@@ -266,8 +277,10 @@ class Disk:
         return True
 
     def _write(self, work: _Work) -> None:
-        """The dump first: without it a journal that lacks its first entries is of no use. The commit index last: it
-        counts entries of the journal. If a part fails, those before it are not written again."""
+        """Write one batch. If a part fails, the retry skips the dump and the entries that were already written.
+
+        The dump comes first, because a shortened journal is useless without it. The commit index comes last, because it
+        refers to entries of the journal."""
         if work.snapshot is not None:
             try:
                 _replace(self._dump, work.snapshot)
@@ -289,10 +302,10 @@ class Disk:
             try:
                 self._write_journal(work.log)
             except OSError:
-                replaced = os.fstat(self._descriptor).st_nlink == 0  # only the directory could not be forced to disk
+                replaced = os.fstat(self._descriptor).st_nlink == 0  # Only the directory flush failed.
                 if work.rewrite == _MUST or replaced:
                     raise
-                self._append(work.new)  # the journal has room for these, and its first entries do no harm
+                self._append(work.new)  # The old journal has space for these, and its extra entries do no harm.
         else:
             self._append(work.new)
         work.rewrite, work.log, work.new = _NO, [], []
@@ -301,8 +314,9 @@ class Disk:
                 self.safe_index = written[-1][1]
 
     def _write_votes(self, meta: bytes) -> None:
-        """A full disk has no room for a new file, but an election needs votes: the old file is overwritten then. It is
-        one sector, so a power cut does not tear it."""
+        """Save the vote file. If the disk is full, overwrite it in place, because an election needs votes.
+
+        The file fits into one sector, so a power failure cannot tear it."""
         try:
             _replace(self._votes, meta)
         except OSError as error:
@@ -310,7 +324,7 @@ class Disk:
                 raise
             descriptor = os.open(self._votes, os.O_WRONLY)
             try:
-                _write_all(descriptor, meta, 0)  # a pickle tells where it ends
+                _write_all(descriptor, meta, 0)  # A pickle marks its own end, so leftover bytes do no harm.
                 os.fsync(descriptor)
             finally:
                 os.close(descriptor)
@@ -318,7 +332,7 @@ class Disk:
     def _write_journal(self, log: list[Record]) -> None:
         data = new_file(log)
         former, self._descriptor, self._end = self._descriptor, _replace(self._journal, data, RESERVED), len(data)
-        with suppress(OSError):  # nobody reads it any more
+        with suppress(OSError):  # The old file is no longer needed.
             os.close(former)
 
     def _append(self, entries: list[Record]) -> None:
@@ -345,11 +359,11 @@ def _reserve(descriptor: int, size: int) -> None:
     except OSError as error:
         if error.errno in _FULL:
             raise
-        # this file system cannot reserve
+        # Any other error means that the file system cannot preallocate.
 
 
-def _force(path: Path) -> None:
-    """Have the kernel write a file or directory to disk, if it exists."""
+def _fsync_path(path: Path) -> None:
+    """Flush a file or directory to disk, if it exists."""
     try:
         descriptor = os.open(path, os.O_RDONLY)
     except FileNotFoundError:
@@ -357,14 +371,16 @@ def _force(path: Path) -> None:
     try:
         os.fsync(descriptor)
     except OSError as error:
-        if error.errno != errno.EINVAL:  # this file system needs none for directories
+        if error.errno != errno.EINVAL:  # Some file systems cannot flush directories and do not need to.
             raise
     finally:
         os.close(descriptor)
 
 
 def _replace(path: Path, data: bytes, reserve: int = 0) -> int:
-    """Put a new file in the place of another, whole or not at all. Its descriptor if `reserve` is given, else -1."""
+    """Replace a file atomically. If `reserve` is given, preallocate that many bytes and return the open descriptor.
+
+    Otherwise return -1. `system.files` cannot do this, because it closes the file."""
     temporary = f"{path}.new"
     descriptor = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
@@ -373,11 +389,11 @@ def _replace(path: Path, data: bytes, reserve: int = 0) -> int:
         _write_all(descriptor, data, 0)
         os.fsync(descriptor)
         os.replace(temporary, path)
-        _force(path.parent)
+        _fsync_path(path.parent)
     except BaseException:
         os.close(descriptor)
         with suppress(OSError):
-            os.unlink(temporary)  # a full disk needs its room
+            os.unlink(temporary)  # Free the space, because the disk may be full.
         raise
     if reserve:
         return descriptor
@@ -395,14 +411,14 @@ def _content(path: Path) -> bytes | None:
 def _unpickled(data: bytes) -> Any:
     try:
         return pickle.loads(data)
-    except Exception:  # a torn file can raise anything
+    except Exception:  # A torn file can raise anything.
         return None
 
 
 def state_of(snapshot: bytes) -> tuple[Record, Record] | None:
-    """The last entry that a dump includes and the one before it; None if the dump is damaged."""
+    """Return the last entry that a dump includes and the entry before it, or None if the dump is damaged."""
     try:
         _, last, before, _ = pickle.loads(gzip.decompress(snapshot))
         return (bytes(last[0]), last[1], last[2]), (bytes(before[0]), before[1], before[2])
-    except Exception:  # a torn file can raise anything
+    except Exception:  # A torn file can raise anything.
         return None

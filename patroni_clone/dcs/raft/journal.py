@@ -1,8 +1,8 @@
-"""The file format of the library's journal: a header with the end of the last record, then the records.
+"""The file format of pysyncobj's journal: a header with the end offset of the last record, followed by the records.
 
-A record is `size, index, term, command, size`. The format has no checksums. A record that is only partly on disk shows
-by its sizes, which differ, or by what follows it: the index of each record is one more than that of the record before,
-and terms never go down. Behind the last record the file holds zeros, so that nothing old can be taken for a record.
+A record is `size, index, term, command, size`. The format has no checksums. A torn record is recognized by its two
+sizes, which differ, or by the sequence: each index is one more than the previous one, and terms never decrease. The
+file contains zeros after the last record, so that old data cannot be mistaken for a record.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from pysyncobj.journal import (
 )
 
 Record = tuple[bytes, int, int]
-"""Command, index, term."""
+"""The command, index and term of a log entry."""
 
 END_PLACE = LAST_RECORD_OFFSET_OFFSET
-_NUMBERS = 16  # bytes of index and term
+_NUMBERS = 16  # The size of index and term, in bytes.
 
 
 def encoded(records: Iterable[Record]) -> bytes:
-    """Records as they follow each other in the file."""
+    """Encode records as they appear in the file."""
     parts = []
     for command, index, term in records:
         size = struct.pack("<I", _NUMBERS + len(command))
@@ -38,12 +38,12 @@ def encoded(records: Iterable[Record]) -> bytes:
 
 
 def encoded_end(end: int) -> bytes:
-    """The field at `END_PLACE`."""
+    """Encode the header field at `END_PLACE`."""
     return struct.pack("<I", end)
 
 
 def new_file(records: Iterable[Record]) -> bytes:
-    """The content of a journal with these records."""
+    """Return the content of a journal that has these records."""
     data = encoded(records)
     name, version = APP_NAME.ljust(NAME_SIZE, b"\0"), APP_VERSION.ljust(VERSION_SIZE, b"\0")
     head: bytes = (
@@ -53,7 +53,7 @@ def new_file(records: Iterable[Record]) -> bytes:
 
 
 def decoded(content: bytes) -> tuple[list[Record], int]:
-    """The complete records of a journal, and where the last one ends."""
+    """Return the complete records of a journal, and the offset at which the last one ends."""
     records: list[Record] = []
     place = FIRST_RECORD_OFFSET
     if len(content) < place:
@@ -72,12 +72,11 @@ def decoded(content: bytes) -> tuple[list[Record], int]:
 
 
 def mend(path: str) -> None:
-    """Cut off what a power cut has left unfinished at the end of a journal, for a program that reads it with the
-    library. Raises OSError."""
+    """Remove a torn record from the end of a journal, so that pysyncobj itself can read the file. Raises OSError."""
     with open(path, "r+b") as file:
         content = file.read()
         if content:
             file.seek(END_PLACE)
             file.write(encoded_end(decoded(content)[1]))
     if not content:
-        os.unlink(path)  # it was created, but never written
+        os.unlink(path)  # The file was created but never written.

@@ -1,9 +1,11 @@
-"""One node of the raft cluster: its thread, files, membership, submission of commands, and expiry of keys.
+"""One node of the raft cluster: its thread, its membership, the submission of commands, and the expiry of keys.
 
-The thread sleeps in the library's poller, which also wakes for submitted commands, so a command takes a few
-round trips and not a few ticks. How long a key lives is measured by the raft leader on its monotonic clock, from
-the moment it applied the write: members of this make do not depend on synchronised clocks. A member of other make
-that leads the raft cluster may compare wall clocks: then they must agree to well within ttl.
+The thread sleeps in pysyncobj's poller, which also wakes up for submitted commands. A command therefore takes a few
+round trips instead of a few ticks.
+
+The raft leader measures the TTL of a key on its monotonic clock, from the moment when it applied the write. Members
+that run patroni_clone thus need no synchronized clocks. If the raft leader runs another implementation, it may compare
+wall clocks, which must then agree to well within ttl.
 """
 
 from __future__ import annotations
@@ -38,18 +40,20 @@ from .transport import Contact
 logger = logging.getLogger(__name__)
 
 REPEAT = 1.0
-"""Seconds after which an unanswered command is submitted again (its message may be lost with a connection)."""
+"""Seconds after which an unanswered command is submitted again, because it may have been lost with a connection."""
 _ASK_AGAIN_SECONDS = 5.0
 _HAND_OVER_SECONDS = 0.5
-"""How long a raft leader that ends tries to make way."""
+"""How long a stopping raft leader tries to transfer its leadership."""
 
 
 class NoNetworkYet(DcsConfigError):
-    """Our own address cannot be looked up, or no interface has it: both may come later than we do."""
+    """The node's own address cannot be resolved, or no interface has it. The network may still be starting."""
 
 
 class Pulse(Struct, frozen=True):
-    """What the node's thread saw after its last tick. `in_touch`: hears the raft leader, or as such the majority."""
+    """The state after the node's last tick.
+
+    `in_touch` is True if a follower hears the raft leader, or if the raft leader hears the majority."""
 
     at: float = 0.0
     term: int = 0
@@ -58,7 +62,7 @@ class Pulse(Struct, frozen=True):
 
 
 class RaftNode:
-    """A voter (`self_addr` set) or an observer."""
+    """A raft node. It is a voter if `self_addr` is set, and otherwise an observer."""
 
     def __init__(self, settings: RaftSettings, timing: Timing, on_applied: OnApplied) -> None:
         self.settings = settings
@@ -72,14 +76,15 @@ class RaftNode:
         self._leases: dict[str, tuple[int, float]] = {}
         self._closing = threading.Event()
         self.seated = threading.Event()
-        """The others do not count a former address of this voter any more."""
+        """Set once the other voters no longer count a previous address of this voter."""
         self._threads: list[Thread] = []
 
-    # ---------------------------------------------------------------- life
+    # ---------------------------------------------------------------- life cycle
 
     def start(self) -> None:
-        """Open the files, listen, and begin to tick. Raises DcsConfigError for what no waiting can mend, and
-        NoNetworkYet."""
+        """Open the files, listen, and start ticking.
+
+        Raises NoNetworkYet if waiting may help, and otherwise DcsConfigError."""
         require_attributes("raft", "pysyncobj", PYSYNCOBJ_ATTRIBUTES)
         settings = self.settings
         if settings.password is not None and not HAS_CRYPTO:
@@ -97,14 +102,14 @@ class RaftNode:
             raise DcsConfigError(f"raft: cannot listen on {settings.bind_addr}") from None
         except OSError as error:
             raise DcsConfigError(f"raft.data_dir: cannot use {settings.data_dir}: {error.strerror}") from None
-        self._spawn(self._tick_for_ever, "raft")
+        self._spawn(self._tick_until_closed, "raft")
         if settings.self_addr and settings.partner_addrs:
-            self._spawn(self._take_seat, "raft-join")
+            self._spawn(self._join_cluster, "raft-join")
         else:
             self.seated.set()
 
     def close(self) -> None:
-        """Stop the threads and close sockets and files; waits a few seconds at most."""
+        """Stop the threads, and close sockets and files. This takes a few seconds at most."""
         self._closing.set()
         with self._leadership:
             self._leadership.notify_all()
@@ -127,7 +132,7 @@ class RaftNode:
         return SyncObjConf(
             autoTick=False,
             appendEntriesUseBatch=False,
-            # so much that no entry needs to be sent in pieces, which the library gets wrong at some lengths
+            # This is large enough that no entry is split, which pysyncobj gets wrong at some lengths.
             appendEntriesBatchSizeBytes=1 << 20,
             dynamicMembershipChange=True,
             commandsWaitLeader=False,
@@ -142,19 +147,21 @@ class RaftNode:
             raftMinTimeout=settings.timers["min_timeout"],
             raftMaxTimeout=settings.timers["max_timeout"],
             connectionTimeout=settings.timers["connection_timeout"],
-            # an observer has nothing else to do than to find a member
+            # An observer is useless until it has found a voter, so it retries sooner.
             connectionRetryTime=retry if voter else min(retry, 1.0),
             leaderFallbackTimeout=settings.timers["leader_fallback_timeout"],
         )
 
     def _check_listen(self) -> str:
-        """Find out before the journal of a node that runs already is touched, and with a clear sentence. The address
-        without names."""
+        """Check that the node can listen, and return the numeric address.
+
+        This runs before the journal is opened, which may belong to a running node, and gives a clearer message than
+        pysyncobj."""
         address = self.settings.bind_addr or ""
         host, port = split_host_port(address)
         try:
             found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-            found.sort(key=lambda entry: entry[0] != socket.AF_INET)  # the others connect by IPv4 if the name has both
+            found.sort(key=lambda entry: entry[0] != socket.AF_INET)  # The other nodes prefer IPv4 too.
             family, kind, protocol, _, where = found[0]
             with socket.socket(family, kind, protocol) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -174,7 +181,7 @@ class RaftNode:
     def _prepare_directory(self) -> None:
         directory = self.settings.data_dir
         try:
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # another member may be making it, too
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # Another member may be creating it too.
             if directory.stat().st_mode & 0o077:
                 logger.warning("Other accounts can look into %s, which holds the raft files: chmod 700 it", directory)
         except OSError as error:
@@ -183,13 +190,14 @@ class RaftNode:
     # ---------------------------------------------------------------- membership
 
     def ask_members(self) -> list[str] | None:
-        """Addresses of all voters, as the first partner to answer knows them; None if none answers in time."""
+        """Return the addresses of all voters according to the first partner that answers, or None if none does
+        in time."""
         partners = self.settings.partner_addrs
         answers: queue.SimpleQueue[list[str] | None] = queue.SimpleQueue()
         limit = max(self._timing.retry_timeout / max(len(partners), 1), 0.5)
 
         def ask(partner: str) -> None:
-            answers.put(self._addresses(self._utility(partner, ["members"], limit)))
+            answers.put(self._addresses(self._admin_command(partner, ["members"], limit)))
 
         for partner in partners:
             start_thread("raft-ask", ask, partner)
@@ -201,7 +209,7 @@ class RaftNode:
                     return found
         return None
 
-    def _utility(self, partner: str, command: list[str], limit: float) -> Any:
+    def _admin_command(self, partner: str, command: list[str], limit: float) -> Any:
         try:
             return TcpUtility(self.settings.password, limit).executeCommand(partner, command)
         except (UtilityException, OSError):
@@ -213,7 +221,7 @@ class RaftNode:
             return None
         return [row["addr"] for row in answer if isinstance(row, dict) and isinstance(row.get("addr"), str)]
 
-    def _take_seat(self) -> None:
+    def _join_cluster(self) -> None:
         if self._former_addresses() <= {self.settings.self_addr}:
             self.seated.set()
         try:
@@ -222,23 +230,25 @@ class RaftNode:
             self.seated.set()
 
     def _join(self) -> None:
-        """Show up at the partners, and have them add this voter if they do not know it: until then they refuse it."""
+        """Ask the partners to add this voter if they do not know it, and to remove its previous addresses.
+
+        The partners refuse its connections until it has been added."""
         own, known = self.settings.self_addr or "", self.ask_members()
         while own not in (known or ()) and not self._closing.is_set():
             if known:
                 logger.info("Asking the raft cluster to add %s", own)
             for partner in known or ():
-                self._utility(partner, ["add", own], 2)
+                self._admin_command(partner, ["add", own], 2)
             self._closing.wait(1 if known or not self.seated.is_set() else _ASK_AGAIN_SECONDS)
             known = self.ask_members()
         self._contact.unlisted = False
-        strangers = set(known or ()) - {own, *self.settings.partner_addrs}
-        for address in strangers & self._former_addresses():
+        unconfigured = set(known or ()) - {own, *self.settings.partner_addrs}
+        for address in unconfigured & self._former_addresses():
             if self._is_free(address):
                 logger.info("This voter was %s before. Asking the raft cluster not to count that any more", address)
                 self._remove(address)
-                strangers.discard(address)
-        for address in strangers:
+                unconfigured.discard(address)
+        for address in unconfigured:
             logger.warning(
                 "raft.partner_addrs does not name the voter %s, but a majority is counted with it. If it is gone for "
                 "good, remove it: syncobj_admin -conn %s -remove %s",
@@ -246,30 +256,32 @@ class RaftNode:
             )
 
     def _is_free(self, address: str) -> bool:
-        """Whether no other voter is at an address. This one is, if it has only got a name in place of its number."""
-        for _ in range(3):  # one answer may be late
-            answer = self._utility(address, ["status"], 2)
+        """Return True if no other voter is at this address. This voter itself may be, if only its name has changed."""
+        for _ in range(3):  # A single answer may be late.
+            answer = self._admin_command(address, ["status"], 2)
             if answer is not None:
                 return isinstance(answer, dict) and str(answer.get("self")) == self.settings.self_addr
         return True
 
     def _remove(self, address: str) -> None:
-        """Have the others remove a voter."""
+        """Ask the other voters to remove a voter, until it is gone."""
         known = self.ask_members()
         while address in (known or (address,)) and not self._closing.is_set():
             for partner in self.settings.partner_addrs:
-                self._utility(partner, ["remove", address], 2)
+                self._admin_command(partner, ["remove", address], 2)
             self._closing.wait(1)
             known = self.ask_members()
 
     def _former_addresses(self) -> set[str]:
-        """The addresses of voters that have used our directory. If all machines get new addresses, one after the other,
-        the former ones would soon be the majority."""
+        """Return the addresses of all voters that have used this data directory.
+
+        They must be removed. If all machines got new addresses in turn, the old addresses would otherwise become the
+        majority."""
         return {path.name.removesuffix(".journal") for path in self.settings.data_dir.glob("*.journal")}
 
     # ---------------------------------------------------------------- the thread
 
-    def _tick_for_ever(self) -> None:
+    def _tick_until_closed(self) -> None:
         store, tick = self._store, self.settings.timers["append_entries_period"] / 2
         assert store is not None
         data, failing = store.live(), False
@@ -277,8 +289,8 @@ class RaftNode:
             try:
                 store.doTick(tick)
                 if store.live() is not data:
-                    self._replaced(data, store.live())
-                    data, self._leases = store.live(), {}  # an index may mean another write now
+                    self._report_snapshot(data, store.live())
+                    data, self._leases = store.live(), {}  # An index may now stand for another write.
                 self._observe(store)
                 self._propose_expiry(store, data)
                 failing = False
@@ -293,26 +305,27 @@ class RaftNode:
                 if not failing:
                     logger.exception("The raft node could not do its work, trying again")
                 failing = True
-                self._closing.wait(tick)  # no longer: others would take a raft leader for dead
-        self._hand_over(store)
+                self._closing.wait(tick)  # A longer pause would make a raft leader look dead.
+        self._transfer_leadership(store)
         self._free(store)
 
     @staticmethod
-    def _hand_over(store: KVStoreTTL) -> None:
-        """A raft leader that ends makes way, so that the others need not wait for an election by timeout."""
+    def _transfer_leadership(store: KVStoreTTL) -> None:
+        """Transfer the raft leadership before stopping, so that the other nodes need not wait for an election
+        timeout."""
         if store._isLeader() and store.otherNodes and hasattr(store, "transferLeadership"):
-            with suppress(Exception):  # a favour to the others: never a reason not to end
+            with suppress(Exception):  # A failure must not prevent the shutdown.
                 answers: list[int] = []
                 deadline = Deadline(_HAND_OVER_SECONDS)
                 while store._isLeader() and not deadline.passed:
-                    if FAIL_REASON.SUCCESS not in answers:  # refused while no other has the last entry on disk
+                    if FAIL_REASON.SUCCESS not in answers:  # It is refused until a follower has the last entry on disk.
                         store.transferLeadership(callback=lambda _, answer: answers.append(answer))
                     store.doTick(0.02)
 
     @staticmethod
     def _free(store: KVStoreTTL) -> None:
         store.destroy()
-        # the library leaves the pipe of its wake-ups open
+        # pysyncobj does not close its wake-up pipe.
         notifier = getattr(store, "_SyncObj__pipeNotifier", None)
         for name in ("_PipeNotifier__pipeR", "_PipeNotifier__pipeW"):
             with suppress(AttributeError, OSError):
@@ -331,15 +344,15 @@ class RaftNode:
             with self._leadership:
                 self._leadership.notify_all()
 
-    def _replaced(self, before: dict[str, Entry], after: dict[str, Entry]) -> None:
-        """A snapshot came in: report what differs."""
+    def _report_snapshot(self, before: dict[str, Entry], after: dict[str, Entry]) -> None:
+        """Report the keys that a received snapshot has changed."""
         for key in before.keys() | after.keys():
             old, new = before.get(key), after.get(key)
             if old != new:
                 self._on_applied(key, old, new)
 
     def _propose_expiry(self, store: KVStoreTTL, data: dict[str, Entry]) -> None:
-        """Every node knows since when a key has not been renewed; the raft leader proposes its end."""
+        """Track the TTL of each key. Every node does this, but only the raft leader proposes that a key expire."""
         now = time.monotonic()
         leases: dict[str, tuple[int, float]] = {}
         for key, entry in list(data.items()):
@@ -357,10 +370,11 @@ class RaftNode:
     # ---------------------------------------------------------------- commands and reads
 
     def submit(self, method: str, *args: Any, timeout: float, **conditions: Any) -> Any:
-        """Have a replicated method applied; its result, or False if the raft leader denied it.
+        """Run a replicated method. Return its result, or False if the raft leader denied it.
 
-        The command is submitted again each second and whenever a raft leader appears, so it can be applied twice:
-        the caller's conditions must stand that. Raises DcsError when there is no answer in `timeout` seconds."""
+        The command is submitted again every second and whenever a raft leader appears. It can therefore be applied
+        twice, and the caller's conditions must allow for that. Raises DcsError if there is no answer within `timeout`
+        seconds."""
         deadline = Deadline(timeout)
         answers: queue.SimpleQueue[tuple[Any, int]] = queue.SimpleQueue()
         while not (deadline.passed or self._closing.is_set() or self._store is None):
@@ -372,29 +386,31 @@ class RaftNode:
                 if error == FAIL_REASON.REQUEST_DENIED:
                     return False
                 self._await_leader(deadline)
-        self._proven_term = -1  # the raft leader that is heard may have lost its majority
-        raise DcsError(self._diagnosis(timeout))
+        self._proven_term = -1  # The raft leader may have lost its majority, although it is still heard.
+        raise DcsError(self._describe_timeout(timeout))
 
     def _await_leader(self, deadline: Deadline) -> None:
         before = self._pulse
-        # a raft leader that does not take commands yet is asked again soon
+        # A new raft leader that does not accept commands yet is asked again soon.
         pause = 0.05 if before.leader else REPEAT
         with self._leadership:
             if self._pulse.leader == before.leader and not self._closing.is_set():
                 self._leadership.wait(min(pause, deadline.remaining()))
 
     def prove(self, base: str, timeout: float) -> None:
-        """Make sure that the local copy holds all that was committed before the call. Raises DcsError.
+        """Wait until the local state contains everything that was committed before this call. Raises DcsError.
 
-        The proof is a write that is refused on every node: it changes nothing, but it went through the log."""
+        The proof is a write whose condition fails on every node. It changes nothing, but it passes through the raft
+        log."""
         entry = {"value": "", "created": 0.0, "updated": 0.0, "index": 0}
         term = self._pulse.term
         self.submit("_set", f"{base}barrier", entry, timeout=timeout, prevValue="never")
         self._proven_term = term
 
     def current(self) -> bool:
-        """Whether the local copy can be shown as it is: the log was proven to be applied in this term, since then no
-        command remained unanswered, and the node is in touch with the majority."""
+        """Return True if the local state can be read without `prove`.
+
+        That requires a proof in this term, no unanswered command since then, and contact with the majority."""
         pulse, store = self._pulse, self._store
         return (
             store is not None
@@ -405,14 +421,14 @@ class RaftNode:
         )
 
     def entries(self) -> dict[str, Entry]:
-        """A copy of the local state."""
+        """Return a copy of the local state."""
         return {} if self._store is None else self._store.live().copy()
 
     def set_timing(self, timing: Timing) -> None:
         self._timing = timing
         globalDnsResolver().setTimeouts(timing.loop_wait, timing.loop_wait)
 
-    def _diagnosis(self, timeout: float) -> str:
+    def _describe_timeout(self, timeout: float) -> str:
         if self._closing.is_set() or self._store is None:
             return "the raft node is closed"
         leader = self._pulse.leader
@@ -420,7 +436,7 @@ class RaftNode:
         return f"{state} within {timeout:g} s (members: {', '.join(self.addresses())})"
 
     def addresses(self) -> Iterable[str]:
-        """Every voter this node knows of."""
+        """Return the addresses of all voters that this node knows."""
         own = self.settings.self_addr
         known = {node.id for node in self._store.otherNodes} if self._store else set(self.settings.partner_addrs)
         return sorted(known | ({own} if own else set()))

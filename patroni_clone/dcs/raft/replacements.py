@@ -1,4 +1,4 @@
-"""The log and the snapshots as the library wants them, in the place of its own, which force nothing to disk."""
+"""Replacements for pysyncobj's journal and serializer, which never flush anything to disk."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ PYSYNCOBJ_ATTRIBUTES: Attributes = {
 
 
 class Journal:
-    """The log as the library wants it."""
+    """The raft log, with the interface that pysyncobj expects."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.limit: Callable[[int], int] = lambda index: index
-        """How far the log may count as committed, if the library thinks that it is so up to `index`."""
+        """Returns the index up to which the log counts as committed, given pysyncobj's own commit index."""
 
     def __len__(self) -> int:
         return len(self._disk.log)
@@ -79,7 +79,8 @@ class Journal:
         return self._disk.meta.get("votedForNodeId")
 
     def onOneSecondTimer(self) -> None:
-        """The library stores the commit index here. The next vote stores it, too, and the raft leader sends it."""
+        """Do nothing. pysyncobj saves the commit index here, but the next vote saves it too, and the raft leader sends
+        it."""
 
     def _destroy(self) -> None:
         self._disk.save_meta(vote=False)
@@ -87,10 +88,10 @@ class Journal:
 
 
 class Snapshots(Serializer):  # type: ignore[misc]
-    """The library's snapshots, kept in memory. `applied`: gives the index of the last entry that is part of the state.
+    """pysyncobj's snapshots, kept in memory. `applied` returns the index of the last applied entry.
 
-    A raft leader sends its snapshot again if a node that lags has complained twice. By then the node may have confirmed
-    what follows, and must not go behind it."""
+    A raft leader sends its snapshot again if a lagging node has rejected entries twice. By then the node may have
+    acknowledged later entries, so it must not go back to that snapshot."""
 
     _Serializer__inMemorySerializedData: bytes | None
 
@@ -99,7 +100,7 @@ class Snapshots(Serializer):  # type: ignore[misc]
         self._applied = applied
 
     def forget(self) -> None:
-        """One that was made of a former state replaces no entries of the new log."""
+        """Discard the snapshot, so that one of the old state does not replace entries of the new log."""
         self._Serializer__pid = 0
         self._Serializer__inMemorySerializedData = None
 
@@ -115,7 +116,7 @@ class Snapshots(Serializer):  # type: ignore[misc]
 
 
 class Dump(Snapshots):
-    """Snapshots that are on disk before the entries that they replace are dropped."""
+    """Snapshots that are written to disk before the log entries that they replace are dropped."""
 
     def __init__(self, disk: Disk, batch: int, applied: Callable[[], int]) -> None:
         super().__init__(batch, applied)
@@ -137,9 +138,9 @@ class Dump(Snapshots):
         return state, id_
 
     def forget(self) -> None:
-        """What is in the dump is wrong: an empty one takes its place."""
+        """Replace the dump with an empty one, because its state is wrong."""
         self._Serializer__inMemorySerializedData = None
-        self._disk.snapshot_failed = True  # one that is being written does not replace entries of the new log
+        self._disk.snapshot_failed = True  # A dump that is being written must not replace entries of the new log.
         self._disk.save_snapshot(b"", needed=True)
 
     def setTransmissionData(self, data: Any) -> bool:

@@ -1,4 +1,4 @@
-"""The `raft` section of the configuration: addresses, files, password, timers, and their rules."""
+"""The `raft` section of the configuration: addresses, files, password and timers."""
 
 from __future__ import annotations
 
@@ -19,13 +19,19 @@ TIMERS: Mapping[str, float] = {
     "connection_retry_time": 5.0,
     "leader_fallback_timeout": 30.0,
 }
-"""Seconds, with their defaults: heartbeat; least and most silence before an election; silence before a connection
-counts as dead; pause between connection attempts; silence of the majority before a raft leader steps down."""
+"""The timers and their defaults, in seconds.
+
+* `append_entries_period` is the interval between heartbeats.
+* `min_timeout` and `max_timeout` bound the silence before an election.
+* `connection_timeout` is the silence after which a connection counts as dead.
+* `connection_retry_time` is the pause between connection attempts.
+* `leader_fallback_timeout` is the silence of the majority after which a raft leader steps down.
+"""
 
 
 @dataclass(frozen=True)
 class RaftSettings:
-    """What a raft node is built from. `self_addr` None: an observer, which has no vote and no files."""
+    """The settings of a raft node. If `self_addr` is None, the node is an observer without a vote and without files."""
 
     self_addr: str | None
     bind_addr: str | None
@@ -35,13 +41,15 @@ class RaftSettings:
     timers: Mapping[str, float]
 
     def file(self, suffix: str) -> str:
-        """Path of one of this voter's files."""
+        """Return the path of one of this voter's files."""
         return str(self.data_dir / f"{self.self_addr}{suffix}")
 
     @classmethod
     def parse(cls, section: Mapping[str, Any], *, observer: bool = False) -> RaftSettings:
-        """Read the section. `observer`: connect without a vote (the command line tool); then the configuration's own
-        voter is one of those to connect to. Raises DcsConfigError."""
+        """Parse the section. Raises DcsConfigError.
+
+        With `observer`, as in `patronictl`, the node connects without a vote, and `self_addr` becomes one of its
+        partners."""
         own = _address("self_addr", section["self_addr"]) if section.get("self_addr") else None
         given = section.get("partner_addrs") or ()
         if isinstance(given, str):
@@ -67,7 +75,7 @@ class RaftSettings:
 
 
 def _address(name: str, text: object) -> str:
-    """`host:port` as it identifies a node everywhere; an IPv6 address without its brackets."""
+    """Return `host:port` in the form that identifies a node everywhere. An IPv6 address has no brackets."""
     try:
         host, port = split_host_port(str(text))
     except ValueError as error:

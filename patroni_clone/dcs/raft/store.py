@@ -1,8 +1,10 @@
-"""The replicated state machine of the embedded raft store.
+"""The replicated state machine of the embedded raft DCS.
 
-Class, method, argument and attribute names are an interface: journals carry method numbers and pickled arguments,
-snapshots carry attribute names, and members of other make may sit in the same raft cluster. Everything that is
-applied must be deterministic and must never raise: an exception would stop the log for good.
+The names of the class, its methods, their arguments and its attributes are a stored format. Journals contain method
+numbers and pickled arguments, snapshots contain attribute names, and other implementations may be part of the same raft
+cluster.
+
+Applying a command must be deterministic and must never raise, because an exception would block the raft log for good.
 """
 
 from __future__ import annotations
@@ -26,20 +28,22 @@ logger = logging.getLogger(__name__)
 
 _NEVER = 1e9  # seconds
 _QUICK_DISK = 0.05
-"""Seconds of one write that fit into every election timeout."""
+"""A disk write that takes fewer seconds than this fits into any election timeout."""
 
 Entry = Mapping[str, Any]
-"""`{"value": str, "created": float, "updated": float, "index": int[, "expire": float]}`; never changed in place."""
+"""`{"value": str, "created": float, "updated": float, "index": int[, "expire": float]}`. It is never changed in
+place.
+"""
 
 OnApplied = Callable[[str, Entry | None, Entry | None], None]
-"""Called with key, entry before, entry after (None: absent), on the thread that ticks."""
+"""Called on the ticking thread with a key, its old entry and its new entry. None means that the key does not exist."""
 
 
 class KVStoreTTL(SyncObj):  # type: ignore[misc]
-    """Keys with conditions and a time to live, replicated.
+    """A replicated key-value store with conditional writes and TTLs.
 
-    Only attributes that are set after the base class was initialised go into snapshots: that is `__data` alone.
-    """
+    A snapshot contains only the attributes that are set after the base class has been initialized, which is just
+    `__data`."""
 
     def __init__(
         self, own: str | None, others: Iterable[str], conf: SyncObjConf, contact: Contact, on_applied: OnApplied
@@ -47,7 +51,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         self.__on_applied = on_applied
         self.__disk = disk = Disk(Path(conf.journalFile), Path(conf.fullDumpFile)) if conf.journalFile else None
         conf = copy(conf)
-        conf.journalFile = None  # the library would write to it
+        conf.journalFile = None  # Otherwise pysyncobj would write to the file itself.
         try:
             super().__init__(
                 own, others, conf, transportClass=lambda store, me, them: Transport(store, me, them, contact, disk)
@@ -63,7 +67,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         self.__data: dict[str, Entry] = {}
 
     def __take_from(self, disk: Disk) -> None:
-        """Put our log and our snapshots in the place of the library's, which forces nothing to disk."""
+        """Replace pysyncobj's log and snapshots, which are never flushed, with those that `disk` stores."""
         journal = Journal(disk)
         journal.limit = self.__committed
         disk.wake = self.__wake
@@ -88,52 +92,56 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         return int(self.raftLastApplied)
 
     def __committed(self, index: int) -> int:
-        """How far the log is committed, if the library thinks up to `index`. The library counts the log of the raft
-        leader as it is in memory. Here it counts as far as it is on disk."""
+        """Correct pysyncobj's commit index `index`, and return the result.
+
+        pysyncobj counts the raft leader's own log as it is in memory. Only the part that is on disk may count."""
         disk = self.__disk
         assert disk is not None
         if self._isLeader():
             others = [self._SyncObj__raftMatchIndex.get(node, 0) for node in self.otherNodes]
             on_disk = sorted((disk.safe_index, *others), reverse=True)
-            limit = on_disk[len(on_disk) // 2]  # so far at a majority
+            limit = on_disk[len(on_disk) // 2]  # A majority has the log on disk up to here.
             if limit < index:
                 place = limit - disk.log[0][1]
-                # entries of earlier terms are only committed together with one of this term
+                # Entries of earlier terms are committed only together with an entry of this term.
                 current = place >= 0 and disk.log[place][2] == self.raftCurrentTerm
                 index = max(limit, disk.committed) if current else disk.committed
         self._SyncObj__raftCommitIndex = index
         return index
 
     def __wake(self) -> None:
-        """More is on disk: have the thread that ticks look at it at once."""
-        with suppress(Exception):  # the node is closing
+        """Wake the ticking thread, because more of the log is on disk."""
+        with suppress(Exception):  # The node may be closing.
             self._SyncObj__pipeNotifier.notify()
 
     def _SyncObj__generateRaftTimeout(self) -> float:
-        """Seconds until this voter wants to lead. An election takes two writes, so a slow disk needs more patience."""
+        """Return the election timeout in seconds. An election needs two writes, so a slow disk lengthens the
+        timeout."""
         disk = self.__disk
         if disk is not None and disk.incomplete_until and self.otherNodes:
             return _NEVER
         conf = self.conf
         seconds = disk.seconds if disk is not None else 0.0
-        patience = 0.0 if seconds < _QUICK_DISK else seconds * random.uniform(2, 8)
-        return float(random.uniform(conf.raftMinTimeout, conf.raftMaxTimeout) + patience)
+        extra = 0.0 if seconds < _QUICK_DISK else seconds * random.uniform(2, 8)
+        return float(random.uniform(conf.raftMinTimeout, conf.raftMaxTimeout) + extra)
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:
         SyncObj._SyncObj__loadDumpFile(self, clearJournal)
         self.__know_voters()
 
     def __know_voters(self) -> None:
-        """The log changes who the voters are, also before it is known to be committed: a majority of them may not know
-        each other otherwise."""
+        """Apply the membership changes in the log, including those that are not known to be committed.
+
+        Otherwise a majority of the voters might not know each other."""
         for command, index, _ in list(self._SyncObj__raftLog):
             change = self._SyncObj__parseChangeClusterRequest(command)
             if change is not None and index > self.raftLastApplied:
                 self._SyncObj__doChangeCluster(change)
 
     def forget(self, until: tuple[int, int]) -> None:
-        """Begin again without a state, and take that of the raft leader. Before its log is here up to `until` (term and
-        index) this voter neither votes nor leads."""
+        """Discard the state, so that the raft leader sends its own.
+
+        This voter neither votes nor stands for election until its log has reached `until` (term and index)."""
         logger.error("The raft leader has another history than this node, which drops its state and takes the leader's")
         self.__data = {}
         log = self._SyncObj__raftLog
@@ -146,17 +154,18 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         log.add(*FIRST)
 
     def destroy(self) -> None:
-        """End with the files before the port is free: the next daemon may start as soon as it can listen."""
+        """Close the files before the port, because the next daemon can start as soon as it is able to listen."""
         if self.__disk is not None:
             self._SyncObj__raftLog._destroy()
         super().destroy()
 
     def live(self) -> dict[str, Entry]:
-        """The live state: copy before iterating. A snapshot from the raft leader puts a new dictionary in its place."""
+        """Return the live state, which must be copied before iterating. A received snapshot replaces the dictionary."""
         return self.__data
 
     def members(self) -> list[dict[str, Any]]:
-        """Voters as this node knows them: address, whether it is the raft leader, 2 if connected else 0."""
+        """Return the known voters, each with its address, whether it is the raft leader, and 2 if connected or
+        else 0."""
         leader, nodes = self._getLeader(), [(n, self.isNodeConnected(n)) for n in self.otherNodes]
         if self.selfNode is not None:
             nodes.append((self.selfNode, True))
@@ -177,7 +186,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
 
     @replicated  # type: ignore[untyped-decorator]
     def _set(self, key: str, value: dict[str, Any], **cond: Any) -> Entry | bool:
-        """Set the key if the conditions hold; the new entry, or False."""
+        """Set the key if the conditions hold. Return the new entry, or False."""
         old = self.__data.get(key)
         if not isinstance(value, dict) or not self.__holds(old, cond):
             return False
@@ -191,11 +200,11 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
 
     @replicated  # type: ignore[untyped-decorator]
     def _delete(self, key: str, recursive: bool = False, **cond: Any) -> bool:
-        """Delete the key, or all keys that begin with it, if the conditions hold for it."""
+        """Delete the key, or with `recursive` all keys that start with it, if the conditions hold for the key."""
         if not self.__holds(self.__data.get(key), cond):
             return False
-        doomed = [name for name in self.__data if name.startswith(key)] if recursive else [key]
-        for name in doomed:
+        names = [name for name in self.__data if name.startswith(key)] if recursive else [key]
+        for name in names:
             old = self.__data.pop(name, None)
             if old is not None:
                 self.__on_applied(name, old, None)
@@ -205,7 +214,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
     def _expire(self, key: str, value: dict[str, Any]) -> bool:
         """Delete the key if it has not been written since the raft leader found it expired."""
         old = self.__data.get(key)
-        # the index is the number of the log entry that wrote the key: the same version everywhere, or another one
+        # The index is that of the log entry that wrote the key, so it identifies the version on every node.
         if old is None or not isinstance(value, dict) or old.get("index") != value.get("index"):
             return False
         del self.__data[key]

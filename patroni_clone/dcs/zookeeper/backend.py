@@ -1,9 +1,10 @@
-"""The cluster state in ZooKeeper.
+"""The operations on ZooKeeper.
 
-Member and leader key are ephemeral nodes of one session, which kazoo keeps alive from a thread of its own. So that the
-lock does not outlive a loop that hangs, the session is closed when the loop has not renewed them for ttl seconds. A
-node read from one server says nothing about the majority of the servers: a renewal of the lock sends a transaction
-through the quorum and then looks who owns the node.
+The member key and the leader key are ephemeral nodes of one session, which a thread of kazoo keeps alive. The lock must
+not outlive a hung HA loop, so the session is closed if the loop has not renewed these keys for ttl seconds.
+
+A read from one server says nothing about the majority. A renewal of the lock therefore sends a transaction through the
+quorum, and then checks which session owns the node.
 """
 
 from __future__ import annotations
@@ -40,14 +41,14 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_WAIT_SECONDS = 5.0  # between log lines at start
-_QUICK_SECONDS = 2.0  # the first write makes the nodes above it: some round trips
-_TRIES = 5  # of a decision that somebody else's write undid
+_WAIT_SECONDS = 5.0  # The time between log messages while waiting for ZooKeeper at start.
+_QUICK_SECONDS = 2.0  # The first write also creates the parent nodes, which takes several round trips.
+_TRIES = 5  # Attempts of a conditional write that loses against concurrent writes.
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff]")
 
 
 class ZooKeeperBackend(Backend):
-    """ZooKeeper by way of kazoo."""
+    """The back end for ZooKeeper, using kazoo."""
 
     def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
         super().__init__(settings, loop_hangs)
@@ -55,7 +56,7 @@ class ZooKeeperBackend(Backend):
         self._root = server_settings.chroot + self.base.rstrip("/")
         self._member_key = keys.MEMBERS + self.name
         self._own = OwnWrites()
-        self._session = Session(server_settings, self.timing, self._connected, loop_hangs)
+        self._session = Session(server_settings, self.timing, self._on_connected, loop_hangs)
         self._tree = self._new_tree(watching=False)
         self._closed = threading.Event()
 
@@ -68,7 +69,7 @@ class ZooKeeperBackend(Backend):
         notify = self._notify if watching else None
         return Tree(self._root, self._session, lambda: self.timing.retry_timeout, self._own, notify)
 
-    # ---------------------------------------------------------------- life
+    # ---------------------------------------------------------------- life cycle
 
     def start(self, on_change: OnChange | None = None) -> None:
         if on_change is not None and not self.settings.ctl:
@@ -101,9 +102,9 @@ class ZooKeeperBackend(Backend):
         super().set_timing(timing)
         self._session.set_timing(timing)
 
-    def _connected(self, session_lost: bool) -> None:
+    def _on_connected(self, session_lost: bool) -> None:
         self._tree.connection_changed()
-        if session_lost:  # its keys are gone: the loop writes them again
+        if session_lost:  # The session's keys are gone, so the HA loop must write them again.
             self._notify("session", "deleted")
 
     # ---------------------------------------------------------------- requests
@@ -111,13 +112,13 @@ class ZooKeeperBackend(Backend):
     def _path(self, key: str) -> str:
         return f"{self._root}/{key}"
 
-    def _decided(self, operation: Callable[[Link], T], refused: T, timeout: float, *, quick: bool = False) -> T:
-        """Carry out a write; errors that ZooKeeper answers with count as a refusal. Raises DcsError."""
+    def _run_write(self, operation: Callable[[Link], T], refused: T, timeout: float, *, quick: bool = False) -> T:
+        """Run a write, and return `refused` if ZooKeeper answers with an error. Raises DcsError."""
         budget = Budget(min(timeout, _QUICK_SECONDS) if quick else timeout, quick=quick)
         try:
             return self._session.run(operation, budget)
         except KazooException as error:
-            logger.warning("ZooKeeper rejected a request: %s", _text(error))
+            logger.warning("ZooKeeper rejected a request: %s", _describe(error))
             return refused
 
     def _read(self, link: Link, key: str) -> Node | None:
@@ -126,8 +127,8 @@ class ZooKeeperBackend(Backend):
         except NoNodeError:
             return None
 
-    def _make(self, link: Link, key: str, value: str, *, ephemeral: bool = False) -> int | None:
-        """Create a node and what is above it: its revision, or None if it exists."""
+    def _create_node(self, link: Link, key: str, value: str, *, ephemeral: bool = False) -> int | None:
+        """Create a node and its parents. Return its revision, or None if it already exists."""
         request = link.client.create_async(
             self._path(key), value.encode(), ephemeral=ephemeral, makepath=True, include_data=True
         )
@@ -153,36 +154,37 @@ class ZooKeeperBackend(Backend):
                 f"ZooKeeper refuses to read {self._root}; check zookeeper.auth_data and the ACL of the node"
             ) from None
         except KazooException as error:
-            raise DcsError(f"ZooKeeper cannot read {self._root}: {_text(error)}") from None
+            raise DcsError(f"ZooKeeper cannot read {self._root}: {_describe(error)}") from None
 
     # ---------------------------------------------------------------- the leader key
 
     def acquire(self, timeout: float) -> Grant | None:
-        held = self._own.writing(keys.LEADER, self.name, lambda: self._decided(self._create_lock, False, timeout))
+        held = self._own.writing(keys.LEADER, self.name, lambda: self._run_write(self._create_lock, False, timeout))
         return Grant() if held else None
 
     def _create_lock(self, link: Link) -> bool:
-        if self._make(link, keys.LEADER, self.name, ephemeral=True) is not None:
+        if self._create_node(link, keys.LEADER, self.name, ephemeral=True) is not None:
             return True
-        # refused, yet mine under this very session: an earlier try of this call got through
+        # If the node belongs to this session, an earlier attempt of this call has succeeded.
         found = self._read(link, keys.LEADER) if link.budget.unsure else None
         return found is not None and found.value == self.name and found.owner == link.session
 
     def renew(self, known: Leader | None, timeout: float) -> Grant | None:
         until = Budget(timeout)
 
-        def prove(link: Link) -> bool:
+        def verify(link: Link) -> bool:
             try:
-                return retry_denied(lambda: self._prove_lock(link), NoAuthError, until, self._closed.wait)
+                return retry_denied(lambda: self._verify_lock(link), NoAuthError, until, self._closed.wait)
             except NoAuthError:
                 raise DcsError(f"ZooKeeper denies the renewal of {self._path(keys.LEADER)}") from None
 
-        held = self._own.writing(keys.LEADER, self.name, lambda: self._decided(prove, False, timeout))
+        held = self._own.writing(keys.LEADER, self.name, lambda: self._run_write(verify, False, timeout))
         return Grant() if held else None
 
-    def _prove_lock(self, link: Link) -> bool:
-        """Whether the lock is mine now: asked behind a transaction that only a majority can answer, and only for a
-        session that is alive."""
+    def _verify_lock(self, link: Link) -> bool:
+        """Return True if this session holds the lock now.
+
+        The read follows a transaction, which succeeds only with a majority and only for a live session."""
         for _ in range(_TRIES):
             transaction = link.client.transaction()
             transaction.check(self._path(keys.LEADER), -1)
@@ -197,16 +199,18 @@ class ZooKeeperBackend(Backend):
             if node.owner == link.session:
                 return True
             logger.warning("Recreating the leader ZNode due to ownership mismatch")
-            taken = self._take_over(link, keys.LEADER, self.name, node)
+            taken = self._move_to_session(link, keys.LEADER, self.name, node)
             if taken is not None:
                 return taken
         raise DcsError("the leader key changes faster than it can be renewed")
 
-    def _take_over(self, link: Link, key: str, value: str, node: Node) -> bool | None:
-        """Give a node of an older session of mine to this one, in one step. None: it has changed meanwhile.
+    def _move_to_session(self, link: Link, key: str, value: str, node: Node) -> bool | None:
+        """Move a node from an older session of this member to the current one, atomically. Return None if it has
+        changed.
 
-        If the old session ended at this very moment, the node may be another member's new one, of the same version.
-        The transaction that created it shows that. Then the key is deleted, and no member leads."""
+        If the old session expired at that very moment, the node may be a new one of another member that has the same
+        version. The transaction ID of its creation reveals this. The node is then deleted, so that no member holds the
+        lock."""
         path = self._path(key)
         transaction = link.client.transaction()
         transaction.set_data(path, value.encode(), node.version)
@@ -237,10 +241,10 @@ class ZooKeeperBackend(Backend):
                     self._session.abandon()  # ZooKeeper refuses the deletion, so let the lock expire with its session
                 raise
 
-        return self._own.writing(keys.LEADER, None, lambda: self._decided(release, False, timeout))
+        return self._own.writing(keys.LEADER, None, lambda: self._run_write(release, False, timeout))
 
     def _remove(self, link: Link, key: str, version: int = -1) -> bool:
-        """Delete a node; True also if it is gone already."""
+        """Delete a node. Also return True if it does not exist."""
         try:
             link.wait(link.client.delete_async(self._path(key), version))
         except NoNodeError:
@@ -258,21 +262,21 @@ class ZooKeeperBackend(Backend):
             for _ in range(_TRIES):
                 node = self._tree.get(self._path(key)) or self._read(link, key)
                 if node is None:
-                    if self._make(link, key, value, ephemeral=True) is not None:
+                    if self._create_node(link, key, value, ephemeral=True) is not None:
                         return True
                 elif node.owner != link.session:
                     logger.warning("Recreating the member ZNode due to ownership mismatch")
                     node = self._read(link, key)
-                    if node is not None and self._take_over(link, key, value, node):
+                    if node is not None and self._move_to_session(link, key, value, node):
                         return True
                 elif node.value == value or self._set(link, key, value) is not None:
                     return True
             return False
 
-        return self._own.writing(key, value, lambda: self._decided(touch, False, timeout, quick=True))
+        return self._own.writing(key, value, lambda: self._run_write(touch, False, timeout, quick=True))
 
     def _set(self, link: Link, key: str, value: str, version: int = -1) -> int | None:
-        """Set an existing node: its new revision, or None: absent or changed."""
+        """Set an existing node. Return its new revision, or None if it is missing or has another version."""
         try:
             return int(link.wait(link.client.set_async(self._path(key), value.encode(), version)).mzxid)
         except (NoNodeError, BadVersionError):
@@ -281,36 +285,36 @@ class ZooKeeperBackend(Backend):
     def put(self, key: str, value: str, timeout: float) -> bool:
         def put(link: Link) -> bool:
             return any(
-                self._set(link, key, value) is not None or self._make(link, key, value) is not None
+                self._set(link, key, value) is not None or self._create_node(link, key, value) is not None
                 for _ in range(_TRIES)
             )
 
-        return self._own.writing(key, value, lambda: self._decided(put, False, timeout, quick=True))
+        return self._own.writing(key, value, lambda: self._run_write(put, False, timeout, quick=True))
 
     def compare_and_set(self, key: str, value: str, revision: int, timeout: float) -> int | None:
         def swap(link: Link) -> int | None:
             node = self._read(link, key)
             if node is not None and node.revision == revision:
                 return self._set(link, key, value, node.version)
-            return self._refuse(link, key, value, node)
+            return self._raise_if_uncertain(link, key, value, node)
 
-        return self._own.writing(key, value, lambda: self._decided(swap, None, timeout))
+        return self._own.writing(key, value, lambda: self._run_write(swap, None, timeout))
 
     def create(self, key: str, value: str, timeout: float) -> int | None:
         def create(link: Link) -> int | None:
-            revision = self._make(link, key, value)
+            revision = self._create_node(link, key, value)
             if revision is not None:
                 return revision
             node = self._read(link, key)
             if node is not None and key == keys.SYNC and node.value.strip() == NO_SYNC:
                 return self._set(link, key, value, node.version)
-            return self._refuse(link, key, value, node)
+            return self._raise_if_uncertain(link, key, value, node)
 
-        return self._own.writing(key, value, lambda: self._decided(create, None, timeout))
+        return self._own.writing(key, value, lambda: self._run_write(create, None, timeout))
 
     @staticmethod
-    def _refuse(link: Link, key: str, value: str, node: Node | None) -> None:
-        """A condition did not hold. Raises DcsError when a lost try of this call may be the reason."""
+    def _raise_if_uncertain(link: Link, key: str, value: str, node: Node | None) -> None:
+        """Raise DcsError if a condition may have failed only because an unanswered attempt of this call succeeded."""
         if link.budget.unsure and node is not None and node.value == value:
             raise DcsError(f"a request got lost, whether {key} was written by it or by somebody else is unknown")
 
@@ -326,13 +330,13 @@ class ZooKeeperBackend(Backend):
                 return self._set(link, key, NO_SYNC, version) is not None
             return self._remove(link, key, version)
 
-        return self._own.writing(key, None, lambda: self._decided(delete, False, timeout))
+        return self._own.writing(key, None, lambda: self._run_write(delete, False, timeout))
 
     def delete_tree(self, timeout: float) -> bool:
-        return self._decided(lambda link: self._delete_below(link, self._root), False, timeout)
+        return self._run_write(lambda link: self._delete_below(link, self._root), False, timeout)
 
     def _delete_below(self, link: Link, path: str) -> bool:
-        """Delete a node and everything below it, also what appears meanwhile."""
+        """Delete a node and all its descendants, including those that appear in the meantime."""
         for _ in range(_TRIES):
             try:
                 children: list[Any] = link.wait(link.client.get_children_async(path))
@@ -347,8 +351,8 @@ class ZooKeeperBackend(Backend):
         return False
 
 
-def _text(error: KazooException) -> str:
-    """kazoo's exceptions have no text, only a name."""
+def _describe(error: KazooException) -> str:
+    """Describe an exception of kazoo. Most have no message, only a class name."""
     return f"{type(error).__name__.removesuffix('Error')} {error}".strip()
 
 

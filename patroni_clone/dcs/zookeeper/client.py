@@ -1,8 +1,8 @@
-"""The connection to ZooKeeper: one session that survives reconnects, and requests that never wait in a queue.
+"""The connection to ZooKeeper: one session that survives reconnects, and requests that are never queued.
 
-kazoo keeps requests of a disconnected client until it is connected again, which may be long after the caller gave up.
-Here a request is only accepted while there is a connection, and one without an answer in time ends the connection:
-kazoo then goes on to the next server, with the same session.
+kazoo queues the requests of a disconnected client until it has reconnected, which may be long after the caller gave up.
+This module accepts a request only while there is a connection. If a request times out, the connection is dropped, and
+kazoo continues the same session on the next server.
 """
 
 from __future__ import annotations
@@ -47,16 +47,16 @@ from .settings import ZooKeeperSettings
 
 logger = logging.getLogger(__name__)
 _kazoo_logger = logging.getLogger(__name__ + ".kazoo")
-_kazoo_logger.setLevel(logging.ERROR)  # its warnings are repeated here, once
+_kazoo_logger.setLevel(logging.ERROR)  # This module logs the same events itself, and only once.
 
 T = TypeVar("T")
 
-_PAUSE = 0.1  # seconds before a lost request is repeated
+_FIRST_PAUSE = 0.1  # Seconds before a lost request is repeated.
 _LONGEST_PAUSE = 1.0
 _REFUSED_SECONDS = 5.0
-"""After so long of closed connections at the login, the password counts as refused."""
+"""If the servers keep closing the connection during login for this long, the password counts as refused."""
 _TICK_SECONDS = 2.0
-"""`tickTime` of the servers, unless they are configured otherwise. Clients cannot ask for it."""
+"""The default `tickTime` of the servers. A client cannot query the actual value."""
 _names = Names(5.0)
 """Addresses are kept for 5 s, so that a server that has moved is found at its new address."""
 _LOST = (
@@ -80,12 +80,12 @@ KAZOO_ATTRIBUTES: Attributes = {
 
 
 class Lost(Exception):
-    """The connection ended before the answer came: whether the request was carried out is unknown."""
+    """The connection ended before the answer arrived. The request may or may not have been carried out."""
 
 
 @dataclass
 class _Limits:
-    """Seconds after which a connection attempt fails, and a silent connection counts as dead."""
+    """The timeouts, in seconds, for a connection attempt and for silence on an open connection."""
 
     connect: float
     read: float
@@ -97,7 +97,8 @@ class _Limits:
 
 
 class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
-    """kazoo's threads, except that watches fire in the thread that reads the socket: in the order of the answers."""
+    """kazoo's threading handler, except that watches fire on the thread that reads the socket, in order with
+    answers."""
 
     limits: _Limits
 
@@ -122,8 +123,10 @@ def _secure_connection(
     verify_certs: bool,
     **_: Any,
 ) -> Any:
-    """A connection to the server of this name. kazoo's own takes any certificate that an authority of the machine has
-    signed, whatever name it is for."""
+    """Open a TLS connection and verify the server's name.
+
+    kazoo's own code accepts any certificate that one of the system's CAs has signed, whatever name it was issued for.
+    """
     context = client_context(ca, certfile, keyfile, keyfile_password, verify=verify_certs)
     plain = socket.create_connection(address, timeout)
     try:
@@ -135,13 +138,14 @@ def _secure_connection(
 
 
 class _Connection(ConnectionHandler):  # type: ignore[misc]
-    """A connection that notices a dead server within a cycle, not after two thirds of the session's life."""
+    """A connection that detects a dead server within one cycle, instead of after two thirds of the session timeout."""
 
-    _first_read = 0.0
-    """Two thirds of the life that the session began with, in milliseconds."""
+    _initial_read_timeout = 0.0
+    """Two thirds of the timeout with which the session was created, in milliseconds."""
 
     def _expand_client_hosts(self) -> list[tuple[str, str, int]]:
-        """All addresses of the servers, with names. kazoo's own waits for the resolver, and forgets what it said."""
+        """Return the name, address and port of all servers. kazoo's version blocks on the resolver and caches
+        nothing."""
         found = []
         for host, port in self.client.hosts:
             with suppress(UnknownAddress):
@@ -161,19 +165,19 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
             if self.client.outlived and isinstance(error, (ConnectionDropped, KazooTimeoutError)):
                 raise SessionExpiredError from None
             raise
-        if session == self.client._session_id and read != self._first_read:
-            # a new life holds for this leader of the servers only: the next one knows what the session began with
+        if session == self.client._session_id and read != self._initial_read_timeout:
+            # Only the current ZooKeeper leader knows a changed timeout. The next one would use the original.
             raise SessionExpiredError
-        self._first_read = read
+        self._initial_read_timeout = read
         limits = self.handler.limits
         silence = min(read, limits.read * 1000)
-        self.client.settled(read * 1.5 / 1000, silence / 2000)  # kazoo pings after half of it
+        self.client.settled(read * 1.5 / 1000, silence / 2000)  # kazoo pings after half of `silence`.
         return silence, min(connect, limits.connect * 1000)
 
     def _submit(self, request: Any, timeout: float, xid: Any = None) -> None:
-        """Everything that is sent keeps the session alive. So the session ends when only this thread still works."""
+        """Send a request, or close the session if the HA loop hangs. Even a ping would keep the session alive."""
         if xid and self.client.neglected:
-            # the loop hangs, or a standby takes long to stop
+            # This also happens when a standby takes long to stop.
             logger.warning("The member key and the lock were not renewed within ttl: ending the session with ZooKeeper")
             super()._submit(CloseInstance, timeout, xid)
             raise SessionExpiredError
@@ -182,10 +186,10 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
     def _authenticate_with_sasl(self, host: str, timeout: float) -> None:
         try:
             super()._authenticate_with_sasl(host, timeout)
-        except SessionClosedRequireSaslError:  # which kazoo does not take for a refused password
+        except SessionClosedRequireSaslError:  # kazoo does not treat this as a refused password.
             raise AuthFailedError("the login by SASL was refused") from None
         except AuthFailedError as error:
-            # a server that refuses the password closes the connection; so does one that is being stopped
+            # A server closes the connection if it refuses the password, but also when it is stopping.
             dropped = error.__cause__
             if isinstance(dropped, ConnectionDropped) and not self.client.keeps_refusing():
                 raise dropped from None
@@ -193,10 +197,10 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
 
 
 class _Client(KazooClient):  # type: ignore[misc]
-    """kazoo's client, refusing requests while it is not connected.
+    """kazoo's client, changed to refuse requests while it is not connected.
 
-    `on_settled` gets the life of the session and the longest time between two signs of life, in seconds, once connected
-    and authenticated. `loop_hangs` tells whether nobody is left to use the keys of the session."""
+    After each login, `on_settled` is called with the session timeout and the longest interval between pings, in
+    seconds. `loop_hangs` returns True if the session should no longer be kept alive."""
 
     _connection: Any
 
@@ -210,15 +214,15 @@ class _Client(KazooClient):  # type: ignore[misc]
         self._gate = threading.RLock()
         self._on_settled, self._loop_hangs = on_settled, loop_hangs
         self.begun_at = 0.0
-        """When the present connection was begun (monotonic seconds)."""
+        """When the current connection attempt started (monotonic seconds)."""
         self._lost_at = 0.0
-        """When the last connection that worked ended (monotonic seconds)."""
+        """When the last working connection ended (monotonic seconds)."""
         self.ready = False
-        """Whether requests are answered: connected, and the credentials were taken."""
+        """True while the client is connected and authenticated."""
         self.refused = False
-        """Whether kazoo gave up because of the credentials."""
+        """True if kazoo has given up because of the credentials."""
         self._refused_since: float | None = None
-        """When the first of the servers closed a connection at the login, if none has taken one since."""
+        """When a server first closed the connection during login, if no login has succeeded since."""
         self.failure: str | None = None
         """Why the last connection attempt failed."""
         handler = _Handler()
@@ -226,7 +230,7 @@ class _Client(KazooClient):  # type: ignore[misc]
             hosts=settings.servers,
             timeout=timing.ttl,
             handler=handler,
-            connection_retry=KazooRetry(-1, _PAUSE, max_delay=_LONGEST_PAUSE, sleep_func=handler.sleep_func),
+            connection_retry=KazooRetry(-1, _FIRST_PAUSE, max_delay=_LONGEST_PAUSE, sleep_func=handler.sleep_func),
             default_acl=list(settings.acl) if settings.acl else None,
             auth_data=[pair for pair in settings.auth_data if pair[0] != "sasl"],
             sasl_options=settings.sasl_options,
@@ -251,7 +255,7 @@ class _Client(KazooClient):  # type: ignore[misc]
         self._on_settled(self, session_seconds, ping_seconds)
 
     def keeps_refusing(self) -> bool:
-        """Whether servers have done nothing but close connections at the login, for long enough."""
+        """Return True if every login has ended with a closed connection for `_REFUSED_SECONDS`."""
         now = time.monotonic()
         self._refused_since = self._refused_since or now
         return now - self._refused_since >= _REFUSED_SECONDS
@@ -273,30 +277,32 @@ class _Client(KazooClient):  # type: ignore[misc]
 
     @property
     def neglected(self) -> bool:
-        """Whether the loop hangs, and not only because there was no connection."""
+        """True if the HA loop hangs, and a missing connection is not the explanation."""
         return self._loop_hangs() and time.monotonic() - self.begun_at >= self._session_timeout / 1000
 
     @property
     def outlived(self) -> bool:
-        """Whether no server has taken the session for as long as it lives. Servers that have lost their data never
-        will, nor say so: they refuse everybody who has seen later transactions than they have."""
+        """True if no server has accepted the session for the length of its timeout.
+
+        Servers that have lost their data never accept it, and do not report it as expired either. They refuse any
+        client that has seen later transactions than they have."""
         return bool(self._session_id) and time.monotonic() - self._lost_at >= self._session_timeout / 1000
 
     @property
     def dead(self) -> bool:
-        """Whether kazoo has given up for good: refused credentials, or an error of its own."""
+        """True if kazoo has stopped for good, because of refused credentials or an internal error."""
         thread = self._connection._connection_routine
         return self.refused or (thread is not None and not thread.is_alive())
 
     def drop(self) -> None:
-        """End the connection, not the session."""
+        """Close the connection but keep the session."""
         connected = self._connection._socket
         if connected is not None:
             with suppress(OSError):
                 connected.shutdown(socket.SHUT_RDWR)
 
     def abandon(self) -> None:
-        """End connection and threads; the session is left to expire on the server."""
+        """Close the connection and stop the threads. The session is left to expire on the server."""
         self._stopped.set()
         self.drop()
         try:
@@ -312,15 +318,15 @@ class Link(Struct, frozen=True):
     client: _Client
     session: int
     epoch: int
-    """Number of the connection: watches do not outlive it."""
+    """The number of the connection. Watches do not survive a reconnect."""
     budget: Budget
 
     def wait(self, result: Any) -> Any:
-        """The answer to a request. Raises Lost, or KazooException for an answer that is an error."""
+        """Return the answer to a request. Raises Lost, or KazooException if the answer is an error."""
         try:
             return result.get(timeout=self.budget.for_one_try())
         except SessionMovedError:
-            # the servers hold another connection for the one of this session, and may do so until there is a new one
+            # The servers associate the session with another connection, possibly until the client reconnects.
             self.client.drop()
             raise Lost("the session has moved to another server") from None
         except _LOST as error:
@@ -332,10 +338,10 @@ class Link(Struct, frozen=True):
 
 
 class Session:
-    """Keeps a session with ZooKeeper, on whichever server works.
+    """Maintains a session with ZooKeeper on whichever server works.
 
-    `on_connected` is called, from a thread that must not be blocked, after each connect; with True when a new session
-    had to be made because the former one expired. While `loop_hangs` the session is not kept."""
+    `on_connected` is called after each connect and must not block. Its argument is True if the previous session had
+    expired. The session is not kept alive while `loop_hangs` returns True."""
 
     def __init__(
         self,
@@ -352,19 +358,21 @@ class Session:
         self._epoch = 0
         self._last_session: int | None = None
         self._refused = False
-        """Whether the credentials were refused when they were last looked at."""
+        """True if the last login was refused."""
         self._warned_of = 0.0
         self.seconds = math.inf
-        """How long the session lives without a sign of life, as negotiated last."""
+        """The session timeout that was last negotiated."""
         self.unheard_seconds = 0.0
-        """How old the last sign of life may be that the leader of the servers knows of. A follower reports them with
-        its pings, twice in a tick. If it dies after a renewal, the session ends that much earlier."""
+        """The maximum age of the last ping that the ZooKeeper leader knows about.
+
+        A follower forwards pings twice per tick. If it dies right after a renewal, the session expires that much
+        earlier."""
         self._closed = False
 
-    # ---------------------------------------------------------------- life
+    # ---------------------------------------------------------------- life cycle
 
     def close(self, *, end: bool) -> None:
-        """Free everything. `end`: close the session on the server too."""
+        """Free all resources. With `end`, also close the session on the server."""
         with self._changed:
             self._closed = True
             client, self._client = self._client, None
@@ -384,7 +392,7 @@ class Session:
             client.abandon()
 
     def set_timing(self, timing: Timing) -> None:
-        """A new ttl needs a new session. The keys stay with the old one until the next renewal or write moves them."""
+        """Apply new timing. A new ttl needs a new session, to which the next renewal or write moves the keys."""
         with self._changed:
             again = timing.ttl != self._timing.ttl
             self._timing = timing
@@ -394,22 +402,22 @@ class Session:
                     self._client.drop()
 
     def _running_client(self) -> _Client:
-        """The client; a new one if kazoo has stopped for good."""
+        """Return the client, after replacing it if kazoo has stopped for good."""
         with self._changed:
             if self._closed:
                 raise DcsError("the connection to ZooKeeper was closed")
-            former = self._client
-            if former is not None and not former.dead:
-                return former
+            previous = self._client
+            if previous is not None and not previous.dead:
+                return previous
             self._client = client = _Client(self._settings, self._timing, self._settled, self._loop_hangs)
             client.add_listener(lambda state: self._state_changed(client, state))
             client.start_async()
-        if former is not None:
-            former.abandon()
+        if previous is not None:
+            previous.abandon()
         return client
 
     def _state_changed(self, client: _Client, state: str) -> None:
-        """Called by kazoo's connection thread."""
+        """Handle a change of the connection's state. kazoo's connection thread calls this."""
         if client is not self._client:
             return
         with self._changed:
@@ -425,15 +433,15 @@ class Session:
             logger.warning("Lost the connection to ZooKeeper, looking for a server at %s", self._settings.hosts)
 
     def _settled(self, client: _Client, seconds: float, ping_seconds: float) -> None:
-        """Called by kazoo's connection thread when requests can be sent."""
+        """Handle a successful login. kazoo's connection thread calls this."""
         if client is not self._client:
             return
-        self.seconds = math.ceil(seconds)  # kazoo returns two thirds of it in whole milliseconds
-        self.unheard_seconds = ping_seconds + min(_TICK_SECONDS, seconds / 2) / 2  # sessions have two ticks at least
+        self.seconds = math.ceil(seconds)  # kazoo has rounded two thirds of it to whole milliseconds.
+        self.unheard_seconds = ping_seconds + min(_TICK_SECONDS, seconds / 2) / 2  # The minimum is two ticks.
         with self._changed:
             self._refused = False
             self._epoch += 1
-            former, self._last_session = self._last_session, client.client_id[0]
+            previous, self._last_session = self._last_session, client.client_id[0]
             self._changed.notify_all()
         logger.info("Connected to ZooKeeper, session %x, it lives for %.1f s", self._last_session, seconds)
         if self.seconds < self._timing.ttl and seconds != self._warned_of:
@@ -445,13 +453,13 @@ class Session:
                 self._timing.ttl,
             )
             self._warned_of = seconds
-        self._on_connected(former not in (None, self._last_session))
+        self._on_connected(previous not in (None, self._last_session))
 
     # ---------------------------------------------------------------- use
 
     @property
     def epoch(self) -> int:
-        """Changes whenever the connection comes or goes."""
+        """A number that changes at every connect and disconnect."""
         return self._epoch
 
     @property
@@ -460,7 +468,7 @@ class Session:
         return client is not None and client.ready
 
     def link(self, budget: Budget) -> Link:
-        """The connection; waits for one, except in a quick operation. Raises DcsError, DcsRefused."""
+        """Return the connection, waiting for one unless the operation is quick. Raises DcsError or DcsRefused."""
         client = self._running_client()
         with self._changed:
             if not budget.quick:
@@ -474,8 +482,8 @@ class Session:
             return Link(client, session[0], self._epoch, budget)
 
     def run(self, operation: Callable[[Link], T], budget: Budget) -> T:
-        """Carry out an operation, again when the connection breaks. Raises DcsError, KazooException."""
-        backoff = Backoff(_PAUSE, _LONGEST_PAUSE)
+        """Run an operation, and repeat it if the connection breaks. Raises DcsError or KazooException."""
+        backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
         while True:
             try:
                 link = self.link(budget)

@@ -20,7 +20,7 @@ _PERMISSIONS = ("CREATE", "READ", "WRITE", "DELETE", "ADMIN", "ALL")
 
 @dataclass(frozen=True)
 class ZooKeeperSettings:
-    """`hosts` as kazoo takes them: comma separated, with an optional chroot at the end."""
+    """The settings of the section. `hosts` has kazoo's format: comma-separated, with an optional chroot at the end."""
 
     hosts: str
     use_ssl: bool = False
@@ -30,9 +30,9 @@ class ZooKeeperSettings:
     key: str | None = None
     key_password: str | None = field(default=None, repr=False)
     acl: tuple[ACL, ...] | None = None
-    """Who may do what with the keys we create; None: all clients may do everything."""
+    """The ACL for new nodes. None gives all clients all permissions."""
     auth_data: tuple[tuple[str, str], ...] = field(default=(), repr=False)
-    """(scheme, credential) pairs sent at connect."""
+    """The pairs of scheme and credential that are sent at login."""
 
     @property
     def servers(self) -> str:
@@ -41,13 +41,14 @@ class ZooKeeperSettings:
 
     @property
     def chroot(self) -> str:
-        """The path above all keys: empty, or one that begins with a slash. It is no concern of kazoo, which would not
-        create more than its last node."""
+        """The path above all keys, which is empty or starts with a slash.
+
+        It is not passed to kazoo, which would create only its last node."""
         return "".join(f"/{part}" for part in self.hosts.split("/")[1:] if part)
 
     @property
     def sasl_options(self) -> dict[str, str] | None:
-        """Login by SASL, as kazoo wants it."""
+        """The options for a SASL login, in kazoo's format."""
         for scheme, credential in self.auth_data:
             if scheme == "sasl":
                 username, _, password = credential.partition(":")
@@ -56,7 +57,7 @@ class ZooKeeperSettings:
 
     @classmethod
     def parse(cls, section: Mapping[str, Any]) -> ZooKeeperSettings:
-        """Raises DcsConfigError, naming the setting."""
+        """Parse the section. Raises DcsConfigError, which names the invalid setting."""
         use_ssl = _flag(section, "use_ssl", False)
         files = {name: str(section[name]) for name in ("cacert", "cert", "key") if use_ssl and section.get(name)}
         for name, path in files.items():
@@ -78,7 +79,7 @@ class ZooKeeperSettings:
 
 
 def _hosts(given: Any) -> str:
-    """A list, or a text with commas or blanks between the hosts, maybe quoted (as in environment variables)."""
+    """Normalize a list of hosts, or a string of them with commas, spaces or quotes, as in an environment variable."""
     text = ",".join(map(str, given)) if isinstance(given, (list, tuple)) else str(given or "")
     if "://" in text:
         raise DcsConfigError(f"zookeeper.hosts: leave out {text.partition('://')[0].strip()}://")

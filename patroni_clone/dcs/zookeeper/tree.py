@@ -1,8 +1,8 @@
-"""All keys below a path of ZooKeeper, read once, and again where a watch reports a change.
+"""A cache of all keys below a path of ZooKeeper. Each node is read once, and again when its watch fires.
 
-A watch fires once and does not outlive its connection. A node that it reported is read again, with a new watch; after a
-reconnect all nodes are. kazoo hands over events and answers in the order of the socket, so that after the answer to a
-`sync` all changes that preceded it are marked.
+A watch fires only once and does not survive a reconnect. A changed node is therefore read again with a new watch, and
+after a reconnect all nodes are. kazoo delivers events and answers in the order of the socket, so all earlier changes
+have been marked by the time that a `sync` request is answered.
 """
 
 from __future__ import annotations
@@ -28,16 +28,19 @@ from .client import Link, Lost, Session
 logger = logging.getLogger(__name__)
 
 _DIRECTORIES = (MEMBERS.rstrip("/"), "optime")
-_PASSES = 10  # a key that changes faster than it is read is left as it was last seen
-_PAUSE = 0.5  # seconds before a failed read is tried again
+_PASSES = 10  # A key that keeps changing for this many passes keeps its last value.
+_PAUSE = 0.5  # Seconds before a failed read is repeated.
 
 NO_SYNC = "{}"
-"""How an absent `sync` key is stored: other members of the cluster expect it to exist, and its version to grow."""
+"""The value that stands for a missing `sync` key. Other members expect the node to exist and its version to grow."""
 
 
 class Node(Struct, frozen=True):
-    """One znode. `version` counts its changes since it was created in transaction `created`; `revision` (mzxid) is
-    that of its last change, which never repeats; `owner` is the session it lives with, 0 if none."""
+    """One znode.
+
+    `created` is the transaction that created it, and `version` counts the changes since. `revision` (mzxid) is the
+    transaction of the last change, which never repeats. `owner` is the session of an ephemeral node, and otherwise 0.
+    """
 
     value: str
     version: int
@@ -48,14 +51,15 @@ class Node(Struct, frozen=True):
 
     @classmethod
     def of(cls, answer: tuple[bytes, Any]) -> Node:
-        """From kazoo's answer to a get. Bytes that are no UTF-8 are kept recognisably wrong, for the codec to tell."""
+        """Convert kazoo's answer. Bytes that are not UTF-8 become replacement characters, so that the codec reports
+        them."""
         data, stat = answer
         value = (data or b"").decode("utf-8", "replace")
         return cls(value, stat.version, stat.czxid, stat.mzxid, stat.ephemeralOwner, stat.numChildren)
 
 
 class Tree:
-    """The keys, for one reader at a time. Without `notify` nothing is watched and everything is read each time."""
+    """The cached keys, which one thread at a time refreshes. Without `notify`, nothing is watched or cached."""
 
     def __init__(
         self,
@@ -68,14 +72,14 @@ class Tree:
         self._base, self._session, self._seconds, self._own, self._notify = base, session, seconds, own, notify
         self._lock = threading.Lock()
         self._epoch: int | None = None
-        """Connection that the nodes below were read on; None while they are not to be trusted."""
+        """The connection on which the cached nodes were read, or None if they cannot be trusted."""
         self._nodes: dict[str, Node] = {}
         self._children: dict[str, list[str]] = {}
         self._marks_lock = threading.Lock()
         self._marked: set[tuple[bool, str]] = set()
-        """What to read again: (the list of children instead of the value, path)."""
-        self._shown: dict[str, RawKey] | None = None
-        self._news = threading.Event()
+        """What must be read again. Each entry is (True for the list of children or False for the value, path)."""
+        self._last_keys: dict[str, RawKey] | None = None
+        self._wakeup = threading.Event()
         self._closed = threading.Event()
         self._watch = None if notify is None else self._fired
         self._thread = Thread(target=self._run, name="zookeeper watch")
@@ -86,16 +90,16 @@ class Tree:
 
     def close(self) -> None:
         self._closed.set()
-        self._news.set()
+        self._wakeup.set()
         if self._thread.is_alive():
             self._thread.join(5)
 
     def connection_changed(self) -> None:
-        """Called from the session's thread."""
-        self._news.set()
+        """Wake the watching thread. The session's thread calls this."""
+        self._wakeup.set()
 
     def get(self, path: str) -> Node | None:
-        """A node, if it is known to be as it was last read."""
+        """Return a cached node, or None if it may have changed since it was read."""
         if self._watch is None or self._epoch != self._session.epoch or (False, path) in self._marked:
             return None
         return self._nodes.get(path)
@@ -103,7 +107,7 @@ class Tree:
     # ---------------------------------------------------------------- reading
 
     def load(self, link: Link) -> Mapping[str, RawKey]:
-        """All keys, none older than the call. Raises Lost, DcsError, KazooException."""
+        """Return all keys, including every change before this call. Raises Lost, DcsError or KazooException."""
         proof = link.client.sync_async(self._base)
         link.wait(proof)
         return self._refresh(link)
@@ -117,7 +121,7 @@ class Tree:
             complete = False
             try:
                 if self._watch is None or link.epoch != self._epoch:
-                    self._begin(link.epoch)
+                    self._start_over(link.epoch)
                 for _ in range(_PASSES):
                     marked = self._take_marked()
                     if not marked:
@@ -129,18 +133,18 @@ class Tree:
             finally:
                 if not complete:
                     self._epoch = None
-            shown = self._show()
-            changes = self._changes(self._shown, shown)
-            self._shown = shown
+            keys = self._visible_keys()
+            changes = self._changes(self._last_keys, keys)
+            self._last_keys = keys
             self._own.seen_until(sent)
         finally:
             self._lock.release()
         if self._notify is not None:
             for key, kind in changes:
                 self._notify(key, kind)
-        return dict(shown)
+        return dict(keys)
 
-    def _begin(self, epoch: int) -> None:
+    def _start_over(self, epoch: int) -> None:
         self._nodes.clear()
         self._children.clear()
         with self._marks_lock:
@@ -157,7 +161,7 @@ class Tree:
             self._marked.add((children, path))
 
     def _read(self, link: Link, marked: list[tuple[bool, str]]) -> None:
-        """Ask for all at once, then take the answers."""
+        """Send all requests at once, and then collect the answers."""
         client = link.client
         requests = [
             (client.get_children_async if children else client.get_async)(path, self._watch)
@@ -179,7 +183,7 @@ class Tree:
     def _store(self, path: str, node: Node) -> None:
         self._nodes[path] = node
         directory = path[len(self._base) + 1 :] in _DIRECTORIES
-        # an empty node may be the first half of a path that is being made: no event of its own reports its children
+        # An empty node may be a parent that is being created, and its own watch does not report children.
         if (directory or node.children or not node.value) and path not in self._children:
             self._mark(True, path)
 
@@ -188,7 +192,7 @@ class Tree:
         self._children[path] = names
         for name in before - set(names):
             self._forget(f"{path}/{name}")
-        for name in names:  # also one that was read while it was gone, and exists again
+        for name in names:  # This includes a node that was deleted and has been created again.
             if f"{path}/{name}" not in self._nodes:
                 self._mark(False, f"{path}/{name}")
 
@@ -197,19 +201,19 @@ class Tree:
         for name in self._children.pop(path, ()):
             self._forget(f"{path}/{name}")
 
-    def _show(self) -> dict[str, RawKey]:
-        """The keys, relative to the base. Nodes that only hold others are none."""
-        shown: dict[str, RawKey] = {}
+    def _visible_keys(self) -> dict[str, RawKey]:
+        """Return the keys, relative to the base path. Nodes that only serve as directories are left out."""
+        keys: dict[str, RawKey] = {}
         for path, node in self._nodes.items():
             key = path[len(self._base) + 1 :]
             directory = not node.value and (self._children.get(path) or key in _DIRECTORIES)
             if not key or directory or (key == SYNC and node.value.strip() == NO_SYNC):
                 continue
-            shown[key] = RawKey(node.value, node.revision, str(node.owner) if node.owner else "")
-        return shown
+            keys[key] = RawKey(node.value, node.revision, str(node.owner) if node.owner else "")
+        return keys
 
     def _changes(self, before: Mapping[str, RawKey] | None, now: Mapping[str, RawKey]) -> list[tuple[str, ChangeKind]]:
-        """What others changed; nothing after the very first read."""
+        """Return what other clients have changed. The very first read reports nothing."""
         changes: list[tuple[str, ChangeKind]] = []
         if before is None:
             return changes
@@ -222,31 +226,31 @@ class Tree:
     # ---------------------------------------------------------------- watching
 
     def _fired(self, event: Any) -> None:
-        """Called by the thread that reads the socket."""
+        """Mark the nodes of a watch event. The thread that reads the socket calls this."""
         if event.path is None or event.type == EventType.NONE:
-            return  # the connection broke, which `epoch` shows
+            return  # The connection broke, which `epoch` already shows.
         if event.type == EventType.CHILD:
             self._mark(True, event.path)
         else:
             self._mark(False, event.path)
             if event.type == EventType.DELETED or event.path == self._base:
                 self._mark(True, event.path)
-        self._news.set()
+        self._wakeup.set()
 
     def _run(self) -> None:
         while not self._closed.is_set():
-            self._news.wait()
-            self._news.clear()
+            self._wakeup.wait()
+            self._wakeup.clear()
             if self._closed.is_set() or not self._session.connected:
                 continue
             try:
                 self._session.run(self._refresh, Budget(self._seconds()))
                 if self._marked:
-                    self._news.set()
+                    self._wakeup.set()
                 continue
             except (DcsError, KazooException) as error:
                 logger.debug("Could not read what is new in ZooKeeper: %s", error)
             except Exception:
                 logger.exception("Unexpected error in the watch of %s, starting it again", self._base)
             self._closed.wait(_PAUSE)
-            self._news.set()
+            self._wakeup.set()
