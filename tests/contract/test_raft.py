@@ -75,7 +75,7 @@ class Members:
 
     def leader(self) -> int:
         """Index of the raft leader. On a busy machine the voters may elect another one at any time."""
-        store = next(iter(self.running.values()))._node._store
+        store = next(iter(self.running.values())).backend._node._store
         assert store is not None
         found = wait_until(lambda: [row["addr"] for row in store.members() if row["leader"]], what="a raft leader")
         return self.addresses.index(found[0])
@@ -336,7 +336,7 @@ def test_voters_that_follow_another_keep_their_connection(tmp_path: Path) -> Non
 
         def kept() -> bool:
             leader = cluster.leader()
-            one, other = (cluster.running[index]._node._store for index in {0, 1, 2} - {leader})
+            one, other = (cluster.running[index].backend._node._store for index in {0, 1, 2} - {leader})
             ends = [a._SyncObj__transport._connections.get(b.selfNode) for a, b in ((one, other), (other, one))]
             limit = time.monotonic() - one.conf.connectionTimeout
             return all(end is not None and begun < limit < end._TcpConnection__lastReadTime for end in ends)
@@ -355,7 +355,7 @@ def test_a_sign_of_life_does_not_prove_that_a_raft_leader_is_followed() -> None:
 
 
 def status(cluster: Members, index: int) -> str:
-    store = cluster.running[index]._node._store
+    store = cluster.running[index].backend._node._store
     return "\n".join(f"{k}: {v}" for k, v in store.getStatus().items())
 
 
@@ -517,7 +517,7 @@ def test_new_voter_joins_by_itself_and_can_be_removed(tmp_path: Path, caplog: py
         )
         fourth.start()
         try:
-            until(lambda: extra in cluster.running[0]._node.addresses())
+            until(lambda: extra in cluster.running[0].backend._node.addresses())
             fourth.prove("/", 60)
         finally:
             fourth.close()
@@ -531,7 +531,7 @@ def test_new_voter_joins_by_itself_and_can_be_removed(tmp_path: Path, caplog: py
             return "SUCCESS" in admin("-conn", leader, "-pass", "secret", "-remove", extra)
 
         until(removed)
-        until(lambda: extra not in cluster.running[1]._node.addresses())
+        until(lambda: extra not in cluster.running[1].backend._node.addresses())
 
 
 def test_a_new_voter_joins_also_if_nobody_answers_when_it_starts(tmp_path: Path) -> None:
@@ -542,7 +542,7 @@ def test_a_new_voter_joins_also_if_nobody_answers_when_it_starts(tmp_path: Path)
         try:
             until(lambda: all(thread.name != "raft-ask" for thread in threading.enumerate()))
             cluster.start(0, 1, 2)
-            until(lambda: extra in cluster.running[0]._node.addresses())
+            until(lambda: extra in cluster.running[0].backend._node.addresses())
             new.prove("/", 60)
         finally:
             new.close()

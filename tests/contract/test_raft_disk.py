@@ -40,7 +40,7 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
 
 def compact(cluster: Members, *indexes: int) -> None:
     """Have voters write a dump, and drop the entries that it holds."""
-    stores = [cluster.running[index]._node._store for index in indexes]
+    stores = [cluster.running[index].backend._node._store for index in indexes]
     before = [len(store._SyncObj__raftLog) for store in stores]
     for store in stores:
         store.forceLogCompaction()
@@ -101,7 +101,7 @@ def test_a_voter_knows_the_others_of_its_log_after_a_power_cut(tmp_path: Path, d
         cluster.stop(2)
         gone = cluster.addresses[2]
         until(lambda: "SUCCESS" in admin("-conn", cluster.addresses[cluster.leader()], "-remove", gone))
-        until(lambda: gone not in {*first._node.addresses(), *last._node.addresses()})
+        until(lambda: gone not in {*first.backend._node.addresses(), *last.backend._node.addresses()})
         assert first.set_config_value({"number": 1})
         left = disk.state()
         cluster.stop()
@@ -116,7 +116,7 @@ def test_a_vote_is_on_disk_before_it_is_given(tmp_path: Path, disk: Disk) -> Non
 
         def election() -> tuple[int, int]:
             leader = cluster.leader()
-            return leader, cluster.running[leader]._node._pulse.term
+            return leader, cluster.running[leader].backend._node._pulse.term
 
         def state() -> tuple[int, int, dict[Path, bytes]] | None:
             """With what was on the disks then, if no other election began meanwhile."""
@@ -144,14 +144,18 @@ def test_a_voter_with_a_damaged_dump_neither_leads_nor_votes_until_it_has_the_st
             assert first.set_config_value({"number": number})
         compact(cluster, 0, 1, 2)
         assert first.set_config_value({"number": 10})
-        until(lambda: cluster.running[2]._node._store.raftLastApplied == first._node._store.raftLastApplied)
+        until(
+            lambda: (
+                cluster.running[2].backend._node._store.raftLastApplied == first.backend._node._store.raftLastApplied
+            )
+        )
         cluster.stop()
         damaged = tmp_path / "raft2" / f"{cluster.addresses[2]}.dump"
         damaged.write_bytes(left)
         again = cluster.start(2, 1, 0)
         assert [config(dcs) for dcs in again] == [{"number": 10}] * 3
         assert "is damaged" in caplog.text
-        until(lambda: again[0]._node._store._KVStoreTTL__disk.incomplete_until is None)
+        until(lambda: again[0].backend._node._store._KVStoreTTL__disk.incomplete_until is None)
         # it counts again
         cluster.stop(0)
         assert again[0].set_config_value({"number": 11})
@@ -193,9 +197,9 @@ def test_slow_disks_take_no_raft_leader_down(tmp_path: Path, disk: Disk) -> None
 
         def undisturbed() -> bool:
             """On a busy machine the leader may be silent for other reasons, but not each time."""
-            before = cluster.leader(), first._node._pulse.term
+            before = cluster.leader(), first.backend._node._pulse.term
             written = [wrote(first, {"number": number}) for number in range(3)]
-            return all(written) and (cluster.leader(), first._node._pulse.term) == before
+            return all(written) and (cluster.leader(), first.backend._node._pulse.term) == before
 
         until(undisturbed, 180)
 
@@ -206,7 +210,7 @@ def test_a_raft_leader_is_elected_although_all_disks_are_slow(tmp_path: Path, di
         disk.seconds = 0.5
         gone = cluster.leader()
         # it ends without making way
-        cluster.running[gone]._node._store.transferLeadership = lambda: None  # type: ignore[method-assign]
+        cluster.running[gone].backend._node._store.transferLeadership = lambda: None  # type: ignore[method-assign]
         cluster.stop(gone)
         survivor = next(iter(cluster.running.values()))
 
@@ -280,7 +284,7 @@ def test_a_full_disk_of_one_voter_stops_nobody(tmp_path: Path, monkeypatch: pyte
             patched.setattr(os, "pwrite", pwrite)
             for number in range(5):
                 assert first.set_config_value({"number": number})
-        until(lambda: all(d._node._store._KVStoreTTL__disk.safe_index >= 6 for d in cluster.running.values()))
+        until(lambda: all(d.backend._node._store._KVStoreTTL__disk.safe_index >= 6 for d in cluster.running.values()))
 
 
 @contextmanager
@@ -482,4 +486,4 @@ def store_of(dcs: Raft) -> Any:
 
 
 def connected(client: Raft) -> set[str]:
-    return {row["addr"] for row in client._node._store.members() if row["status"] == 2}  # type: ignore[union-attr]
+    return {row["addr"] for row in client.backend._node._store.members() if row["status"] == 2}  # type: ignore[union-attr]

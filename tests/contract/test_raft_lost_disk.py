@@ -28,8 +28,8 @@ def test_a_lock_has_one_holder_although_a_majority_has_lost_what_it_had_confirme
         if compacted:  # its log begins behind the end of the others'
             for number in range(20):
                 assert n2.set_config_value({"ttl": 30 + number})
-            n2._node._store.forceLogCompaction()
-            wait_until(lambda: len(n2._node._store._SyncObj__raftLog) < 5, what="a short log")
+            n2.backend._node._store.forceLogCompaction()
+            wait_until(lambda: len(n2.backend._node._store._SyncObj__raftLog) < 5, what="a short log")
         cluster.stop()
         shutil.rmtree(tmp_path / "raft0")
 

@@ -53,5 +53,5 @@ def test_all_members_can_get_new_addresses_as_fast_as_they_start(tmp_path: Path)
             cluster.addresses[index] = address
             cluster.start(index)
         for member in cluster.running.values():
-            member._node.prove("/service/batman/", 20)
-            assert sorted(member._node.addresses()) == sorted(cluster.addresses)
+            member.backend._node.prove("/service/batman/", 20)
+            assert sorted(member.backend._node.addresses()) == sorted(cluster.addresses)
