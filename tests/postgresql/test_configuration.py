@@ -13,7 +13,6 @@ import pytest
 
 from patroni_clone.config.validation import validate_dynamic
 from patroni_clone.domain.model import PendingChange, RecoveryChange, Role, StartResult, StopMode
-from patroni_clone.postgresql import configuration
 from patroni_clone.postgresql.configuration.shared_memory import no_huge_pages
 from patroni_clone.postgresql.server.controldata import read_head
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
@@ -365,9 +364,7 @@ def test_lines_of_pg_hba_that_the_server_cannot_read(server: Member, caplog: pyt
     assert list(path.parent.glob("pg_hba.conf.refused*")) == []
 
 
-def test_corrected_lines_of_pg_hba_let_the_daemon_in_again(
-    server: Member, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_corrected_lines_of_pg_hba_let_the_daemon_in_again(server: Member, caplog: pytest.LogCaptureFixture) -> None:
     right = list(server.config["postgresql"]["pg_hba"])
     path = Path(server.settings.data_dir, "pg_hba.conf")
     server.config["postgresql"]["pg_hba"] = ["host all all 10.0.0.0/8 scram-sha-256"]
@@ -375,8 +372,7 @@ def test_corrected_lines_of_pg_hba_let_the_daemon_in_again(
     server.server.runtime.close_sessions()
     before = path.read_text()
     server.config["postgresql"]["pg_hba"] = ["host all all 10.0.0.0/16 scram-sha-256"]
-    with monkeypatch.context() as patched:
-        patched.setattr(configuration, "_RELOAD_SECONDS", 0.5)  # these never let it in
+    with server.limited(reload=0.5):  # these rules never admit the daemon
         server.reload()
     assert "The PostgreSQL configuration was not applied: " in caplog.text
     assert path.read_text() == before
