@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 _ECHO_SECONDS = 0.5  # How long to wait for the event of an own write. It normally takes milliseconds.
 _VERSION_TWO_IS_OFF = (
-    "this etcd does not serve the API version 2. Use the section etcd3 on_rejection of etcd. "
+    "this etcd does not serve the API version 2. Use the section etcd3 instead of etcd. "
     "etcd 3.4 and 3.5 also serve version 2 if started with --enable-v2; etcd 3.6 does not have it any more"
 )
 

@@ -215,7 +215,7 @@ class Servers:
             self._logged_failures.add(endpoint)
             if endpoint not in self.configured:
                 trouble += (
-                    " (not configured: etcd advertises this address, see other_id option --advertise-client-urls)"
+                    " (not configured: etcd advertises this address, see its option --advertise-client-urls)"
                 )
         level = logging.WARNING if is_new else logging.DEBUG
         logger.log(level, "Request to server %s failed: %s", endpoint, trouble)
