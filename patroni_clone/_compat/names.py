@@ -134,7 +134,12 @@ NAMES: dict[str, dict[str, str]] = {
         "Refused": "dcs.etcd_common.servers:EndpointRefused",
         "Unanswered": "dcs.etcd_common.servers:EndpointError",
     },
-    "dcs.operations": {"Dcs.patience": "dcs.operations:Dcs.timeout"},
+    "dcs.operations": {
+        "Dcs.announce": "dcs.operations:Dcs.announce_timeline",
+        "Dcs.begin_anew": "dcs.operations:Dcs.reset_for_new_system",
+        "Dcs.patience": "dcs.operations:Dcs.timeout",
+        "Dcs.tell": "dcs.operations:Dcs.publish_leader_state",
+    },
     "dcs.reload_probe": {"Trial": "dcs.reload_probe:ReloadProbe"},
     # ------------------------------------------------------------------------------------ domain
     "domain.key": {

@@ -160,7 +160,7 @@ class Dcs(ABC):
         status: Status | None = None,
         failsafe: Mapping[str, str] | None = None,
     ) -> bool:
-        """Renew the leader lock, and then publish `status` and `failsafe` as `tell` does.
+        """Renew the leader lock, and then publish `status` and `failsafe` as `publish_leader_state` does.
 
         Return False if another member holds the lock; the caller must demote at once. Raise DcsError if the holder is
         unknown, and Vacant if the lock has expired. An expired lock is not created again here, because another member
@@ -180,7 +180,7 @@ class Dcs(ABC):
         elif grant.renewal_seconds is not None:
             self.renewal_seconds = grant.renewal_seconds
         self._unreachable = False
-        self.tell(status, failsafe)
+        self.publish_leader_state(status, failsafe)
         return True
 
     def delete_leader(self, status: Status | None = None) -> bool:
@@ -238,7 +238,7 @@ class Dcs(ABC):
 
     # ---------------------------------------------------------------- /status and /failsafe
 
-    def tell(self, status: Status | None, failsafe: Mapping[str, str] | None) -> None:
+    def publish_leader_state(self, status: Status | None, failsafe: Mapping[str, str] | None) -> None:
         """Write `/status` and `/failsafe` if they have changed. Best effort.
 
         This can take seconds, so the caller should record a renewal of its lease first."""
@@ -259,7 +259,7 @@ class Dcs(ABC):
             return True
         return False
 
-    def announce(self, timeline: int, known: int | None, position: int, replayed: int = 0) -> bool:
+    def announce_timeline(self, timeline: int, known: int | None, position: int, replayed: int = 0) -> bool:
         """Record in `/status` that this member is about to be promoted at `position` and to start `timeline`.
 
         `known` is the timeline that was announced when the caller chose its number. Return False if another one was
@@ -354,7 +354,7 @@ class Dcs(ABC):
         revision = self._write_if(keys.UPGRADE, keys.encode_upgrade(upgrade), upgrade.revision or None)
         return None if revision is None else replace(upgrade, revision=revision)
 
-    def begin_anew(self, system_identifier: str, position: int) -> None:
+    def reset_for_new_system(self, system_identifier: str, position: int) -> None:
         """Reset the keys for a cluster that has a new system identifier and new timelines. Raises DcsError.
 
         `/initialize` is written last. The caller must repeat the call while that key has the old identifier."""

@@ -217,7 +217,7 @@ class Lease:
             self._failsafe.offer(members, view.failsafe)
             result = self._send_renewal(view.leader, since)
             if result is Renewal.RENEWED:  # after a lapse, this member's status and member list may be out of date
-                self._parts.dcs.tell(status, members)
+                self._parts.dcs.publish_leader_state(status, members)
             return result
 
     def renew_while_stopping(self, leader: Leader | None) -> bool:

@@ -458,7 +458,7 @@ class RequestQueue:
         def write() -> None:
             nonlocal written
             if cluster.initialize != back.old:  # the lost member held the lock briefly and left its positions there
-                dcs.begin_anew(back.old, self._parts.server.observe().position)
+                dcs.reset_for_new_system(back.old, self._parts.server.observe().position)
             written = dcs.write_upgrade(again)
 
         if not self._state.lease.run_exclusively(write):  # afterwards the member with the most WAL is elected

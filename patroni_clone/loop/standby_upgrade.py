@@ -64,7 +64,7 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
     upgrade.repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
     if state.lease.fresh:
         try:
-            parts.dcs.begin_anew(key.new, key.mark)
+            parts.dcs.reset_for_new_system(key.new, key.mark)
         except DcsError as error:
             logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
     return following.follow_current_leader(state, task)

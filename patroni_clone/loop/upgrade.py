@@ -263,7 +263,7 @@ def _open(state: LoopState, key: Upgrade) -> None:
     repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
     if state.lease.fresh:  # otherwise the keys may belong to another leader by now, after a rollback
         try:
-            parts.dcs.begin_anew(key.new, key.mark)
+            parts.dcs.reset_for_new_system(key.new, key.mark)
         except DcsError as error:
             logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
     if not handover.start_as_primary(state, CriticalTask(state.may_start), lambda: state.remember(recovering=True)):

@@ -395,7 +395,7 @@ def test_nobody_announces_a_timeline_that_somebody_else_has_announced(store: Sto
 
 def test_the_first_announcement_makes_the_status(store: Store) -> None:
     dcs = store.client("n1")
-    assert dcs.announce(2, None, 100)
+    assert dcs.announce_timeline(2, None, 100)
     assert dcs.get_cluster().status == Status(100, announced=2, announced_by="n1")
 
 
@@ -501,7 +501,7 @@ def test_an_upgrade_is_changed_only_from_the_known_state(store: Store) -> None:
     cancelled = other.write_upgrade(replace(begun, phase="given up"))
     assert dcs.write_upgrade(replace(begun, phase="follow")) is None
     assert dcs.get_cluster().upgrade == cancelled
-    dcs.begin_anew("7000000000000000002", 5)
+    dcs.reset_for_new_system("7000000000000000002", 5)
     wait_until(lambda: other.get_cluster().initialize == "7000000000000000002")  # the last key that is written
     view = other.get_cluster()
     assert (view.timeline, view.status.optime) == (1, 5)

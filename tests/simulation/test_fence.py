@@ -322,9 +322,9 @@ def test_a_promotion_is_announced_although_another_write_had_no_answer(monkeypat
     monkeypatch.setattr(dcs.backend, "touch", late)
     world.store.latency = 0.0
     assert not dcs.touch_member({})
-    assert dcs.announce(2, dcs.get_cluster().status.announced, 1)
+    assert dcs.announce_timeline(2, dcs.get_cluster().status.announced, 1)
     assert not dcs.touch_member({})
-    assert dcs.announce(3, 2, 1)
+    assert dcs.announce_timeline(3, 2, 1)
     world.end()
 
 

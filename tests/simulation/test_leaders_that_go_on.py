@@ -96,13 +96,13 @@ def test_in_pause_a_promotion_that_is_postponed_once_is_completed(mode: bool) ->
     first.power_off()
     world.run(60.0)
     assert second.dcs is not None
-    announce, refused = second.dcs.announce, list[int]()
+    announce, refused = second.dcs.announce_timeline, list[int]()
 
     def refuse_once(timeline: int, *known: Any) -> bool:
         refused.append(timeline)
         return len(refused) > 1 and announce(timeline, *known)
 
-    second.dcs.announce = refuse_once  # type: ignore[method-assign]
+    second.dcs.announce_timeline = refuse_once  # type: ignore[method-assign]
     submit(second, WriteFailover(None, second.name))
     assert until_led(world, 100) is second
     assert len(refused) > 1

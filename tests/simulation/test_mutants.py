@@ -72,7 +72,7 @@ def mutant(mode: str = "async", focus: str | None = None) -> Callable[[Mutant], 
 @mutant()
 def promote_without_lock(patch: Patch) -> None:
     """Whoever lost the race is promoted all the same, though somebody else has announced that timeline."""
-    patch.setattr(Dcs, "announce", lambda *_: True)
+    patch.setattr(Dcs, "announce_timeline", lambda *_: True)
     original = cycle._after_race
     patch.setattr(cycle, "_after_race", lambda obs, won: original(obs, True))
     patch.setattr(Lease, "fresh", True)

@@ -214,9 +214,7 @@ class Servers:
             is_new = endpoint not in self._logged_failures and not self.closed.is_set() and self.only is None
             self._logged_failures.add(endpoint)
             if endpoint not in self.configured:
-                trouble += (
-                    " (not configured: etcd advertises this address, see its option --advertise-client-urls)"
-                )
+                trouble += " (not configured: etcd advertises this address, see its option --advertise-client-urls)"
         level = logging.WARNING if is_new else logging.DEBUG
         logger.log(level, "Request to server %s failed: %s", endpoint, trouble)
         logger.log(level, "Reconnection allowed, looking for another server.")

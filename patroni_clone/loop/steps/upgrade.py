@@ -39,7 +39,7 @@ def _forgo_way_back(loop: Context, _: s.ForgoWayBack, obs: m.Observation) -> m.O
 @HANDLERS.add(s.BeginAnew, needs_dcs=True)
 def _begin_anew(loop: Context, _: s.BeginAnew, obs: m.Observation) -> m.Observation:
     try:
-        loop.parts.dcs.begin_anew(obs.server.system_identifier, obs.server.position)
+        loop.parts.dcs.reset_for_new_system(obs.server.system_identifier, obs.server.position)
     except DcsError as error:
         return loop.unavailable(obs, error)
     return answered(obs, upgrade_settled=True)
