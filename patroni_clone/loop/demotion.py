@@ -17,7 +17,10 @@ from .state import LoopState
 
 
 def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalTask) -> bool:
-    """Carry out a switchover: stop cleanly, release the lock, and follow the new leader."""
+    """Carry out a switchover: stop cleanly, release the lock, and follow the new leader.
+
+    If no standby receives the last commit, this member remains the primary. A manual failover (`may_lose`) releases the
+    lock even then. Return False if the server was left running because the DCS refuses writes."""
     policy = replace(handover.SWITCHOVER, resume="if paused") if procedure.may_lose else handover.SWITCHOVER
     switchover = handover.HandOver(state, policy)
     if not switchover.prepare():

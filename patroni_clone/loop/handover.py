@@ -3,6 +3,8 @@
 Its phases are: prepare, stop, wait for a standby to catch up, release the leader lock, and then follow the new leader
 or resume as the primary. A `Policy` states how a caller differs from the others. A primary that has lost the lock or
 cannot stop cleanly does not come here; see `lease_enforcer` and `stepping_down`.
+
+Each caller puts the phases together itself. `demotion.graceful_demote`, the switchover, uses all of them.
 """
 
 from __future__ import annotations
@@ -131,7 +133,7 @@ class HandOver:
         def on_shutdown(lsns: ShutdownLsns) -> bool:
             self._after_shutdown_checkpoint(lsns)
             then(lsns)
-            return self.must_resume
+            return self.must_resume  # if the server starts again, the stop does not wait indefinitely for the archiver
 
         self._run_before_stop_hooks(checkpoint, timeout)
         stopped = self._parts.server.stop(
@@ -142,7 +144,9 @@ class HandOver:
         return stopped
 
     def restart(self, timeout: float | None, task: CriticalTask) -> StartResult:
-        """Stop the server and start it in the same role, keeping the lock. `timeout` limits the start."""
+        """Stop the server and start it in the same role, keeping the lock. `timeout` limits the start.
+
+        `Server.restart` does the stop, so the policy affects only the hooks and the checkpoint before them."""
         primary = is_primary(self._state)
         self._run_before_stop_hooks(self._wants_checkpoint(), None)
         result = self._parts.server.restart(timeout=timeout, task=task)

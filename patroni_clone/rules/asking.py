@@ -4,6 +4,8 @@ Rules do no I/O. A function that needs the answers of other members calls `requi
 `obs.answers.peers`. If an answer is missing, the call raises `AnswersNeeded`. The nearest caller that returns a
 `Decision` is decorated with `asks`, which turns the exception into the decision to fetch the answers. The loop fetches
 them and evaluates the rules again from the start.
+
+Code outside a cycle cannot have answers fetched. It must catch the exception, as `candidates.has_candidate` does.
 """
 
 from __future__ import annotations

@@ -104,7 +104,9 @@ def _nofailover(obs: Observation) -> Verdict | None:
 
 
 def _failsafe(obs: Observation) -> Verdict | None:
-    """A requested candidate that `/failsafe` does not list removes the request, because all others wait for it."""
+    """Refuse while the primary may still run in failsafe mode.
+
+    A requested candidate that `/failsafe` does not list also removes the request, because all others wait for it."""
     veto, request = failsafe.veto(obs), requested(obs.cluster)
     if veto is None:
         return None
