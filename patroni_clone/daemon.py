@@ -33,7 +33,7 @@ from .loop.recorder import Recorder
 from .loop.upgrade import settled
 from .rest.listener import wait_for_name_server
 from .rest.settings import read_settings
-from .rules.model import Rewind
+from .rules.memory.rewind_memory import Rewind
 from .rules.replication import slots
 from .rules.reporting.member_key import Identity
 from .rules.steps import Reason, done
@@ -399,7 +399,9 @@ class _Daemon:
         remarks.put("configuration", *self._config.unapplied.values())
         if (obs := self._loop.last) is not None:
             remarks.put("slot definitions", *slots.complaints(obs))
-            remarks.put("divergence", DIVERGED if obs.memory.rewind in (Rewind.FAILED, Rewind.FOREIGN) else "")
+            remarks.put(
+                "divergence", DIVERGED if obs.memory.divergence.rewind in (Rewind.FAILED, Rewind.FOREIGN) else ""
+            )
         return [*remarks.all(), *self._server.runtime.remarks.all()]
 
     def _remarks(self, catalogue: Catalogue) -> list[str]:

@@ -35,7 +35,17 @@ from .loop.state import LoopState
 from .rules import cycle
 from .rules.failover import failsafe
 from .rules.health import assessment
-from .rules.model import Observation, Rewind, VoteRequest
+from .rules.memory import (
+    election_memory,
+    observed_memory,
+    promotion_memory,
+    recovery_memory,
+    replication_memory,
+    rewind_memory,
+)
+from .rules.memory.election_memory import VoteRequest
+from .rules.memory.rewind_memory import Rewind
+from .rules.model import Observation
 from .rules.replication import slots
 from .rules.reporting import status
 from .rules.reporting.member_key import record
@@ -94,9 +104,11 @@ class HaLoop:
         self._observe_failed = False  # the server could not be observed in this cycle
         self._requests = RequestQueue(self._state, self._action, self.wake)
         known = parts.verdict.read() if parts.verdict is not None else ""
-        found = Rewind(known) if known else Rewind.INITIAL
-        self._state.remember(started_at=parts.runtime.monotonic(), rewind=found, rewind_again=bool(known))
-        self._state.remember(fellows=parts.fellows.names if parts.fellows is not None else frozenset())
+        verdict = rewind_memory.verdict_loaded(Rewind(known)) if known else rewind_memory.RESET
+        self._state.apply(observed_memory.daemon_started(parts.runtime.monotonic()) | verdict)
+        self._state.apply(
+            election_memory.peers_loaded(parts.fellows.names if parts.fellows is not None else frozenset())
+        )
         self._published = NodeStatus(parts.name, parts.scope, next_run_at=self._scheduler.next_run)
         self._nothing_seen = Observation(parts.name, 0.0, parts.runtime.wall(), Cluster(), ServerSnapshot())
         self._changed = threading.Condition()
@@ -169,8 +181,8 @@ class HaLoop:
         else:
             refusal = state.failsafe.promise(ping, self._dynamic.timing.ttl, self._leads, stop)
             told = ping.slots.get(slot_name(ping.name), 0)
-            if refusal is None and told > state.memory.told_position:
-                state.remember(told_position=told, told_by=ping.name)
+            if refusal is None and told > state.memory.election.failsafe_lsn:
+                state.apply(election_memory.failsafe_lsn_received(told, ping.name))
         if refusal is None and first:
             logger.info("%s has lost the store and leads in failsafe mode, with the consent of this member", ping.name)
             self.publish()
@@ -179,12 +191,12 @@ class HaLoop:
         return Consent(self._parts.name, refusal, self._published.server.position)
 
     def request_vote(self, candidate: str) -> PeerAnswer | None:
-        given = self._state.memory.vote
+        given = self._state.memory.election.vote
         if given is not None and given.candidate == candidate:
             return given.answer
-        before, now = self._state.memory.vote_request, self._parts.runtime.monotonic()
+        before, now = self._state.memory.election.vote_request, self._parts.runtime.monotonic()
         if before is None or before.candidate != candidate or now >= before.at + _VOTE_RETRY_SECONDS:
-            self._state.remember(vote_request=VoteRequest(candidate, now))
+            self._state.apply(election_memory.vote_requested(VoteRequest(candidate, now)))
             self.wake()
         return None
 
@@ -233,7 +245,7 @@ class HaLoop:
         if kind == "created" or self._state.view.sync.lists(name):
             return self._published.is_leader(self._parts.runtime.monotonic())
         leader = self._published.cluster.leader_name if self._published.cluster else None
-        waiting = self._state.memory.rewind in (Rewind.CHECK, Rewind.NEED)
+        waiting = self._state.memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED)
         return name == leader and (waiting or kind == "leaving" or self._published.server.data_dir is DataDir.EMPTY)
 
     def server_changed(self) -> None:
@@ -368,11 +380,11 @@ class HaLoop:
         for name in status.expired(obs, seen) if obs.owner else ():
             ttl = obs.dynamic.member_slots_ttl
             logger.info("Replication slot '%s' for absent cluster member is expired after %d sec.", name, ttl)
-        if seen != obs.memory.slots_seen:
-            self._state.remember(slots_seen=seen)
+        if seen != obs.memory.replication.slots_seen:
+            self._state.apply(replication_memory.slots_needed(seen))
         idle = slots.idle(obs)
-        if idle != obs.memory.slots_idle:
-            self._state.remember(slots_idle=idle)
+        if idle != obs.memory.replication.slots_idle:
+            self._state.apply(replication_memory.idle_slots_observed(idle))
 
     def _observe(self) -> Observation:
         parts, state = self._parts, self._state
@@ -396,11 +408,17 @@ class HaLoop:
         snapshot = self._observe_server()
         state.failsafe.seen(state.view.status)
         cluster = failsafe.led_by(state.view, state.failsafe.leader())
-        former = state.memory.former if cluster.unlocked else cluster
+        former = state.memory.election.last_led_view if cluster.unlocked else cluster
         position = state.last.server.position if state.last is not None else 0
-        since = state.memory.optime_since if state.view.status.optime == optime else parts.runtime.monotonic()
-        found = state.view.leader_name == parts.name and (state.memory.lock_found or state.lease.left <= 0)
-        state.remember(former=former, previous_position=position or None, optime_since=since, lock_found=found)
+        since = state.memory.observed.optime_since if state.view.status.optime == optime else parts.runtime.monotonic()
+        found = state.view.leader_name == parts.name and (
+            state.memory.promotion.lock_inherited or state.lease.left <= 0
+        )
+        state.apply(
+            election_memory.cycle_observed(former, position or None)
+            | observed_memory.optime_moved(since)
+            | promotion_memory.lock_observed(inherited=found)
+        )
         state.last = replace(
             self._nothing_seen,
             now=parts.runtime.monotonic(),
@@ -431,7 +449,7 @@ class HaLoop:
     def _load_verdict(self) -> None:
         """Load the divergence verdict that an earlier daemon has saved for this data directory."""
         if known := self._parts.verdict.read() if self._parts.verdict is not None else "":
-            self._state.remember(rewind=Rewind(known), rewind_again=True)
+            self._state.apply(rewind_memory.verdict_loaded(Rewind(known)))
 
     def _observe_server(self) -> ServerSnapshot:
         """Observe the server. After an exception, report it as a server that does not respond."""
@@ -522,7 +540,7 @@ class HaLoop:
                 cluster_at=state.view_at,
                 dcs_last_seen=state.dcs_last_seen,
                 store_silent=obs is not None and obs.dcs_error is not None,
-                optime_since=state.memory.optime_since,
+                optime_since=state.memory.observed.optime_since,
                 lease_until=state.lease.until,
                 next_run_at=self._scheduler.next_run,
                 dynamic=self._dynamic,
@@ -532,8 +550,8 @@ class HaLoop:
                 watchdog_failed=not (watchdog.healthy or (state.lease.until and watchdog.spares_leader)),
                 failsafe_active=state.led_by_consent(),
                 vitals=obs.vitals if obs else Vitals(),
-                health=state.memory.health,
-                outlook=state.memory.outlook,
+                health=state.memory.fitness.health,
+                outlook=state.memory.fitness.outlook,
                 gave_way=state.gave_way,
                 message=self._message,
             )
@@ -558,6 +576,6 @@ class HaLoop:
             self._parts.config.reload_local()
         if changed or local:
             self._state.lease.shorten()
-            self._state.remember(failed_starts=0)  # that may have been the reason
+            self._state.apply(recovery_memory.FAILURES_FORGOTTEN)  # that may have been the reason
             self._on_reload(local)
             self.wake()

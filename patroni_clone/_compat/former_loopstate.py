@@ -14,7 +14,8 @@ from ..loop.leader_lock import Lease
 from ..loop.log import DEFECT, logged, logger
 from ..loop.long_action import LongAction
 from ..loop.parts import LoopConfig, Parts
-from ..rules.model import Memory, Observation
+from ..rules.memory import LoopMemory
+from ..rules.model import Observation
 from ..rules.steps import Decision
 
 __all__ = ["DEFECT", "LongAction", "LoopConfig", "LoopState", "Parts", "logged", "logger"]
@@ -25,7 +26,7 @@ class LoopState(state.LoopState):
         self,
         parts: Parts,
         lock: Any,
-        memory: Memory | None = None,
+        memory: LoopMemory | None = None,
         view: Cluster | None = None,
         view_at: float = 0.0,
         dcs_last_seen: int = 0,
@@ -49,7 +50,7 @@ class LoopState(state.LoopState):
         drained: bool = False,
         undead: bool = False,
     ) -> None:
-        super().__init__(parts, lock, memory or Memory(), view or Cluster(), view_at, dcs_last_seen, last)
+        super().__init__(parts, lock, memory or LoopMemory(), view or Cluster(), view_at, dcs_last_seen, last)
         self.scheduled_restart, self.checkpoint_epoch = scheduled_restart, checkpoint_epoch
         self.fatal, self.leave_server, self.gave_way = fatal, leave_server, gave_way or {}
         self.publish, self.touch, self.note, self.wake = publish, touch, note, wake

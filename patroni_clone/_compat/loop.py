@@ -31,7 +31,7 @@ class Fellows(known_peers.KnownPeers):
 
 
 def led_elsewhere(fellows: Fellows | None, obs: Observation) -> bool:
-    if fellows is None or obs.memory.former is not None or obs.pause:
+    if fellows is None or obs.memory.election.last_led_view is not None or obs.pause:
         return False
     why = fellows.lead_elsewhere(obs.server.system_identifier, obs.cluster.by_name)
     if why:

@@ -5,6 +5,16 @@ The key is the current path of the module that offered the name. Each row maps `
 property in a module of this package. Paths are relative to `patroni_clone`.
 """
 
+_UNGROUPED = """
+    bootstrapping post_bootstrap identified founded orphan begun_anew recovering crash_recovery_done failed_starts
+    start_timeout was_standby started_once disk_troubled rewind rewind_again rewind_in_pause unlocked_since
+    unlocked_after previous_position former fellows unlisted_primary told_by told_position voter_addresses
+    vote_request vote pre_promote_released_at stood_back_at lock_found postponed_since promoting_timeline
+    pre_promote_failed checkpoint prepared leaving leaving_sync handing_over switchover_cancelled planned_demotion
+    health outlook read_only resumed gave_way called_off forgiven sync names_read_by slots_seen slots_idle
+    started_at was_paused followed_outside optime_since problems
+"""  # the attributes of the released `Memory` that are now in groups
+
 NAMES: dict[str, dict[str, str]] = {
     # ------------------------------------------------------------------------------------ entry points
     "ctl": {
@@ -240,6 +250,20 @@ NAMES: dict[str, dict[str, str]] = {
         "Facts.serves": "rest.status:Facts.can_serve",
     },
     # ------------------------------------------------------------------------------------ rules
+    "rules.memory.loop_memory": {
+        f"LoopMemory.{name}": f"_compat.memory:Attributes.{name}" for name in _UNGROUPED.split()
+    },
+    "rules.model": {
+        "Memory": "_compat.memory:Memory",
+        "PostBootstrap": "rules.memory.bootstrap_memory:PostBootstrap",
+        "Rewind": "rules.memory.rewind_memory:Rewind",
+        "VoteRequest": "rules.memory.election_memory:VoteRequest",
+        "Vote": "rules.memory.election_memory:Vote",
+        "Checkpoint": "rules.memory.promotion_memory:Checkpoint",
+    },
+    "rules.steps": {
+        "Remember": "_compat.memory:Remember",
+    },
     "rules.failover.candidates": {
         "failover_possible": "_compat.rules:failover_possible",
         "need_peers": "_compat.rules:need_peers",

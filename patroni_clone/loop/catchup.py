@@ -133,7 +133,9 @@ def _ask(state: LoopState, obs: Observation, lsn: int) -> Mapping[str, PeerAnswe
 
 
 def _can_fail_over(obs: Observation, lsn: int, answers: Mapping[str, PeerAnswer]) -> bool:
-    full = assessment.full(obs.vitals) or obs.memory.health.no_room
-    leaves = obs.memory.leaving or candidates.requested(obs.cluster) is not None  # even if no member has more space
+    full = assessment.full(obs.vitals) or obs.memory.fitness.health.no_room
+    leaves = (
+        obs.memory.handover.shutting_down or candidates.requested(obs.cluster) is not None
+    )  # even if no member has more space
     found = replace(obs, answers=Answers(peers=answers))
     return candidates.has_candidate(found, at_least=lsn, for_room=full and not leaves, again=True)

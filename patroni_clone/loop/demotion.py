@@ -7,7 +7,8 @@ from msgspec.structs import replace
 from ..domain.model import Role
 from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
-from ..rules.model import Answers, Rewind
+from ..rules.memory import handover_memory, rewind_memory
+from ..rules.model import Answers
 from ..rules.replication import sync
 from ..rules.steps import DemoteCluster, GracefulDemote, Reason, StartAfterDemotion, done
 from . import handover
@@ -31,7 +32,7 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
     logger.info("Demoting self (graceful)")
     state.lease.begin_hand_over()
     state.forget_checkpoint()
-    state.remember(rewind=Rewind.CHECK, rewind_in_pause=True, handing_over=True)
+    state.apply(rewind_memory.CHECK_REQUIRED | rewind_memory.ALLOWED_IN_PAUSE | handover_memory.SWITCHOVER_BEGUN)
     stopped = switchover.stop()
     if task.outrun:
         return True  # the shutdown hung, and the server was killed
@@ -83,13 +84,13 @@ def _cancel_switchover(state: LoopState, task: CriticalTask) -> bool:
         if handover.is_primary(state) and handover.start_as_primary(
             state,
             task,
-            lambda: state.remember(switchover_cancelled=True),  # the loop undoes this start if the lock is lost
+            lambda: state.apply(handover_memory.UNDO_BEGUN),  # the loop undoes this start if the lock is lost
             timeout=state.dynamic(state.view).primary_start_timeout or None,
             paused=paused,
         ):
             return True
     finally:
-        state.remember(switchover_cancelled=False)
+        state.apply(handover_memory.UNDO_ENDED)
     logger.warning(
         "The lock was not renewed recently: PostgreSQL starts read-only and is promoted after the next renewal"
     )
@@ -105,7 +106,7 @@ def demote_cluster(_: DemoteCluster, state: LoopState, task: CriticalTask) -> bo
     parts = state.parts
     logger.info("Demoting self (demote-cluster)")
     state.forget_checkpoint()
-    state.remember(rewind=Rewind.CHECK)
+    state.apply(rewind_memory.CHECK_REQUIRED)
     archiving = parts.server.archives_wal()
     policy = replace(handover.DEMOTE_CLUSTER, release="never") if archiving else handover.DEMOTE_CLUSTER
     stopped = handover.HandOver(state, policy).stop()

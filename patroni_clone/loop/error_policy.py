@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from ..domain.model import Role
 from ..rules import model as m
 from ..rules import steps as s
+from ..rules.memory import election_memory, promotion_memory
 from . import catchup, procedures
 from .log import logger
 from .long_action import LongAction
@@ -44,7 +45,7 @@ class FailedCycles:
         """Record that the cycle that started at `began` has failed, and renew or give up the lock."""
         state, obs, lease = self._state, self._state.last, self._state.lease
         self._since = since = began if self._since is None else self._since
-        if obs is None or not lease.until or state.memory.bootstrapping or state.dynamic(state.view).pause:
+        if obs is None or not lease.until or state.memory.bootstrap.bootstrapping or state.dynamic(state.view).pause:
             return
         now = self._parts.runtime.monotonic()
         if now - since >= self._parts.config.timing.ttl and self._action.current is None:
@@ -59,7 +60,7 @@ class FailedCycles:
         state = self._state
         if self._parts.server.current()[1] not in (Role.PRIMARY, Role.PROMOTED):
             logger.error("This member holds the leader lock and cannot lead: it releases the lock")
-            state.remember(stood_back_at=self._parts.runtime.monotonic(), postponed_since=None)
+            state.apply(election_memory.yielded(self._parts.runtime.monotonic()) | promotion_memory.POSTPONEMENT_ENDED)
             state.lease.release(None, role=None)
             return True
         if not catchup.wait_for_catchup(state, 0):

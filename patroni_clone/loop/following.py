@@ -5,6 +5,7 @@ from __future__ import annotations
 from ..dcs import DcsError
 from ..domain.model import Role
 from ..domain.ports import CriticalTask
+from ..rules.memory import handover_memory, recovery_memory
 from ..rules.replication import sync
 from ..rules.replication.following import role_for, whom
 from ..rules.steps import StartAfterDemotion
@@ -28,7 +29,7 @@ def leave_sync(state: LoopState, task: CriticalTask | None = None) -> None:
         return
     runtime = state.parts.runtime
     logger.info("Waiting for primary to release us from synchronous standby")
-    state.remember(leaving_sync=True)
+    state.apply(handover_memory.SYNC_RELEASE_REQUESTED)
     state.touch()
     until = runtime.monotonic() + 2 * state.parts.config.timing.loop_wait
     while runtime.monotonic() < until and not (task is not None and task.cancelled):
@@ -61,7 +62,7 @@ def follow_current_leader(state: LoopState, task: CriticalTask) -> bool:
     """Start the server as a standby of the current leader."""
     obs = state.latest_observation()
     target = whom(obs) if obs else None
-    state.remember(recovering=True, was_standby=False)
+    state.apply(recovery_memory.START_AFTER_DEMOTION_BEGUN)
     state.parts.server.follow(target, role_for(obs, target) if obs else Role.REPLICA, task=task)
     return True
 
@@ -74,7 +75,7 @@ def start_after_demotion(procedure: StartAfterDemotion, state: LoopState, task: 
     target = whom(obs) if obs else None
     remember_clean_stop(state)
     forget_sync_names(state)
-    state.remember(recovering=True, was_standby=False)
+    state.apply(recovery_memory.START_AFTER_DEMOTION_BEGUN)
     state.parts.server.follow(target, role_for(obs, target) if obs else Role.REPLICA, task=task)
     return True
 

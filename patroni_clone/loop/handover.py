@@ -19,6 +19,7 @@ from ..domain.model import Role, ShutdownLsns, StartResult, StopMode
 from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
 from ..rules.health import assessment
+from ..rules.memory import handover_memory
 from ..rules.replication import sync
 from ..rules.steps import StartAfterDemotion
 from .catchup import wait_for_catchup, wait_for_connection
@@ -89,14 +90,14 @@ class HandOver:
     def _announce(self) -> bool:
         """Publish the stop in the member key. Return False if the DCS refuses the write, as it does when its disk is
         full, because no member could acquire the lock either."""
-        self._state.remember(leaving=True)
+        self._state.apply(handover_memory.SHUTDOWN_BEGUN)
         try:
             return self._state.touch() is not False
         except Exception:
             logger.exception("The stop could not be announced")  # a bug here must not keep this member the leader
             return True
         finally:
-            self._state.remember(leaving=False)
+            self._state.apply(handover_memory.SHUTDOWN_ENDED)
 
     def _announce_and_wait(self) -> None:
         """Publish the stop so that the standbys prepare, run a checkpoint, and let a standby connect.
@@ -105,7 +106,7 @@ class HandOver:
         seconds, because the lock may be lost meanwhile."""
         state, runtime = self._state, self._parts.runtime
         until = runtime.monotonic() + _PREPARE_SECONDS
-        state.remember(leaving=True)
+        state.apply(handover_memory.SHUTDOWN_BEGUN)
         dcs_writable = state.touch() is not False  # otherwise no other member could acquire the lock
         if self._disk_full():
             logger.info("Stopping without a checkpoint before: a disk has no room for it")

@@ -69,10 +69,10 @@ class LeaseEnforcer:
         apply if the last leader has failed, because while paused no other member would take over, and nothing would
         start this server again."""
         state = self._state
-        if state.last is None or state.memory.bootstrapping:
+        if state.last is None or state.memory.bootstrap.bootstrapping:
             return True
         dynamic = state.dynamic(state.view)
-        begins = state.memory.promoting_timeline and state.view.leader_name == self._parts.name
+        begins = state.memory.promotion.promoting_timeline and state.view.leader_name == self._parts.name
         begins = begins and state.view.status.clean_stop is not None
         return dynamic.pause and not (begins and dynamic.synchronous_mode != "on")
 

@@ -18,7 +18,9 @@ from ..domain.cluster import primary_role
 from ..domain.model import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
 from ..domain.ports import CriticalTask
 from ..rules.health import assessment
-from ..rules.model import DivergenceFacts, PostBootstrap, Rewind
+from ..rules.memory import bootstrap_memory, handover_memory, promotion_memory, recovery_memory, rewind_memory
+from ..rules.memory.bootstrap_memory import PostBootstrap
+from ..rules.model import DivergenceFacts
 from ..rules.startup import reason_to_keep
 from ..rules.steps import (
     AfterBootstrap,
@@ -63,13 +65,13 @@ def run(procedure: Procedure, state: LoopState, task: CriticalTask) -> bool:
 
 def _bootstrap(_: Bootstrap, state: LoopState, task: CriticalTask) -> bool:
     if not state.parts.server.bootstrap(task):
-        state.remember(post_bootstrap=PostBootstrap.FAILED)
+        state.apply(bootstrap_memory.SETUP_FAILED)
     return True
 
 
 def _after_bootstrap(_: AfterBootstrap, state: LoopState, task: CriticalTask) -> bool:
     succeeded = state.parts.server.post_bootstrap()
-    state.remember(post_bootstrap=PostBootstrap.DONE if succeeded else PostBootstrap.FAILED)
+    state.apply(bootstrap_memory.setup_ended(PostBootstrap.DONE if succeeded else PostBootstrap.FAILED))
     return True
 
 
@@ -78,12 +80,12 @@ def _bootstrap_standby_leader(procedure: BootstrapStandbyLeader, state: LoopStat
     created = _fill_data_directory(state, procedure.source, "from the remote member", creating=True)
     if created:
         state.parts.server.follow(procedure.source, Role.STANDBY_LEADER, task=task)
-    state.remember(post_bootstrap=PostBootstrap.DONE if created else PostBootstrap.FAILED)
+    state.apply(bootstrap_memory.setup_ended(PostBootstrap.DONE if created else PostBootstrap.FAILED))
     return True
 
 
 def _clone(procedure: Clone, state: LoopState, task: CriticalTask) -> bool:
-    state.remember(rewind=Rewind.INITIAL)
+    state.apply(rewind_memory.RESET)
     only = procedure.basebackup_only
     if not _fill_data_directory(state, procedure.source, f"{procedure.label}", basebackup_only=only):
         return False
@@ -96,7 +98,7 @@ def _reclone(procedure: Reclone, state: LoopState, task: CriticalTask) -> bool:
         return False
     if not _clear(state, "it has diverged from the leader", procedure.source):
         return False
-    state.remember(rewind=Rewind.INITIAL)
+    state.apply(rewind_memory.RESET)
     if not _fill_data_directory(state, procedure.source, f"from {procedure.source.name}"):
         return False
     return follow_current_leader(state, task)
@@ -165,7 +167,7 @@ def restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> S
     try:
         return _restart_server(procedure, state, task)
     finally:
-        state.remember(leaving_sync=False)
+        state.apply(handover_memory.SYNC_RELEASE_ENDED)
 
 
 def _restart_server(procedure: RestartServer, state: LoopState, task: CriticalTask) -> StartResult:
@@ -173,7 +175,7 @@ def _restart_server(procedure: RestartServer, state: LoopState, task: CriticalTa
     limit = procedure.timeout
     if limit is None and obs is not None and obs.server.primary:
         limit = obs.dynamic.primary_start_timeout or None
-    state.remember(recovering=True, start_timeout=procedure.timeout, failed_starts=0)
+    state.apply(recovery_memory.restart_begun(procedure.timeout))
     return HandOver(state, RESTART).restart(limit, task)
 
 
@@ -185,13 +187,13 @@ def _restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> 
 def _copy_slots(procedure: CopySlots, state: LoopState, task: CriticalTask) -> bool:
     leave_sync(state, task)
     try:
-        state.remember(recovering=True)
+        state.apply(recovery_memory.START_BEGUN)
         copied = state.parts.server.copy_slots(procedure.source, procedure.wanted, task=task)
         if task.cancelled:  # cancelled before the restart; the election is waiting for this member
-            state.remember(recovering=False)
+            state.apply(recovery_memory.START_WITHDRAWN)
         return copied or task.cancelled
     finally:
-        state.remember(leaving_sync=False)
+        state.apply(handover_memory.SYNC_RELEASE_ENDED)
 
 
 # ------------------------------------------------------------------------------------------ rewind, promote
@@ -211,7 +213,7 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
     if remote is None or remote.in_recovery:
         logger.info("Waiting for %s to be a primary that can be asked, before rewind", source.name)
         return False
-    state.remember(rewind_in_pause=True)  # the server is down until it is done
+    state.apply(rewind_memory.ALLOWED_IN_PAUSE)  # the server is down until it is done
     if not parts.server.stop(StopMode.FAST) or task.cancelled:
         return False
     result = parts.server.rewind(source)
@@ -219,16 +221,17 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
         # If the cluster was promoted or demoted meanwhile, this member must follow another server, which may have
         # a timeline with the same number.
         settled = source.remote == (state.dynamic(state.view).standby_cluster is not None)
-        state.remember(rewind=Rewind.SUCCESS if settled else Rewind.CHECK, failed_starts=0)
+        outcome = rewind_memory.REWIND_SUCCEEDED if settled else rewind_memory.CHECK_REQUIRED
+        state.apply(outcome | recovery_memory.FAILURES_FORGOTTEN)
         return True
     if result is RewindResult.RETRY:
         return False
-    state.remember(rewind=Rewind.FAILED)
+    state.apply(rewind_memory.REWIND_FAILED)
     options = parts.server.options()
     if options.remove_on_rewind_failure or options.remove_on_diverged_timelines:
         logger.warning("pg_rewind failed, replacing the data directory as configured")
         if _clear(state, "it has diverged and pg_rewind failed", source):
-            state.remember(rewind=Rewind.INITIAL)
+            state.apply(rewind_memory.RESET)
     return True
 
 
@@ -241,10 +244,10 @@ def _promote(procedure: Promote, state: LoopState, task: CriticalTask) -> bool:
         logger.exception("The promotion failed: this member releases the lock, and others go first")
         promoted = False
     if promoted:
-        state.remember(rewind=Rewind.INITIAL)
+        state.apply(rewind_memory.RESET)
         report_promoted(state)
     elif not task.cancelled:
-        state.remember(pre_promote_failed=True)
+        state.apply(promotion_memory.FAILED)
     return True
 
 

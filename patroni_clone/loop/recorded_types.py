@@ -14,6 +14,7 @@ from typing import Any, get_args, get_origin
 from msgspec import Struct, field
 from msgspec.structs import fields, replace
 
+from ..rules.memory.loop_memory import GROUP_OF
 from ..rules.model import Observation
 from ..rules.steps import Decision
 
@@ -28,7 +29,7 @@ class RecordedTypes(Struct, frozen=True):
     classes: Mapping[str, str] = field(default_factory=dict)
     """Maps the former name of a Struct or an enum to its current name, such as `"Proof": "Probe"`."""
     fields: Mapping[str, str] = field(default_factory=dict)
-    """Maps a former field to its current name, or to its path in a nested Struct: `"Memory.rewind": "rewind.state"`."""
+    """Maps a former field to its current name or its path in a nested Struct: `"LoopMemory.vote": "election.vote"`."""
     members: Mapping[str, str] = field(default_factory=dict)
     """Maps a former enum member to its current name, such as `"Rewind.NEED": "NEEDED"`."""
     converters: Mapping[str, Callable[[Any], Any]] = field(default_factory=dict)
@@ -36,12 +37,46 @@ class RecordedTypes(Struct, frozen=True):
     the current type, such as `"Upgrade.phase": Phase`."""
 
 
+RENAMED_MEMORY_FIELDS: Mapping[str, str] = {
+    "identified": "cluster_seen",
+    "founded": "sole_leader",
+    "orphan": "orphaned_key",
+    "begun_anew": "orphan_removed",
+    "disk_troubled": "had_disk_fault",
+    "rewind_again": "recheck",
+    "former": "last_led_view",
+    "fellows": "known_peers",
+    "told_by": "failsafe_leader",
+    "told_position": "failsafe_lsn",
+    "stood_back_at": "yielded_at",
+    "lock_found": "lock_inherited",
+    "prepared": "watchdog_prepared",
+    "leaving": "shutting_down",
+    "gave_way": "stepped_down_at",
+    "called_off": "no_successor_at",
+    "forgiven": "crashes_ignored_until",
+    "followed_outside": "was_standby_cluster",
+    "problems": "unparsable_keys",
+}
+"""The current names of the fields of the released `Memory`, which had no groups."""
+
+
+def with_current_names(values: Any) -> Any:
+    """Return the values of a released `Remember` step under the current names of their fields."""
+    if not isinstance(values, Mapping):
+        return values
+    return {RENAMED_MEMORY_FIELDS.get(name, name): value for name, value in values.items()}
+
+
+_MEMORY_PATHS = {name: f"{group}.{name}" for name, group in GROUP_OF.items()}
+_MEMORY_PATHS |= {old: _MEMORY_PATHS[new] for old, new in RENAMED_MEMORY_FIELDS.items()}
+
 CORE = RecordedTypes(
     roots=(Observation, Decision),
-    classes={},
-    fields={},
+    classes={"Memory": "LoopMemory", "Remember": "UpdateMemory"},
+    fields={f"LoopMemory.{name}": path for name, path in _MEMORY_PATHS.items()},
     members={},
-    converters={},
+    converters={"UpdateMemory.values": with_current_names},
 )
 
 _registered = [CORE]

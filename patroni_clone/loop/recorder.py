@@ -44,7 +44,7 @@ _CLOSE_SECONDS = 2.0
 _SILENT_SECONDS = 0.5  # the interval between checks of a disk that hangs
 
 ROUTINE = (
-    *(s.Renew, s.AskPeers, s.CheckDivergence, s.CheckRecovery, s.ReloadView, s.Remember, s.TouchMember, s.Log),
+    *(s.Renew, s.AskPeers, s.CheckDivergence, s.CheckRecovery, s.ReloadView, s.UpdateMemory, s.TouchMember, s.Log),
     *(s.UpdateHistory, s.ActivateWatchdog, s.WatchdogOff, s.WriteInitialize, s.SetRole, s.SetState),
     *(s.FindTimeline, s.ReadHistory, s.AskConsent, s.LeadByConsent, s.Note, s.RequestVotes),
 )
@@ -311,7 +311,7 @@ def _without_times(obs: m.Observation) -> m.Observation:
         stop_at=0.0,
         vitals=Vitals(),
         server=replace(obs.server, walsenders=senders),
-        memory=replace(obs.memory, slots_seen={}, slots_idle={}),
+        memory=replace(obs.memory, replication=replace(obs.memory.replication, slots_seen={}, slots_idle={})),
     )
 
 

@@ -21,7 +21,9 @@ from ..domain.upgrading import Upgrade, reverse
 from ..domain.values import patched, same_values
 from ..rules import changes
 from ..rules.failover import manual
-from ..rules.model import Rewind, upstream_of
+from ..rules.memory import handover_memory, rewind_memory
+from ..rules.memory.rewind_memory import Rewind
+from ..rules.model import upstream_of
 from ..rules.remote_cluster import remote
 from ..rules.startup import divergence, paused_restart
 from ..rules.startup.bootstrap import clone_sources
@@ -166,7 +168,7 @@ class RequestQueue:
         if busy:
             return pending.answer(503, busy)
         snapshot = self._parts.server.observe()
-        if self._state.memory.rewind is Rewind.FOREIGN and not snapshot.postmaster_alive:
+        if self._state.memory.divergence.rewind is Rewind.FOREIGN and not snapshot.postmaster_alive:
             return pending.answer(503, f"restart failed: {divergence.WAITS}")
         if manual.unmet_restart_condition(request.filters, snapshot):
             return pending.answer(503, "restart conditions are not satisfied")
@@ -309,7 +311,7 @@ class RequestQueue:
             source = self._as_source(sources[0] if sources else leader)
             return self._replace_data(source, self._as_source(leader), from_leader, task)
         finally:
-            self._state.remember(leaving_sync=False)
+            self._state.apply(handover_memory.SYNC_RELEASE_ENDED)
 
     def _replace_data(self, source: Upstream, leader: Upstream, from_leader: bool, task: CriticalTask) -> bool:
         server, state = self._parts.server, self._state
@@ -324,7 +326,7 @@ class RequestQueue:
         if not procedures.make_room(state, leader, before, reusable=not from_leader):
             logger.error("reinitialize: the data directory was not changed")
             return True
-        state.remember(rewind=Rewind.INITIAL)
+        state.apply(rewind_memory.RESET)
         if not server.clone(source, basebackup_only=from_leader):
             logger.error("failed to reinitialize from %s", source.name)
             return False
@@ -355,7 +357,7 @@ class RequestQueue:
             return pending.answer(200, dict(current) if request.patch else new)
         if self._write_config(new, revision):
             if "standby_cluster" in request.content:
-                self._state.remember(planned_demotion=request.planned)
+                self._state.apply(handover_memory.cluster_demotion_requested(planned=request.planned))
             self._wake()
             return pending.answer(200, new)
         return pending.answer(409 if request.patch else 502, "the configuration was changed by somebody else")

@@ -9,7 +9,9 @@ from ..domain.model import PgState
 from ..domain.ports import Alarm
 from ..rules import cycle
 from ..rules.failover import clean_stop, manual, precedence, quorum_barrier
-from ..rules.model import Answers, Rewind
+from ..rules.memory import replication_memory
+from ..rules.memory.rewind_memory import Rewind
+from ..rules.model import Answers
 from ..rules.replication import sync
 from ..rules.startup import recovery
 from .log import logged, logger
@@ -97,8 +99,8 @@ class Scheduler:
         plan = sync.look(
             replace(state.last, server=snapshot, now=parts.runtime.monotonic(), memory=state.memory, answers=_UNASKED)
         )
-        if plan.memory is not state.memory.sync:
-            state.remember(sync=plan.memory)
+        if plan.memory is not state.memory.replication.sync:
+            state.apply(replication_memory.sync_changed(plan.memory))
         return plan.step is not None, plan.waiting
 
     def _until_next_event(self) -> float:
@@ -109,23 +111,23 @@ class Scheduler:
             scheduled = manual.seconds_until_schedule(obs)
             if scheduled is not None:
                 times.append(scheduled)
-            checking = self._state.memory.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name
+            checking = self._state.memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name
             if checking and not obs.owner and self._action.current is None:
                 times.append(self._recheck_delay)
                 self._recheck_delay = min(self._recheck_delay * 2, float(self._parts.config.timing.loop_wait))
             else:
                 self._recheck_delay = _RECHECK_SECONDS
-            postponed = self._state.memory.postponed_since
+            postponed = self._state.memory.promotion.postponed_since
             if (obs.server.starting or postponed is not None) and self._action.current is None:
                 short = postponed is not None and obs.now < postponed + quorum_barrier.PATIENCE_SECONDS
                 times.append(_HURRY_SECONDS if short else _RECHECK_SECONDS)
-            if obs.server.state is PgState.START_FAILED and self._state.memory.recovering:
+            if obs.server.state is PgState.START_FAILED and self._state.memory.recovery.recovering:
                 times.append(_RECHECK_SECONDS)
             if obs.server.state is PgState.START_FAILED:
                 retry_at = recovery.retry_at(replace(obs, memory=self._state.memory))
                 left = (retry_at or 0.0) - self._parts.runtime.monotonic()
                 times += [left] if left > 0 else []
-            health = self._state.memory.health
+            health = self._state.memory.fitness.health
             if health.ability is not Ability.ABLE:
                 left = (health.unable_at or 0.0) - self._parts.runtime.monotonic()
                 times.append(min(_HEALTH_SECONDS, left) if left > 0 else _HEALTH_SECONDS)

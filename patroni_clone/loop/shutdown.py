@@ -11,6 +11,7 @@ from ..domain.cluster import Status
 from ..domain.model import Role, ShutdownLsns, StopMode
 from ..rules.failover import candidates
 from ..rules.health import assessment, step_down
+from ..rules.memory import handover_memory, health_memory
 from ..rules.model import Answers, RunningAction
 from ..rules.replication import sync
 from ..rules.steps import Fence, GiveWay, GracefulDemote, Reason, ReleaseLock, WriteSync, done
@@ -64,12 +65,12 @@ class Shutdown:
             leave_sync(state)
         self._stop_server()
         parts.dcs.answer_by = float("inf")  # no more writes are possible, so the release needs no deadline
-        state.remember(leaving=False)
+        state.apply(handover_memory.SHUTDOWN_ENDED)
         if parts.server.observe().postmaster_alive or state.undead:
             logger.error("PostgreSQL shutdown failed, leader key not removed. Leaving watchdog running.")
         else:
             state.disarm()
-            if state.memory.bootstrapping:
+            if state.memory.bootstrap.bootstrapping:
                 self._undo_bootstrap()
             if lease.until or (lease.handed_over and not lease.released):
                 self._silence()  # otherwise the others would defer to this member, which has more WAL
@@ -198,8 +199,8 @@ class Shutdown:
             return
         vitals = parts.fitness.look(assessment.watch(state.last))
         state.last = replace(state.last, now=now, wall=parts.runtime.wall(), vitals=vitals, memory=state.memory)
-        state.remember(health=assessment.health(state.last))
-        if not state.memory.health.failing or now < self._asked_at + _ASK_SECONDS:
+        state.apply(health_memory.assessed(assessment.health(state.last)))
+        if not state.memory.fitness.health.failing or now < self._asked_at + _ASK_SECONDS:
             return
         self._asked_at = now
         state.last = replace(state.last, server=parts.server.live_status())  # WAL flushed from now on clears the fault

@@ -18,7 +18,7 @@ from ..domain.model import StopMode, Upstream
 from ..domain.ports import CriticalTask
 from ..domain.upgrade_port import UpgradeError
 from ..domain.upgrading import Examination, Finding, differences
-from ..rules.model import Rewind
+from ..rules.memory import bootstrap_memory, rewind_memory
 from ..rules.remote_cluster import remote
 from ..rules.steps import FollowUpgrade
 from . import following, upgrade
@@ -60,7 +60,7 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
     except (UpgradeError, DcsError) as error:
         upgrade.undo(state, upgrade.CANCELLED if task.cancelled else str(error), task)
         return True
-    state.remember(identified=True, rewind=Rewind.INITIAL)
+    state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
     upgrade.repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
     if state.lease.fresh:
         try:

@@ -15,15 +15,13 @@ from ..domain.dynamic import Dynamic
 from ..domain.model import Role, ShutdownLsns
 from ..domain.node import ScheduledRestart
 from ..rules.failover.failsafe import led_by
-from ..rules.model import Answers, Checkpoint, Memory, Observation, Rewind
-from ..rules.steps import Decision
+from ..rules.memory import LoopMemory, promotion_memory, rewind_memory
+from ..rules.model import Answers, Observation
+from ..rules.steps import Decision, UpdateMemory
 from .failsafe import FailsafeState
 from .leader_lock import Lease
 from .log import logger
 from .parts import Parts
-
-_LASTING = (Rewind.FAILED, Rewind.FOREIGN)
-"""The verdicts that are saved for the next daemon."""
 
 
 @dataclass
@@ -36,7 +34,7 @@ class LoopState:
 
     parts: Parts
     lock: Any
-    memory: Memory = field(default_factory=Memory)
+    memory: LoopMemory = field(default_factory=LoopMemory)
     view: Cluster = field(default_factory=Cluster)
     """The cluster as last read from the DCS."""
     view_at: float = 0.0
@@ -132,7 +130,7 @@ class LoopState:
         Return None if the server runs, belongs to another cluster or has crashed. That includes a crash that
         single-user mode has since recovered, because no member should wait for a crashed primary."""
         ours = self.last.server.system_identifier if self.last else ""
-        if self.memory.crash_recovery_done or (self.view.initialized and self.view.initialize != ours):
+        if self.memory.recovery.crash_recovery_done or (self.view.initialized and self.view.initialize != ours):
             return None
         try:
             lsns = self.parts.server.clean_end()
@@ -141,18 +139,22 @@ class LoopState:
             return None
         return self.stopped_at(lsns) if lsns else None
 
-    def remember(self, **values: object) -> None:
+    def apply(self, update: UpdateMemory) -> None:
+        """Make a transition of the memory, and save a verdict on divergence for the next daemon."""
         with self.lock:
-            self.memory = replace(self.memory, **values)
-        found = values.get("rewind")
-        if found is not None and found not in (Rewind.CHECK, Rewind.NEED) and self.parts.verdict is not None:
-            self.parts.verdict.write(found.value if found in _LASTING else "")
+            self.memory = self.memory.updated(update.values)
+        verdict = rewind_memory.verdict_to_save(update)
+        if verdict is not None and self.parts.verdict is not None:
+            self.parts.verdict.write(verdict)
+
+    def remember(self, **values: object) -> None:
+        self.apply(UpdateMemory(values))
 
     def forget_checkpoint(self) -> None:
         """Discard the result of a running checkpoint, because it belongs to an earlier promotion."""
         with self.lock:
             self.checkpoint_epoch += 1
-            self.memory = replace(self.memory, checkpoint=Checkpoint.UNKNOWN)
+            self.memory = self.memory.updated(promotion_memory.CHECKPOINT_NEEDED.values)
 
     def led_by_consent(self) -> bool:
         """Return True if failsafe mode is in effect, with this member either as the leader or as a consenting one."""

@@ -17,7 +17,8 @@ from ..domain.model import Role, ShutdownLsns, StartResult, StopMode
 from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
 from ..rules.health import assessment, step_down
-from ..rules.model import Answers, Rewind
+from ..rules.memory import health_memory, recovery_memory, rewind_memory
+from ..rules.model import Answers
 from ..rules.replication import sync
 from ..rules.steps import GiveWay, GracefulDemote, Reason, StartAfterDemotion, done
 from .catchup import wait_for_catchup, wait_for_remaining_wal
@@ -68,7 +69,7 @@ def fence_beside(procedure: GiveWay, state: LoopState, other: LongAction) -> boo
 
 
 def _cancel(state: LoopState, why: str) -> bool:
-    state.remember(called_off=state.parts.runtime.monotonic())
+    state.apply(health_memory.successor_missing(state.parts.runtime.monotonic()))
     logger.warning("This leader does not give way: %s", why)
     state.note(done("called off giving way", reasons=(Reason("able", why, warning=True),)))
     return True
@@ -77,9 +78,13 @@ def _cancel(state: LoopState, why: str) -> bool:
 def _record_step_down(state: LoopState, why: str, position: int) -> None:
     text = f"{why}: the lock is released, and another member leads"
     # If no other member can take over, a server that crashes now and then is better than none.
-    usable = state.memory.health.trouble is Trouble.CRASHES
+    usable = state.memory.fitness.health.trouble is Trouble.CRASHES
     again = state.parts.runtime.monotonic() if usable else None
-    state.remember(gave_way=state.parts.runtime.wall().timestamp(), called_off=again, read_only=False)
+    state.apply(
+        health_memory.READ_ONLY_ENDED
+        | health_memory.stepped_down(state.parts.runtime.wall().timestamp())
+        | health_memory.successor_missing(again)
+    )
     state.gave_way = {**state.gave_way, why: state.gave_way.get(why, 0) + 1}
     state.note(done("gave way", reasons=(Reason("able", text, value=position, warning=True),)))
 
@@ -122,7 +127,7 @@ def _restart_read_only(procedure: GiveWay, state: LoopState, task: CriticalTask)
     parts.server.set_role(Role.DEMOTED)
     if not running:
         remember_clean_stop(state)
-    state.remember(rewind=Rewind.CHECK, read_only=True, crash_recovery_done=True)
+    state.apply(rewind_memory.CHECK_REQUIRED | health_memory.READ_ONLY_BEGUN | recovery_memory.CRASH_RECOVERY_TRIED)
     if not running:
         parts.fitness.remove_reserve()
         result = parts.server.start(Role.REPLICA, None, timeout=_RECEIVE_SECONDS, task=task)
@@ -269,7 +274,7 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
     state.lease.withhold(False)
     state.clients_gone()
     if told and state.lease.left <= 0:
-        state.remember(rewind=Rewind.CHECK)  # another member may be the leader; do not overwrite its status
+        state.apply(rewind_memory.CHECK_REQUIRED)  # another member may be the leader; do not overwrite its status
         return False
     return True
 
@@ -285,7 +290,7 @@ def _abandon(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
 
 
 def _release(procedure: GiveWay, state: LoopState, task: CriticalTask, status: Status | None) -> bool:
-    state.remember(rewind=Rewind.CHECK)
+    state.apply(rewind_memory.CHECK_REQUIRED)
     state.lease.release(status)
     _record_step_down(state, procedure.why, status.optime if status else 0)
     wait_for_leader(state)

@@ -22,8 +22,8 @@ from ..domain.ports import CriticalTask
 from ..domain.upgrade_port import UpgradeError
 from ..domain.upgrading import DAEMON_RESTARTED, Examination, Upgrade, differences
 from ..rules.failover import candidates
-from ..rules.model import Rewind
-from ..rules.steps import ComeAlong, FollowUpgrade, GoBack, StartAfterDemotion, UpgradeServer
+from ..rules.memory import bootstrap_memory, recovery_memory, rewind_memory
+from ..rules.steps import ComeAlong, FollowUpgrade, GoBack, StartAfterDemotion, UpgradeServer, remember
 from ..rules.upgrade import RETRY_SECONDS, must_yield
 from . import catchup, following, handover
 from .log import DEFECT, logger
@@ -259,14 +259,16 @@ def _open(state: LoopState, key: Upgrade) -> None:
     """Start the new server as the primary. Without a fresh lease, the loop does so once this member has the lock."""
     parts = state.parts
     state.forget_checkpoint()
-    state.remember(identified=True, rewind=Rewind.INITIAL)
+    state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
     repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
     if state.lease.fresh:  # otherwise the keys may belong to another leader by now, after a rollback
         try:
             parts.dcs.reset_for_new_system(key.new, key.mark)
         except DcsError as error:
             logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
-    if not handover.start_as_primary(state, CriticalTask(state.may_start), lambda: state.remember(recovering=True)):
+    if not handover.start_as_primary(
+        state, CriticalTask(state.may_start), lambda: state.apply(recovery_memory.START_BEGUN)
+    ):
         parts.server.set_role(Role.DEMOTED)
 
 
@@ -300,7 +302,7 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     parts.server.begin_action()  # the cancelled commands are over
 
     def before_start() -> None:
-        state.remember(recovering=True)
+        state.apply(recovery_memory.START_BEGUN)
         state.lease.stopped_cleanly(None)
 
     start = CriticalTask(lambda: state.may_start() and not task.outrun)
@@ -308,7 +310,7 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
         return
     # the lock is lost. pg_upgrade has written into the old data, so that they may have to be rewound
     parts.server.set_role(Role.DEMOTED)
-    state.remember(rewind=Rewind.CHECK)
+    state.apply(rewind_memory.CHECK_REQUIRED)
     alone = state.last is not None and state.last.dcs_error is not None
     following.start_after_demotion(StartAfterDemotion(alone=alone), state, CriticalTask())
 
@@ -441,7 +443,7 @@ def come_along(procedure: ComeAlong, state: LoopState, task: CriticalTask) -> bo
         if parts.server.control_data().state in _STANDBY_STATES and not parts.server.observe().postmaster_alive:
             parts.server.follow(None, Role.REPLICA, task=task)
         return False
-    state.remember(rewind=Rewind.INITIAL, outdated_since=None)
+    state.apply(rewind_memory.RESET | remember(outdated_since=None))
     following.follow_current_leader(state, task)
     return _forgotten(state)
 
@@ -497,7 +499,7 @@ def _restored(state: LoopState, key: Upgrade) -> bool:
         return False
     parts.server.set_role(Role.DEMOTED)
     # pg_upgrade has written into the data of the former leader, so that they may have to be rewound
-    state.remember(rewind=Rewind.CHECK, led=False, outdated_since=None)
+    state.apply(rewind_memory.CHECK_REQUIRED | remember(led=False, outdated_since=None))
     return True
 
 

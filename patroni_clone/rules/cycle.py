@@ -16,7 +16,9 @@ from .failover import clean_stop, election, failsafe, manual, quorum_barrier, un
 from .failover.candidates import requested
 from .failover.still_writing import switchover_under_way
 from .health import step_down
-from .model import Observation, Rewind
+from .memory import bootstrap_memory
+from .memory.rewind_memory import Rewind
+from .model import Observation
 from .remote_cluster import remote, standby_cluster
 from .replication import sync
 from .replication.following import follow
@@ -43,7 +45,6 @@ from .steps import (
     WriteInitialize,
     ask,
     done,
-    remember,
 )
 
 _REPLY_SECONDS = 2.0  # A standby that receives WAL reports each flush to its walsender.
@@ -72,10 +73,10 @@ def _store_unavailable(obs: Observation) -> Decision | None:
     """Demote a primary that cannot reach the DCS, unless its lease or failsafe mode lets it continue."""
     if obs.dcs_error is None:
         return None
-    if obs.memory.bootstrapping and obs.action is None and obs.now > obs.cluster_at + obs.dynamic.timing.ttl:
+    if obs.memory.bootstrap.bootstrapping and obs.action is None and obs.now > obs.cluster_at + obs.dynamic.timing.ttl:
         # This member's `/initialize` has expired, so another member may create the cluster now.
         return done("DCS is not accessible", StopNow())
-    if obs.pause or obs.memory.bootstrapping:
+    if obs.pause or obs.memory.bootstrap.bootstrapping:
         return done("DCS is not accessible")
     if not obs.primary_starts and not (obs.server.postmaster_alive and obs.server.primary):
         return done("DCS is not accessible", *((WatchdogOff(),) if upkeep.needless_watchdog(obs) else ()))
@@ -126,15 +127,15 @@ def _unable(obs: Observation) -> Decision | None:
 
 
 def _starting(obs: Observation) -> Decision | None:
-    return in_progress.starting(obs) if obs.server.starting and not obs.memory.bootstrapping else None
+    return in_progress.starting(obs) if obs.server.starting and not obs.memory.bootstrap.bootstrapping else None
 
 
 def _bootstrapping(obs: Observation) -> Decision | None:
-    return bootstrap.finish(obs) if obs.memory.bootstrapping else None
+    return bootstrap.finish(obs) if obs.memory.bootstrap.bootstrapping else None
 
 
 def _recovery_attempt_ended(obs: Observation) -> Decision | None:
-    return recovery.attempt_ended(obs) if obs.memory.recovering else None
+    return recovery.attempt_ended(obs) if obs.memory.recovery.recovering else None
 
 
 def _no_data(obs: Observation) -> Decision | None:
@@ -163,7 +164,7 @@ def _system_identifier(obs: Observation) -> Decision | None:
         return done(text, *((WatchdogOff(), SetRole(Role.DEMOTED), ReleaseLock(voluntary=True)) if obs.owner else ()))
     if obs.cluster.initialized:
         return _foreign_data(obs, mine, str(theirs))
-    if not obs.cluster.unlocked or obs.pause or obs.memory.identified:
+    if not obs.cluster.unlocked or obs.pause or obs.memory.bootstrap.cluster_seen:
         return None
     return _restore_initialize(obs)
 
@@ -183,7 +184,7 @@ def _restore_initialize(obs: Observation) -> Decision:
     # leader had failed by then, no standby could be promoted after a restart of its daemon.
     empty = (obs.cluster.initialize_revision or None) if obs.cluster.initialize == "" else None
     write = WriteInitialize(create=True, empty=empty)
-    return bootstrap.wait_for_creator(obs) or ask(remember(identified=True), write, ReloadView())
+    return bootstrap.wait_for_creator(obs) or ask(bootstrap_memory.CLUSTER_SEEN, write, ReloadView())
 
 
 def _foreign_data(obs: Observation, mine: str, theirs: str) -> Decision:
@@ -205,7 +206,7 @@ def _server_down(obs: Observation) -> Decision | None:
     """Handle a server that has no postmaster."""
     if obs.server.postmaster_alive:
         return None
-    if not obs.pause or (obs.memory.handing_over and (obs.owner or obs.cluster.unlocked)):
+    if not obs.pause or (obs.memory.handover.handing_over and (obs.owner or obs.cluster.unlocked)):
         return recovery.recover(obs)
     returned = sync.never_led(obs)  # The server is not started while paused, so another member must be promoted.
     if returned:
@@ -216,7 +217,7 @@ def _server_down(obs: Observation) -> Decision | None:
     if obs.owner:
         return done("removed leader lock because postgres is not running", *steps, ReleaseLock())
     # An operator has stopped the server, so it is started only after a completed rewind.
-    decision = recovery.recover(obs) if obs.memory.rewind is Rewind.SUCCESS else None
+    decision = recovery.recover(obs) if obs.memory.divergence.rewind is Rewind.SUCCESS else None
     if decision is None and divergence.pending(obs):
         decision = divergence.resolve(obs)
     if decision is None:
@@ -286,7 +287,7 @@ def _after_race(obs: Observation, won: bool) -> Decision:
 
 def backoff_left(obs: Observation) -> float | None:
     """Return the remaining seconds of `primary_race_backoff`, or None if it does not apply."""
-    limit, since, request = obs.dynamic.primary_race_backoff, obs.memory.unlocked_since, requested(obs.cluster)
+    limit, since, request = obs.dynamic.primary_race_backoff, obs.memory.election.unlocked_since, requested(obs.cluster)
     if limit <= 0 or since is None or not obs.cluster.unlocked:
         return None
     if obs.pause or remote.configured(obs) or (request and request.candidate) or clean_stop.last(obs) is not None:
@@ -300,7 +301,7 @@ def _backoff(obs: Observation) -> Decision | None:
     That primary takes the lock again at once, because it would otherwise have to stop."""
     if obs.server.primary:
         return None
-    left, limit, before = backoff_left(obs), obs.dynamic.primary_race_backoff, obs.memory.previous_position
+    left, limit, before = backoff_left(obs), obs.dynamic.primary_race_backoff, obs.memory.election.previous_position
     if left is None or before is None:
         return None
     moved = obs.server.replication_state == "streaming" and obs.server.position > before

@@ -8,6 +8,7 @@ from .failover import manual
 from .failover.candidates import check_candidates, requested
 from .health import step_down
 from .leading import renewal, start_timed_out
+from .memory import recovery_memory
 from .model import Observation, RunningAction
 from .remote_cluster import remote
 from .steps import (
@@ -20,7 +21,6 @@ from .steps import (
     StartStandby,
     ask,
     done,
-    remember,
 )
 
 
@@ -34,10 +34,10 @@ def action(obs: Observation) -> Decision:
     if obs.owner and obs.answers.renewed:
         ended = _overruled(obs, running) or _crash_recovery_overdue(obs, running) or step_down.end_action(obs, running)
         return ended or done(f"updated leader lock during {running.name}")
-    if obs.memory.bootstrapping and obs.cluster.leader_name not in (None, obs.name):
+    if obs.memory.bootstrap.bootstrapping and obs.cluster.leader_name not in (None, obs.name):
         # A member with data of this cluster was quicker. `bootstrap.finish` discards what has been created.
         return done(f"{running.name} in progress, to be given up: {obs.cluster.leader_name} leads", CancelAction())
-    ended = None if obs.memory.bootstrapping or obs.pause else _without_lock(obs, running)
+    ended = None if obs.memory.bootstrap.bootstrapping or obs.pause else _without_lock(obs, running)
     if ended is not None:
         return ended
     reasons: tuple[Reason, ...] = ()
@@ -100,13 +100,13 @@ def starting(obs: Observation) -> Decision | None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
         return done("stopped PostgreSQL while starting up because leader key was lost", Demote())
-    limit = obs.memory.start_timeout or obs.dynamic.primary_start_timeout
+    limit = obs.memory.recovery.start_timeout or obs.dynamic.primary_start_timeout
     left = limit - (obs.now - obs.server.state_since)
-    if left <= 0 and (not obs.memory.read_only or step_down.replay_timed_out(obs)):
+    if left <= 0 and (not obs.memory.fitness.read_only or step_down.replay_timed_out(obs)):
         return start_timed_out(obs, limit)
     requested = manual.process(obs)
     if requested is not None:
         return requested
     if left <= 0:
-        return done("PostgreSQL starts read-only: it still replays its WAL", remember(recovering=True))
-    return done(f"PostgreSQL is still starting up, {left:.0f} seconds until timeout", remember(recovering=True))
+        return done("PostgreSQL starts read-only: it still replays its WAL", recovery_memory.START_BEGUN)
+    return done(f"PostgreSQL is still starting up, {left:.0f} seconds until timeout", recovery_memory.START_BEGUN)

@@ -9,7 +9,9 @@ from .asking import asks
 from .failover import failsafe, history, manual, positions, quorum_barrier
 from .failover.candidates import check_candidates, requested
 from .health import assessment
-from .model import Checkpoint, Observation
+from .memory import election_memory, promotion_memory, recovery_memory
+from .memory.promotion_memory import Checkpoint
+from .model import Observation
 from .remote_cluster import remote, standby_cluster
 from .replication import sync
 from .replication.following import follow
@@ -32,7 +34,6 @@ from .steps import (
     UpdateHistory,
     ask,
     done,
-    remember,
 )
 
 PROMOTING = "waiting to become primary after promote..."
@@ -70,10 +71,10 @@ def _follow_leader(obs: Observation) -> Decision:
 def _paused_standby_with_lock(obs: Observation) -> Decision:
     """Release the lock of a standby while the cluster is paused, unless its promotion was requested or has begun."""
     request = requested(obs.cluster)
-    postponed = obs.memory.postponed_since is not None  # It has won the lock, and its promotion is under way.
+    postponed = obs.memory.promotion.postponed_since is not None  # It has won the lock, and its promotion is under way.
     named = request is not None and request.candidate == obs.name
-    begun = obs.server.role is Role.PROMOTED or postponed or obs.memory.pre_promote_failed
-    if begun or named or obs.memory.handing_over:
+    begun = obs.server.role is Role.PROMOTED or postponed or obs.memory.promotion.pre_promote_failed
+    if begun or named or obs.memory.handover.handing_over:
         return _promote_while_paused(obs)
     if obs.server.role is Role.STANDBY_LEADER:  # The operator has promoted this cluster.
         if obs.answers.renewed is None:
@@ -154,12 +155,12 @@ def _require_watchdog(obs: Observation) -> Decision | None:
 
 
 def _pre_promote_failed(obs: Observation) -> Decision | None:
-    if not obs.memory.pre_promote_failed:
+    if not obs.memory.promotion.pre_promote_failed:
         return None
     promoted = obs.server.primary or obs.server.role is Role.PROMOTED
     return done(
         "Promotion cancelled because the pre-promote script failed",
-        remember(pre_promote_failed=False, pre_promote_released_at=obs.now),
+        promotion_memory.FAILURE_HANDLED | election_memory.released_after_failed_promotion(obs.now),
         *_withdraw_as_candidate(obs),
         *((Demote(release=True),) if promoted else (*sync.give_back(obs), ReleaseLock(voluntary=True))),
     )
@@ -185,7 +186,7 @@ def _promote(obs: Observation, promote_message: str) -> Decision:
     if obs.answers.request_stays:
         # The failover would be repeated when this leader fails, and it may lose commits.
         return _postpone(obs, done("Postponing promotion because the request for it could not be removed from DCS"))
-    if obs.memory.lock_found:
+    if obs.memory.promotion.lock_inherited:
         return _verify_found_lock(obs)
     prepared = quorum_barrier.wait_for_promises(obs) or sync.before_promotion(obs)
     if prepared is not None:
@@ -197,7 +198,7 @@ def _promote(obs: Observation, promote_message: str) -> Decision:
         return _postpone(obs, done(text))
     return done(
         promote_message,
-        remember(checkpoint=Checkpoint.UNKNOWN, postponed_since=None),
+        promotion_memory.POSTPONEMENT_ENDED | promotion_memory.CHECKPOINT_NEEDED,
         Begin("promote", Promote(obs.dynamic.timing.loop_wait, history.taken(obs))),
     )
 
@@ -211,12 +212,12 @@ def _verify_found_lock(obs: Observation) -> Decision:
     A restarted server shows how much WAL it has only after replaying it. It gets `ttl` seconds for that and is then
     promoted, because it usually has the most."""
     ahead = positions.check_lock_holder(obs)
-    since = obs.now if obs.memory.postponed_since is None else obs.memory.postponed_since
+    since = obs.now if obs.memory.promotion.postponed_since is None else obs.memory.promotion.postponed_since
     replays = ahead is not None and ahead.test == "position" and obs.server.replaying
     if ahead is None or (replays and obs.now >= since + obs.dynamic.timing.ttl):
-        return ask(remember(lock_found=False, postponed_since=None))
+        return ask(promotion_memory.LOCK_VERIFIED | promotion_memory.POSTPONEMENT_ENDED)
     if replays:
-        return done(REPLAYING, remember(postponed_since=since), reasons=(ahead,))
+        return done(REPLAYING, promotion_memory.postponed(since), reasons=(ahead,))
     text = "released leader key voluntarily because another member has more WAL than the leader that the store names"
     return done(text, *sync.give_back(obs), sync.released(obs), reasons=(ahead,))
 
@@ -224,17 +225,17 @@ def _verify_found_lock(obs: Observation) -> Decision:
 def _postpone(obs: Observation, decision: Decision) -> Decision:
     """Postpone the promotion for at most `ttl` seconds. Then release the lock, so that another member can be
     promoted."""
-    since, ttl = obs.memory.postponed_since, obs.dynamic.timing.ttl
+    since, ttl = obs.memory.promotion.postponed_since, obs.dynamic.timing.ttl
     if decision.message is None:
         return decision
     if since is None:
-        return replace(decision, steps=(remember(postponed_since=obs.now), *decision.steps))
+        return replace(decision, steps=(promotion_memory.postponed(obs.now), *decision.steps))
     if obs.now - since < ttl:
         return decision
     text = f"the promotion has not completed within {ttl} seconds: releasing the lock, so that another member can try"
     return done(
         decision.message,
-        remember(postponed_since=None, stood_back_at=obs.now),
+        promotion_memory.POSTPONEMENT_ENDED | election_memory.yielded(obs.now),
         *_withdraw_as_candidate(obs),
         *sync.give_back(obs),
         ReleaseLock(voluntary=True),
@@ -259,21 +260,21 @@ def _primary_upkeep(obs: Observation) -> list[Step]:
     server = obs.server
     if server.role is not Role.PRIMARY:
         steps.append(SetRole(Role.PRIMARY))
-    if obs.memory.crash_recovery_done:
-        steps.append(remember(crash_recovery_done=False))  # The outage is over, however the server was started.
-    if obs.memory.lock_found:
-        steps.append(remember(lock_found=False))
-    if obs.memory.postponed_since is not None:
-        steps.append(remember(postponed_since=None))  # An operator has promoted the server by hand.
-    if obs.memory.promoting_timeline and server.in_recovery is False:
-        steps.append(remember(promoting_timeline=0))
+    if obs.memory.recovery.crash_recovery_done:
+        steps.append(recovery_memory.OUTAGE_ENDED)  # The outage is over, however the server was started.
+    if obs.memory.promotion.lock_inherited:
+        steps.append(promotion_memory.LOCK_VERIFIED)
+    if obs.memory.promotion.postponed_since is not None:
+        steps.append(promotion_memory.POSTPONEMENT_ENDED)  # An operator has promoted the server by hand.
+    if obs.memory.promotion.promoting_timeline and server.in_recovery is False:
+        steps.append(promotion_memory.ANNOUNCEMENT_FULFILLED)
     if history.outdated(obs):
         steps.append(UpdateHistory())
-    if obs.memory.checkpoint is Checkpoint.UNKNOWN and server.in_recovery is False:
+    if obs.memory.promotion.checkpoint is Checkpoint.UNKNOWN and server.in_recovery is False:
         if server.control_timeline == server.timeline:
-            steps.append(remember(checkpoint=Checkpoint.DONE))
+            steps.append(promotion_memory.CHECKPOINT_DONE)
         else:
-            steps += [remember(checkpoint=Checkpoint.RUNNING), StartCheckpoint()]
+            steps += [promotion_memory.CHECKPOINT_BEGUN, StartCheckpoint()]
     return steps
 
 

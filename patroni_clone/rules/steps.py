@@ -151,14 +151,18 @@ class CancelAction(Step, frozen=True):
     """Cancel the long action unless it has passed its point of no return. Sets `cancelled`."""
 
 
-class Remember(Step, frozen=True):
-    """Assign these values to the fields of `Memory` that they name."""
+class UpdateMemory(Step, frozen=True):
+    """Assign these values to the fields of the memory that they name. Only the modules of `memory` create this step."""
 
     values: Mapping[str, object]
 
+    def __or__(self, other: UpdateMemory) -> UpdateMemory:
+        """Return one step that makes both updates, so that no other thread sees only one of them."""
+        return UpdateMemory({**self.values, **other.values})
 
-def remember(**values: object) -> Remember:
-    return Remember(values)
+
+def remember(**values: object) -> UpdateMemory:
+    return UpdateMemory(values)
 
 
 class SetRole(Step, frozen=True):

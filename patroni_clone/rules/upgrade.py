@@ -20,6 +20,7 @@ from ..domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member, Status
 from ..domain.model import DataDir, PeerAnswer, PgState, Role
 from ..domain.upgrading import DAEMON_RESTARTED, Upgrade
 from .leading import renewal
+from .memory import recovery_memory
 from .model import Observation, upstream_of
 from .remote_cluster import remote
 from .steps import (
@@ -158,7 +159,7 @@ def _committed(obs: Observation, upgrade: Upgrade) -> Observation:
 
 def _restored(obs: Observation) -> Observation:
     """Use this member's memory of the cluster if the DCS was restored from a backup that predates the upgrade."""
-    last, cluster, former = obs.memory.upgrade, obs.cluster, obs.memory.former
+    last, cluster, former = obs.memory.upgrade, obs.cluster, obs.memory.election.last_led_view
     if last is None or not _before(obs, last) or obs.server.system_identifier != last.new:
         return obs
     if former is None or former.initialize != last.new:
@@ -217,7 +218,9 @@ def _start_old_primary(obs: Observation, upgrade: Upgrade) -> Decision | None:
     server, answers = obs.server, obs.answers
     mine = upgrade.leader == obs.name and upgrade.why == DAEMON_RESTARTED and obs.owner
     clean = server.control is not None and server.control.state == "shut down"
-    untried = server.state is PgState.STOPPED and not (obs.memory.recovering or obs.memory.failed_starts)
+    untried = server.state is PgState.STOPPED and not (
+        obs.memory.recovery.recovering or obs.memory.recovery.failed_starts
+    )
     if not (mine and clean and untried) or server.postmaster_alive or obs.pause or remote.configured(obs):
         return None
     if answers.renewed is None:
@@ -230,7 +233,7 @@ def _start_old_primary(obs: Observation, upgrade: Upgrade) -> Decision | None:
         return ask(SetSyncNames(STRICT_SYNC_PLACEHOLDER))  # Commits wait until the standbys in `/sync` are required.
     name = "starting primary after an interrupted upgrade"
     start = StartPrimary(obs.dynamic.primary_start_timeout or _START_SECONDS)
-    return done(name, remember(recovering=True), Begin(name, start))
+    return done(name, recovery_memory.START_BEGUN, Begin(name, start))
 
 
 def withheld_slots(obs: Observation) -> frozenset[str]:

@@ -14,20 +14,29 @@ from ..domain.cluster import primary_role, valid_system_identifier
 from ..domain.model import Role
 from .failover import manual, quorum_barrier
 from .health import assessment, step_down
-from .model import Observation, Rewind
+from .memory import (
+    bootstrap_memory,
+    election_memory,
+    handover_memory,
+    observed_memory,
+    promotion_memory,
+    recovery_memory,
+    replication_memory,
+    rewind_memory,
+)
+from .memory.rewind_memory import Rewind
+from .model import Observation
 from .remote_cluster import remote
 from .replication import sync
 from .startup import bootstrap, divergence
 from .steps import (
     Log,
     PrepareWatchdog,
-    Remember,
     Step,
     TouchMember,
     WatchdogOff,
     WriteConfig,
     WriteInitialize,
-    remember,
 )
 
 Steps = Sequence[Step]
@@ -36,24 +45,25 @@ Steps = Sequence[Step]
 def _pause(obs: Observation) -> Steps:
     """Note the start or end of a pause. Check for divergence afterwards, because an operator may have promoted a
     server."""
-    if obs.pause is obs.memory.was_paused:
+    if obs.pause is obs.memory.observed.was_paused:
         return ()
     if obs.pause:
-        return (remember(was_paused=True),)
+        return (observed_memory.PAUSE_BEGUN,)
     if obs.server.primary:
-        return remember(was_paused=False), remember(rewind=Rewind.INITIAL)
+        return observed_memory.PAUSE_ENDED, rewind_memory.RESET
     # A streaming standby may no longer need its postponed rewind, because the right member may be the primary again.
     again = obs.server.replication_state == "streaming"
-    return remember(was_paused=False), remember(rewind=Rewind.CHECK) if again else divergence.request_check(obs)
+    return observed_memory.PAUSE_ENDED, rewind_memory.CHECK_REQUIRED if again else divergence.request_check(obs)
 
 
 def _rewind_in_pause(obs: Observation) -> Steps:
     """Withdraw the permission to rewind while paused once the rewind is settled."""
     settled = (
-        obs.memory.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.FAILED, Rewind.FOREIGN) or obs.server.primary
+        obs.memory.divergence.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.FAILED, Rewind.FOREIGN)
+        or obs.server.primary
     )
-    over = obs.memory.rewind_in_pause and obs.action is None and settled
-    return (remember(rewind_in_pause=False),) if over else ()
+    over = obs.memory.divergence.rewind_in_pause and obs.action is None and settled
+    return (rewind_memory.FORBIDDEN_IN_PAUSE,) if over else ()
 
 
 def _disarm_watchdog(obs: Observation) -> Steps:
@@ -70,7 +80,11 @@ def needless_watchdog(obs: Observation) -> bool:
 def _prepare_watchdog(obs: Observation) -> Steps:
     """Prepare the watchdog if a promotion may come soon, because that takes time."""
     wanted = _may_take_over(obs)
-    return () if obs.memory.prepared is wanted else (remember(prepared=wanted), PrepareWatchdog(wanted))
+    return (
+        ()
+        if obs.memory.promotion.watchdog_prepared is wanted
+        else (promotion_memory.watchdog_set(prepared=wanted), PrepareWatchdog(wanted))
+    )
 
 
 def _may_take_over(obs: Observation) -> bool:
@@ -91,18 +105,20 @@ def _standby_cluster(obs: Observation) -> Steps:
     A standby checks for divergence again, because it now follows another history, even if its upstream server is the
     same."""
     now = remote.configured(obs)
-    if obs.memory.followed_outside is now:
+    if obs.memory.observed.was_standby_cluster is now:
         return ()
-    changed = remember(followed_outside=now, founded=obs.owner and not now)
+    changed = observed_memory.cluster_kind_changed(standby_cluster=now) | bootstrap_memory.cluster_began(
+        as_leader=obs.owner and not now
+    )
     return (changed,) if obs.server.primary else (changed, divergence.request_check(obs))
 
 
 def _initialize_key(obs: Observation) -> Steps:
     """Note since when an empty `/initialize` that this member created has been unused."""
     orphan = obs.cluster.initialize_revision if bootstrap.left_by_us(obs) else None
-    if orphan == (obs.memory.orphan and obs.memory.orphan[0]):
+    if orphan == (obs.memory.bootstrap.orphaned_key and obs.memory.bootstrap.orphaned_key[0]):
         return ()
-    return (remember(orphan=None if orphan is None else (orphan, obs.now)),)
+    return (bootstrap_memory.orphan_observed(None if orphan is None else (orphan, obs.now)),)
 
 
 def _note_free_lock(obs: Observation) -> Steps:
@@ -112,33 +128,38 @@ def _note_free_lock(obs: Observation) -> Steps:
     """
     memory, stop = obs.memory, obs.cluster.status.clean_stop
     if not obs.cluster.unlocked:
-        return () if memory.unlocked_since is None else (remember(unlocked_since=None),)
-    resumed = memory.was_paused and not obs.pause
-    stopped_at = stop.position if stop is not None else memory.unlocked_after
-    if memory.unlocked_since is not None and not resumed and stopped_at == memory.unlocked_after:
+        return () if memory.election.unlocked_since is None else (election_memory.LOCK_HELD,)
+    resumed = memory.observed.was_paused and not obs.pause
+    stopped_at = stop.position if stop is not None else memory.election.unlocked_after
+    if memory.election.unlocked_since is not None and not resumed and stopped_at == memory.election.unlocked_after:
         return ()
-    noted = () if stopped_at == memory.unlocked_after else (remember(unlocked_after=stopped_at),)
-    return (remember(unlocked_since=obs.now), *noted)
+    noted = () if stopped_at == memory.election.unlocked_after else (election_memory.clean_stop_seen(stopped_at),)
+    return (election_memory.lock_found_free(obs.now), *noted)
 
 
 def _first_start(obs: Observation) -> Steps:
     """Note the server's first accepted connection. A standby may have diverged before this daemon started."""
-    if not obs.server.running or obs.memory.started_once:
+    if not obs.server.running or obs.memory.recovery.started_once:
         return ()
-    values: dict[str, object] = {"started_once": True}
-    if obs.server.in_recovery and obs.memory.rewind is Rewind.INITIAL:
-        values["rewind"] = Rewind.CHECK
-    if obs.memory.was_standby is None:
+    update = recovery_memory.FIRST_CONNECTION
+    if obs.server.in_recovery and obs.memory.divergence.rewind is Rewind.INITIAL:
+        update |= rewind_memory.CHECK_REQUIRED
+    if obs.memory.recovery.was_standby is None:
         # A walreceiver that has received nothing yet reports the start of a segment.
-        values["was_standby"] = bool(obs.server.in_recovery) and obs.server.receive_lsn < obs.server.replay_lsn
-    return (Remember(values),)
+        was_standby = bool(obs.server.in_recovery) and obs.server.receive_lsn < obs.server.replay_lsn
+        update |= recovery_memory.found_running(was_standby=was_standby)
+    return (update,)
 
 
 def _forget_former_sync(obs: Observation) -> Steps:
     """Forget the previous content of `/sync` on a primary. It may have acknowledged commits, so that must not be
     restored."""
-    known = obs.memory.sync
-    return (remember(sync=replace(known, former=None)),) if obs.server.primary and known.former is not None else ()
+    known = obs.memory.replication.sync
+    return (
+        (replication_memory.sync_changed(replace(known, former=None)),)
+        if obs.server.primary and known.former is not None
+        else ()
+    )
 
 
 def _note_switchover_end(obs: Observation) -> Steps:
@@ -146,53 +167,55 @@ def _note_switchover_end(obs: Observation) -> Steps:
     leader = obs.cluster.leader_member
     role = leader.role if leader is not None and not obs.owner else None
     over = obs.server.primary or primary_role(role or "") or remote.configured(obs)
-    return (remember(handing_over=False),) if obs.memory.handing_over and obs.action is None and over else ()
+    return (
+        (handover_memory.SWITCHOVER_ENDED,) if obs.memory.handover.handing_over and obs.action is None and over else ()
+    )
 
 
 def _note_voter_addresses(obs: Observation) -> Steps:
     """Remember the API addresses of the voters for as long as `/sync` lists them; see `quorum_barrier`."""
     if obs.cluster.sync.leader == obs.name or not obs.quorum_active:
         return ()
-    known, found = obs.memory.voter_addresses, {}
+    known, found = obs.memory.election.voter_addresses, {}
     for name in obs.cluster.sync.voters:
         member = obs.cluster.member(name)
         url = (member and member.api_url) or (obs.cluster.failsafe or {}).get(name) or known.get(name)
         if isinstance(url, str):
             found[name] = url
-    return () if found == known else (remember(voter_addresses=found),)
+    return () if found == known else (election_memory.voters_listed(found),)
 
 
 def _note_streaming(obs: Observation) -> Steps:
     """Note that this standby receives WAL under a leader, so it need not wait for an earlier leader with more WAL."""
     follows = obs.cluster.leader_name is not None and obs.server.receiving
-    return (remember(was_standby=False),) if follows and obs.memory.was_standby else ()
+    return (recovery_memory.STREAMED,) if follows and obs.memory.recovery.was_standby else ()
 
 
 def _forget_failsafe_position(obs: Observation) -> Steps:
     """Forget the position from a failsafe request once it is published, or once another leader has been promoted."""
-    told, leader = obs.memory.told_position, obs.cluster.leader_member
+    told, leader = obs.memory.election.failsafe_lsn, obs.cluster.leader_member
     if not told:
         return ()
-    if leader is not None and leader.name != obs.memory.told_by:
+    if leader is not None and leader.name != obs.memory.election.failsafe_leader:
         role = leader.role or ""
         over = primary_role(role) or role == Role.STANDBY_LEADER
     else:
         over = told <= obs.cluster.status.optime
-    return (remember(told_position=0),) if over else ()
+    return (election_memory.FAILSAFE_LSN_OUTDATED,) if over else ()
 
 
 def _forget_promotion(obs: Observation) -> Steps:
     """Forget the state of a promotion once this member no longer holds the lock."""
     if obs.owner:
         return ()
-    postponed = (remember(postponed_since=None),) if obs.memory.postponed_since is not None else ()
-    return (*postponed, remember(pre_promote_failed=False)) if obs.memory.pre_promote_failed else postponed
+    postponed = (promotion_memory.POSTPONEMENT_ENDED,) if obs.memory.promotion.postponed_since is not None else ()
+    return (*postponed, promotion_memory.FAILURE_HANDLED) if obs.memory.promotion.pre_promote_failed else postponed
 
 
 def _note_cluster_exists(obs: Observation) -> Steps:
     """Note that the cluster exists."""
     exists = obs.cluster.initialized or obs.cluster.leader_name
-    return (remember(identified=True),) if exists and not obs.memory.identified else ()
+    return (bootstrap_memory.CLUSTER_SEEN,) if exists and not obs.memory.bootstrap.cluster_seen else ()
 
 
 def _restore_member_key(obs: Observation) -> Steps:
@@ -218,22 +241,25 @@ def _restore_shared_keys(obs: Observation) -> Steps:
 def _note_disk_faults(obs: Observation) -> Steps:
     """Retry a failed start at once when a disk works again or has free space again."""
     troubled = assessment.full(obs.vitals) or bool(assessment.disk_fails(obs))
-    if troubled is obs.memory.disk_troubled:
+    if troubled is obs.memory.recovery.had_disk_fault:
         return ()
-    return (remember(disk_troubled=True) if troubled else remember(disk_troubled=False, failed_starts=0),)
+    return (recovery_memory.DISK_FAILED if troubled else recovery_memory.DISK_RECOVERED,)
 
 
 def _log_unreadable_keys(obs: Observation) -> Steps:
     """Log once which DCS keys are ignored because they cannot be parsed."""
-    found, known = obs.cluster.problems, obs.memory.problems
+    found, known = obs.cluster.problems, obs.memory.observed.unparsable_keys
     if found == known:
         return ()
-    return (remember(problems=found), *(Log(f"DCS key {text}", "warning") for text in found if text not in known))
+    return (
+        observed_memory.unparsable_keys_logged(found),
+        *(Log(f"DCS key {text}", "warning") for text in found if text not in known),
+    )
 
 
 def _log_waits(obs: Observation) -> Steps:
     """Log what this member waits for."""
-    waits = not obs.owner and not obs.pause and obs.action is None and not obs.memory.bootstrapping
+    waits = not obs.owner and not obs.pause and obs.action is None and not obs.memory.bootstrap.bootstrapping
     starting = ("Still starting up as a standby.",) if waits and obs.server.starting else ()
     return [Log(text) for text in (*manual.schedule_messages(obs), *starting)]
 

@@ -6,11 +6,11 @@ import hashlib
 
 from ..domain.cluster import RawKey
 from ..rules.model import Observation
-from ..rules.steps import Begin, Decision, Log, Note, Remember
+from ..rules.steps import Begin, Decision, Log, Note, UpdateMemory
 from .ports import Node
 from .world import World
 
-_BOOKKEEPING = (Log, Note, Remember)
+_BOOKKEEPING = (Log, Note, UpdateMemory)
 
 
 class Digest:

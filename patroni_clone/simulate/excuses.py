@@ -14,7 +14,7 @@ from ..domain.cluster import CONFIG, INITIALIZE, STATUS, UPGRADE, Cluster, parse
 from ..domain.dynamic import Dynamic
 from ..domain.model import PeerAnswer
 from ..domain.upgrading import Upgrade
-from ..rules.model import Rewind
+from ..rules.memory.rewind_memory import Rewind
 from .data import FIRST, RECORD, Data, Promise
 from .ports import Node, Server, World
 
@@ -160,7 +160,7 @@ def lags(world: World, node: Node) -> bool:
     raw = world.store.keys.get(STATUS)
     seen = [n.loop.last for n in world.nodes.values() if n.loop is not None]
     # A failsafe request carries the primary's position. The daemons of earlier releases do not remember it.
-    told: int = max((getattr(last.memory, "told_position", 0) for last in seen if last is not None), default=0)
+    told: int = max((last.memory.election.failsafe_lsn for last in seen if last is not None), default=0)
     lag = max(parse_status(raw)[0].optime if raw is not None else 0, told) - node.server.live_status().position
     return world.listed() is None and lag > settings(world).maximum_lag_on_failover
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 from ..domain.cluster import LEADER, STATUS, SYNC, UPGRADE, Cluster, parse_status, parse_upgrade
 from ..domain.dynamic import Dynamic
 from ..domain.model import Role
-from ..rules.model import Observation, Rewind
+from ..rules.memory.rewind_memory import Rewind
+from ..rules.model import Observation
 from ..rules.steps import (
     AbortStart,
     AfterBootstrap,
@@ -211,7 +212,7 @@ def cycle_ended(world: World, node: Node) -> None:
     """Check a primary after its loop has completed a cycle."""
     loop, server = node.loop, node.server
     obs = loop.last if loop is not None else None
-    if obs is None or obs.pause or not server.writable or obs.memory.bootstrapping:
+    if obs is None or obs.pause or not server.writable or obs.memory.bootstrap.bootstrapping:
         return  # a cluster that is being created has no clients yet
     if obs.server.primary:
         if obs.dcs_error is not None and obs.now >= obs.stop_at and not obs.dynamic.failsafe_mode:
@@ -257,21 +258,21 @@ def decided(world: World, node: Node, obs: Observation, decision: Decision) -> N
             allowed = world.requested == node.name or (asked is not None and asked.candidate == node.name)
             stop = obs.cluster.status.clean_stop
             allowed = allowed or (stop is not None and len(stop.members) > 1)  # a daemon handed over as it exited
-            allowed = allowed or obs.memory.handing_over  # it undoes a failed switchover
-            allowed = allowed or obs.memory.postponed_since is not None  # it already held the lock, but was delayed
+            allowed = allowed or obs.memory.handover.handing_over  # it undoes a failed switchover
+            allowed = allowed or obs.memory.promotion.postponed_since is not None  # it already held the lock
         elif isinstance(begun, StartStandby):
-            allowed = obs.memory.rewind is Rewind.SUCCESS or obs.memory.handing_over
+            allowed = obs.memory.divergence.rewind is Rewind.SUCCESS or obs.memory.handover.handing_over
         elif isinstance(begun, StartPrimary):
-            allowed = obs.memory.handing_over
+            allowed = obs.memory.handover.handing_over
         else:
             # A bootstrap that began before the pause is completed, because the cluster has no leader until then.
-            completes = isinstance(begun, AfterBootstrap) and obs.memory.bootstrapping
+            completes = isinstance(begun, AfterBootstrap) and obs.memory.bootstrap.bootstrapping
             allowed = begun is None or completes or isinstance(begun, (GracefulDemote, RewindFrom, RecoverCrash))
             allowed = allowed or isinstance(begun, (ComeAlong, GoBack))  # an operator has begun the upgrade
         upgrade = getattr(obs.cluster, "upgrade", None)  # the views of earlier releases lack this field
         replaced = upgrade is not None and upgrade.outdated(obs.server.system_identifier)
         # The member abandons a promotion, which an earlier daemon may already have requested.
-        postponed = obs.memory.postponed_since is not None and not obs.server.primary
+        postponed = obs.memory.promotion.postponed_since is not None and not obs.server.primary
         gives_up = isinstance(step, Demote) and step.release and postponed
         if not allowed or (isinstance(step, (Demote, AbortStart)) and not replaced and not gives_up):
             world.fail(f"{node.name} does this in pause: {begun or step}")

@@ -26,7 +26,7 @@ LEGEND = """\
 A cycle that only repeats the previous one is left out.
 """
 OUTSIDE, _GAP = "====", "\n"
-_OMITTED_STEPS = (s.Remember, s.Log, s.SetRole, s.SetState, s.TouchMember)  # other lines show their effects
+_OMITTED_STEPS = (s.UpdateMemory, s.Log, s.SetRole, s.SetState, s.TouchMember)  # other lines show their effects
 _POLL_SECONDS = 0.01
 
 

@@ -14,7 +14,8 @@ from ..domain.model import Role
 from ..domain.tags import Tags
 from ..domain.timing import adjusted
 from ..domain.values import compact_json, patched
-from ..rules.model import Observation, Rewind
+from ..rules.memory.rewind_memory import Rewind
+from ..rules.model import Observation
 from ..rules.steps import Decision
 from . import excuses, invariants
 from .archive import Archive

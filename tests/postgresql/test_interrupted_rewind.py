@@ -14,7 +14,8 @@ import pytest
 
 from patroni_clone.domain.model import LocalPosition, RewindResult, Role, StartResult
 from patroni_clone.postgresql.directory import rewind_marker
-from patroni_clone.rules.model import DivergenceFacts, Rewind
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import DivergenceFacts
 from patroni_clone.rules.startup import divergence
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby
 

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from patroni_clone.domain.model import LocalPosition, RemotePosition, Role, StartResult, StopMode
 from patroni_clone.postgresql.configuration.recovery import remove_signals
-from patroni_clone.rules.model import DivergenceFacts, Rewind
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import DivergenceFacts
 from patroni_clone.rules.startup.divergence import verdict
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
 

@@ -22,11 +22,12 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.postgresql.lifecycle.crash_recovery import has_unfinished_backup
-from patroni_clone.rules.model import DivergenceFacts, Memory, Rewind
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import DivergenceFacts
 from patroni_clone.rules.startup.divergence import resolve, verdict
 from tests.support.ports import free_ports
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
-from tests.support.rules import answered, cluster, observation
+from tests.support.rules import answered, cluster, memory_with, observation
 from tests.support.versions import BINARIES, chosen
 
 
@@ -189,7 +190,7 @@ def test_wal_that_waits_for_its_replay_may_have_diverged(tmp_path: Path) -> None
             assert facts.local
             assert facts.remote
             assert facts.local.lsn < facts.remote.history[0].lsn
-            obs = observation(seen, cluster("n2"), memory=Memory(rewind=Rewind.CHECK))
+            obs = observation(seen, cluster("n2"), memory=memory_with(rewind=Rewind.CHECK))
             return resolve(answered(obs, divergence=facts)) is not None
 
         one.query("CREATE TABLE t AS SELECT 1 AS n")

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.model import RewindResult, Role, StartResult
-from patroni_clone.rules.model import DivergenceFacts, Rewind
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import DivergenceFacts
 from patroni_clone.rules.startup.divergence import verdict
 from tests.postgresql.test_rewind import checkpointed, pair, promote, rows
 from tests.support import layout

@@ -137,7 +137,7 @@ def test_the_only_candidate_does_not_back_off_after_a_promotion_that_timed_out()
     world, first, (standby,) = cluster(1, nodes=2, **STRICT)
     standby.server.stubborn = True
     first.power_off()
-    while standby.loop.last.memory.stood_back_at is None:
+    while standby.loop.last.memory.election.yielded_at is None:
         world.run(1.0)
     standby.server.mend()
     assert until_led(world, 15) is standby

@@ -30,7 +30,9 @@ from patroni_clone.ha import HaLoop
 from patroni_clone.loop import procedures
 from patroni_clone.loop.leader_lock import Lease
 from patroni_clone.rest.status import Facts
-from patroni_clone.rules.model import Checkpoint, RunningAction
+from patroni_clone.rules.memory import promotion_memory
+from patroni_clone.rules.memory.promotion_memory import Checkpoint
+from patroni_clone.rules.model import RunningAction
 from patroni_clone.rules.steps import AnnouncePromotion, DeleteSync, RewindFrom, StartCheckpoint, WriteSync
 from patroni_clone.simulate.data import FIRST
 from patroni_clone.simulate.machine import SimNode
@@ -550,19 +552,19 @@ def test_a_store_that_refuses_the_release_for_good_leaves_nobody_without_a_leade
 def test_a_checkpoint_counts_for_the_promotion_that_asked_for_it(world: World, demoted: bool) -> None:
     node = leader(world)
     state, actor = loop(node)._state, loop(node)._executor
-    state.remember(checkpoint=Checkpoint.RUNNING)
+    state.apply(promotion_memory.CHECKPOINT_BEGUN)
     actor.carry_out((StartCheckpoint(),), state.last)
     if demoted:
         state.forget_checkpoint()
-        state.remember(checkpoint=Checkpoint.RUNNING)  # of the next promotion
+        state.apply(promotion_memory.CHECKPOINT_BEGUN)  # of the next promotion
     world.run(4.0)
-    assert state.memory.checkpoint is (Checkpoint.RUNNING if demoted else Checkpoint.DONE)
+    assert state.memory.promotion.checkpoint is (Checkpoint.RUNNING if demoted else Checkpoint.DONE)
 
 
 def test_a_veto_counts_for_the_promotion_it_was_cast_against(world: World) -> None:
     """The lock was lost before a cycle could give it up; the next time this member wins it, it leads."""
     first, node = leader(world), standby(world)
-    loop(node)._state.remember(pre_promote_failed=True)
+    loop(node)._state.apply(promotion_memory.FAILED)
     world.run(15.0)
     assert loop(first).submit(WriteFailover(None, node.name))
     world.run(10.0)

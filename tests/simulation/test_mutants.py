@@ -30,6 +30,7 @@ from patroni_clone.rules.failover import (
     still_writing,
 )
 from patroni_clone.rules.failover.candidates import Verdict
+from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.remote_cluster import standby_cluster
 from patroni_clone.rules.replication import quorum, sync, sync_standbys
 from patroni_clone.rules.replication.quorum import Published, Required
@@ -189,7 +190,7 @@ def old_timeline_of_a_primary_ignored(patch: Patch) -> None:
 
 @mutant()
 def divergence_unchecked(patch: Patch) -> None:
-    patch.setattr(divergence, "verdict", lambda facts: (m.Rewind.NOT_NEED, "never mind"))
+    patch.setattr(divergence, "verdict", lambda facts: (Rewind.NOT_NEED, "never mind"))
 
 
 @mutant(focus="promotion_frozen")

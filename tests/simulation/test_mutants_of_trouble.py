@@ -13,6 +13,7 @@ from patroni_clone.loop.lease_enforcer import LeaseEnforcer
 from patroni_clone.loop.state import LoopState
 from patroni_clone.rules.failover import clean_stop
 from patroni_clone.rules.replication import sync
+from patroni_clone.rules.steps import UpdateMemory
 from patroni_clone.simulate import world
 from patroni_clone.simulate.__main__ import Plan
 from patroni_clone.simulate.commits import Commits
@@ -47,12 +48,13 @@ def failed_actions_begun_again_at_once(patch: Patch) -> None:
 @mutant("trouble_under_the_lock")
 def lock_kept_without_leading(patch: Patch) -> None:
     """A member whose promotion fails keeps the lock and tries again."""
-    original = LoopState.remember
+    original = LoopState.apply
 
-    def remember(state: LoopState, **values: object) -> None:
-        original(state, **{k: v for k, v in values.items() if k not in ("pre_promote_failed", "postponed_since")})
+    def apply(state: LoopState, update: UpdateMemory) -> None:
+        lost = ("pre_promote_failed", "postponed_since")
+        original(state, UpdateMemory({k: v for k, v in update.values.items() if k not in lost}))
 
-    patch.setattr(LoopState, "remember", remember)
+    patch.setattr(LoopState, "apply", apply)
     patch.setattr(error_policy.FailedCycles, "_give_up", lambda _: False)
 
 

@@ -21,7 +21,8 @@ from patroni_clone.domain.model import (
     ServerSnapshot,
 )
 from patroni_clone.rules.cycle import decide
-from patroni_clone.rules.model import Answers, DivergenceFacts, Memory, Observation
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.model import Answers, DivergenceFacts, Observation
 from patroni_clone.rules.steps import (
     Acquire,
     ActivateWatchdog,
@@ -36,19 +37,24 @@ from patroni_clone.rules.steps import (
     FinishBootstrap,
     ReadHistory,
     ReloadView,
-    Remember,
     Renew,
     SetRole,
     SetState,
     SetSyncNames,
     Step,
     StopNow,
+    UpdateMemory,
     WinInitialize,
     WriteSync,
 )
 
 ME, SYSTEM_ID, POSITION = "n1", "7000000000000000001", 0x5000000
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+
+
+def memory_with(base: LoopMemory | None = None, /, **values: Any) -> LoopMemory:
+    """Return `base`, or an empty memory, with these fields changed in their groups."""
+    return (base or LoopMemory()).updated(values)
 
 
 def member(name: str, *, role: str = "replica", tags: Mapping[str, Any] | None = None, **more: Any) -> Member:
@@ -127,7 +133,7 @@ def observation(
         "dynamic": Dynamic(dynamic or {}),
         "options": ServerOptions(use_pg_rewind=True, has_bootstrap_section=True),
         "rewind_support": RewindSupport(True),
-        "memory": Memory(identified=True, started_once=True),
+        "memory": memory_with(cluster_seen=True, started_once=True),
         "watchdog_running": True,
         "cluster_at": 1000.0,
     }
@@ -180,8 +186,8 @@ def all_steps(obs: Observation, answers: Mapping[str, Any]) -> list[Step]:
         if decision.message is not None:
             return taken
         for step in decision.steps:
-            if isinstance(step, Remember):
-                obs = replace(obs, memory=replace(obs.memory, **step.values))
+            if isinstance(step, UpdateMemory):
+                obs = replace(obs, memory=obs.memory.updated(step.values))
             elif isinstance(step, (SetState, SetRole)):
                 field = "state" if isinstance(step, SetState) else "role"
                 obs = replace(obs, server=replace(obs.server, **{field: getattr(step, field)}))

@@ -15,7 +15,7 @@ from patroni_clone.domain.cluster import Cluster, Leader, SyncState
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import ServerSnapshot, WalSender
 from patroni_clone.domain.syncnames import parse_standby_names
-from patroni_clone.rules.model import Memory, Observation
+from patroni_clone.rules.model import Observation
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.replication.quorum import Published, counts
 from patroni_clone.rules.replication.sync_memory import SyncMemory
@@ -25,11 +25,11 @@ from patroni_clone.rules.steps import (
     DeleteSync,
     Log,
     ReleaseLock,
-    Remember,
     SetSyncNames,
+    UpdateMemory,
     WriteSync,
 )
-from tests.support.rules import NOON, PRIMARY, STANDBY, member, peer
+from tests.support.rules import NOON, PRIMARY, STANDBY, member, memory_with, peer
 
 NAMES = ("a", "b", "c", "d")
 
@@ -123,7 +123,7 @@ class SyncWorld:
             cluster=view,
             server=self._snapshot(),
             dynamic=Dynamic(self.dynamic),
-            memory=Memory(sync=self.memory),
+            memory=memory_with(sync=self.memory),
         )
 
     def _snapshot(self) -> ServerSnapshot:
@@ -172,7 +172,7 @@ class SyncWorld:
 
     def _carry_out(self, step: Any, obs: Observation) -> Observation:
         answers = obs.answers
-        if isinstance(step, Remember):
+        if isinstance(step, UpdateMemory):
             self.memory = step.values["sync"]
         elif isinstance(step, WriteSync):
             new = self._write(step)

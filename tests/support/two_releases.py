@@ -17,8 +17,11 @@ from typing import Any
 
 import pytest
 from msgspec import Struct
+from msgspec.structs import asdict
 
 from patroni_clone.domain.health import Health, Vitals
+from patroni_clone.loop.recorded_types import with_current_names
+from patroni_clone.rules.memory.loop_memory import GROUP_OF, LoopMemory
 from patroni_clone.simulate import invariants, sequences
 from patroni_clone.simulate.machine import SimNode, SimPeers
 from patroni_clone.simulate.store import SimDcs
@@ -221,10 +224,22 @@ class MixedNode(SimNode):
             self.host.kernel.after(10.0, self.start_daemon)
 
 
+def _group(name: str) -> property:
+    """Return a property through which the invariants read the released memory as one of today's groups."""
+
+    def read(memory: Any) -> Any:
+        values = with_current_names(asdict(memory)).items()
+        return getattr(LoopMemory().updated({k: v for k, v in values if GROUP_OF.get(k) == name}), name)
+
+    return property(read)
+
+
 def mix(patch: pytest.MonkeyPatch, tree: Path) -> None:
     """From now on the members of new worlds are of both releases."""
     load(tree)
     patch.setattr("patroni_clone.simulate.world.SimNode", MixedNode)
+    for group in set(GROUP_OF.values()):
+        patch.setattr(_released("rules.model").Memory, group, _group(group), raising=False)
 
     def of_new_members(check: Any) -> Any:
         return lambda world, node, *more: None if getattr(node, "released", False) else check(world, node, *more)

@@ -23,13 +23,15 @@ from patroni_clone.loop.recorder import REMEMBERED, Lines, Recorder, line
 from patroni_clone.loop.wire import WireError, decode, encode
 from patroni_clone.replay import main, replay
 from patroni_clone.rules import cycle
-from patroni_clone.rules.model import CRASH_RECOVERY, Answers, Memory, Observation, Rewind
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import CRASH_RECOVERY, Answers, Observation
 from patroni_clone.rules.steps import Decision, Reason, ReloadView, SetRole, Step, done
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 from patroni_clone.system.claim import Claim
 from tests.support.api import member, snapshot, view
 from tests.support.etcd import wait_until
+from tests.support.rules import memory_with
 
 SECRETS = ("hunter2", "s3cr3t", "t0k3n")
 
@@ -50,7 +52,7 @@ def test_values_come_back_as_they_were() -> None:
         cluster=view(
             failover=Failover("n0", "n1", datetime.now(UTC), 7), members=(member("n0", tags={"nosync": True}),)
         ),
-        memory=Memory(rewind=Rewind.NEED, former=view(), slots_seen={"n2": 1.5}),
+        memory=memory_with(rewind=Rewind.NEED, last_led_view=view(), slots_seen={"n2": 1.5}),
         answers=Answers(renewed=True, peers={"n2": PeerAnswer("n2", None, True, 5, 1)}),
         server=snapshot(Role.PRIMARY, control=ControlData({"Database cluster state": "in production"})),
         tags=Tags({"failover_priority": 2}),
@@ -401,7 +403,7 @@ def test_a_cluster_at_rest_is_recorded_by_its_first_and_last_cycle(tmp_path: Pat
     recorder, idle = Recorder(tmp_path, "n1"), Decision((), "no action. I am (n1)", idle=True)
     for number in range(200):
         moved = snapshot(replay_lsn=7 if number < 100 else 8)
-        passed = {"wall": datetime.fromtimestamp(number, UTC), "memory": Memory(slots_seen={"n2": float(number)})}
+        passed = {"wall": datetime.fromtimestamp(number, UTC), "memory": memory_with(slots_seen={"n2": float(number)})}
         recorder.decided(observation(now=10.0 * number, server=moved, **passed), idle)
     recorder.decided(observation(now=2000.0), Decision((), "promoted self"))
     recorder.close()

@@ -11,9 +11,10 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import History
 from patroni_clone.domain.health import Ability, Health, Proof, Room, Tried, Trouble, Vitals
 from patroni_clone.rules.health import assessment
-from patroni_clone.rules.model import Memory, Observation
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.model import Observation
 from patroni_clone.rules.reporting.member_key import Identity, record
-from tests.support.rules import NOON, cluster, member, observation, peer
+from tests.support.rules import NOON, cluster, member, memory_with, observation, peer
 
 ON = {"unable_primary": {"mode": "on"}}
 ROOMY, FULL = Room(500 << 24, 1000 << 24), Room(0, 1000 << 24)
@@ -84,7 +85,7 @@ def test_changes_of_leader_hardly_delay_the_takeover_from_a_full_disk() -> None:
 
 def test_a_cluster_that_was_made_of_a_backup_begins_with_the_usual_patience() -> None:
     """The promotion of its first leader stands in the history, too."""
-    founded = Memory(founded=True)
+    founded = memory_with(sole_leader=True)
     patience = [
         assessment.patience(seen({}, view=cluster(history=led_by(*leaders)), memory=founded))
         for leaders in (("n1",), ("n1", "n2"), ("n2",))
@@ -98,7 +99,7 @@ def test_a_time_that_cannot_be_read_doubles_nothing() -> None:
 
 
 def test_back_from_unable_after_three_successes_over_30_seconds() -> None:
-    before = Memory(health=Health(Ability.UNABLE, Proof.DATA, Trouble.BROKEN, 900.0, 930.0))
+    before = memory_with(health=Health(Ability.UNABLE, Proof.DATA, Trouble.BROKEN, 900.0, 930.0))
 
     def after(row: int, seconds: float) -> bool:
         tried = Tried(1000.0, row=row, row_since=1000.0 - seconds)
@@ -108,7 +109,7 @@ def test_back_from_unable_after_three_successes_over_30_seconds() -> None:
 
 
 def test_the_room_that_a_removed_reserve_leaves_is_no_room() -> None:
-    before = Memory(health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
+    before = memory_with(health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
     obs = seen({Proof.DATA: Tried(1000.0, row=9, row_since=900.0)}, memory=before)
     left = replace(obs, vitals=replace(obs.vitals, rooms={"data": Room(40 << 20, 1 << 30)}))
     assert (assessment.health(obs).unable, assessment.health(left).unable) == (False, True)
@@ -116,12 +117,12 @@ def test_the_room_that_a_removed_reserve_leaves_is_no_room() -> None:
 
 def test_crashes_do_not_hide_the_full_disk_that_causes_them() -> None:
     """Else the server would be promoted on that disk, and crash again."""
-    before = Memory(health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
+    before = memory_with(health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
     obs = seen({Proof.DATA: Tried(1000.0, row=1, row_since=1000.0)}, memory=before)
     noon = NOON.timestamp()
     obs = replace(obs, vitals=replace(obs.vitals, crashes=(noon - 40, noon - 30, noon - 20, noon - 10)))
     assert assessment.health(obs).trouble is Trouble.NO_ROOM
-    assert assessment.health(replace(obs, memory=Memory())).trouble is Trouble.CRASHES
+    assert assessment.health(replace(obs, memory=LoopMemory())).trouble is Trouble.CRASHES
 
 
 def test_crashes_count_on_under_the_next_daemon() -> None:
@@ -173,7 +174,7 @@ def test_a_candidate_has_room_where_the_leader_has_none(rooms: dict[str, Room], 
 
 def test_a_candidate_that_probes_its_disks_has_proved_them_lately() -> None:
     busy, well = peer("n2", rooms={"data": ROOMY}), observation()
-    sick = observation(memory=Memory(health=Health(Ability.UNABLE, Proof.DATA, Trouble.BROKEN, 900.0, 930.0)))
+    sick = observation(memory=memory_with(health=Health(Ability.UNABLE, Proof.DATA, Trouble.BROKEN, 900.0, 930.0)))
     assert assessment.unfit(sick, busy, for_room=False) is not None
     assert assessment.unfit(sick, busy, for_room=False, again=True) is None, "nobody else has taken over"
     assert assessment.unfit(well, busy, for_room=False) is None, "a switchover that a person asks for"
@@ -181,7 +182,7 @@ def test_a_candidate_that_probes_its_disks_has_proved_them_lately() -> None:
 
 def test_a_server_that_works_again_is_healing_and_one_without_room_is_not() -> None:
     def found(trouble: Trouble, tried: Tried) -> tuple[bool, bool]:
-        before = Memory(health=Health(Ability.UNABLE, Proof.DATA, trouble, 900.0, 930.0))
+        before = memory_with(health=Health(Ability.UNABLE, Proof.DATA, trouble, 900.0, 930.0))
         health = assessment.health(seen({Proof.DATA: tried}, memory=before))
         return health.unable, health.failing
 

@@ -11,7 +11,7 @@ from patroni_clone.domain.model import PeerAnswer
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import Memory, Observation
+from patroni_clone.rules.model import Observation
 from patroni_clone.rules.replication import following
 from patroni_clone.rules.reporting.status import publishable
 from patroni_clone.rules.steps import Decision
@@ -22,6 +22,7 @@ from tests.support.rules import (
     answered,
     cluster,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -38,7 +39,9 @@ FOREVER = {"primary_return_timeout": -1}
 
 def free(*answers: PeerAnswer, stop: CleanStop | None = STOP, **more: object) -> Observation:
     view = cluster(None, status=Status(END, clean_stop=stop), **more)
-    obs = observation(STANDBY, view, FOREVER, memory=Memory(identified=True, started_once=True, former=cluster("n2")))
+    obs = observation(
+        STANDBY, view, FOREVER, memory=memory_with(cluster_seen=True, started_once=True, last_led_view=cluster("n2"))
+    )
     return answered(obs, peers=peers(*answers))
 
 
@@ -63,7 +66,7 @@ SILENT = (PeerAnswer("n2", "no answer"), PeerAnswer("n3", "no answer"))
 )
 def test_the_wait_for_missing_commits_ends_after_primary_return_timeout(settings, waited, promoted) -> None:
     obs = replace(free(*SILENT), dynamic=Dynamic(settings))
-    found = verdict(replace(obs, memory=replace(obs.memory, unlocked_since=obs.now - waited)))
+    found = verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now - waited)))
     assert found.ok is promoted
     assert not promoted or "loses the commits in 100 bytes of WAL" in found.reasons[0].text
 
@@ -78,7 +81,7 @@ def test_a_standby_with_the_last_commit_is_promoted_at_once_however_much_other_w
 def test_missing_commits_are_fetched_at_once_from_a_member_that_may_not_be_promoted() -> None:
     members = (member("n1"), member("n3", tags={"nofailover": True}))
     obs = free(SILENT[0], peer("n3", END), stop=replace(STOP, members=("n2",)), members=members)
-    obs = replace(obs, memory=replace(obs.memory, unlocked_since=obs.now))
+    obs = replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now))
     assert not verdict(obs).ok
     assert following.whom(obs).name == "n3"
 
@@ -93,7 +96,7 @@ def test_the_candidate_of_a_quorum_switchover_needs_no_vote_if_it_has_the_last_c
 def test_the_wait_for_missing_commits_can_be_unlimited() -> None:
     assert verdict(free(*SILENT, stop=None)).ok, "after a crash it would lead"
     obs = free(*SILENT)
-    found = verdict(replace(obs, memory=replace(obs.memory, unlocked_since=-1e6)))
+    found = verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=-1e6)))
     assert not found.ok
     (reason,) = found.reasons
     assert "waiting for n2 or n3" in reason.text
@@ -106,7 +109,7 @@ def test_in_a_standby_cluster_the_remote_primary_has_what_counts() -> None:
     goes first all the same."""
     obs = replace(free(*SILENT), dynamic=Dynamic({"standby_cluster": {"host": "outside"}}))
     for since, leads in ((971.0, False), (970.0, True)):
-        assert verdict(replace(obs, memory=replace(obs.memory, unlocked_since=since))).ok is leads
+        assert verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=since))).ok is leads
 
 
 def test_a_member_that_has_the_end_leads() -> None:
@@ -141,7 +144,7 @@ def test_a_timeline_that_somebody_began_by_hand_before_the_stop_has_none_of_it()
     assert verdict(replace(obs, server=replace(aside, timeline_begun=END))).ok, "it has followed another primary since"
     announced = replace(obs.cluster, status=replace(obs.cluster.status, announced=2))
     assert verdict(replace(obs, cluster=announced)).ok, "a person has accepted the loss"
-    memory = replace(obs.memory, unlocked_since=-1e6)
+    memory = memory_with(obs.memory, unlocked_since=-1e6)
     view = replace(obs.cluster, sync=SyncState("n2", (), 0, 5))
     sync = replace(obs, cluster=view, memory=memory, dynamic=Dynamic({"synchronous_mode": "on"}))
     for begun, leads in ((POSITION - 10, False), (END, True)):
@@ -169,10 +172,12 @@ def test_more_wal_of_an_older_timeline_is_not_the_end() -> None:
 )
 def test_others_lead_only_when_every_member_that_had_the_end_has_lost_it(lost: PeerAnswer, leads: bool) -> None:
     obs = free(lost, PeerAnswer("n3", "it has no data", uninitialized=True))
-    found = verdict(replace(obs, memory=replace(obs.memory, unlocked_since=obs.now - 301)))
+    found = verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now - 301)))
     assert found.ok is leads
     assert ("no member has that WAL any more" in found.reasons[0].text) is leads
-    assert not verdict(replace(obs, memory=replace(obs.memory, unlocked_since=obs.now - 60))).ok or lost == peer("n2")
+    assert not verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now - 60))).ok or lost == peer(
+        "n2"
+    )
 
 
 def test_data_on_a_volume_that_is_mounted_late_are_waited_for() -> None:
@@ -182,7 +187,7 @@ def test_data_on_a_volume_that_is_mounted_late_are_waited_for() -> None:
         PeerAnswer("n3", "it has no data", uninitialized=True),
     )
     obs = free(*gone)
-    assert not verdict(replace(obs, memory=replace(obs.memory, unlocked_since=obs.now - 60))).ok
+    assert not verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now - 60))).ok
 
 
 def test_who_had_the_end_is_asked_even_without_a_member_key() -> None:
@@ -192,7 +197,7 @@ def test_who_had_the_end_is_asked_even_without_a_member_key() -> None:
     question = asks(election.evaluate)(replace(obs, cluster=view))
     assert isinstance(question, Decision)
     assert {m.name for step in question.steps for m in step.members} == {"n2", "n3"}
-    forgotten = replace(obs, cluster=view, memory=Memory(identified=True, started_once=True))
+    forgotten = replace(obs, cluster=view, memory=memory_with(cluster_seen=True, started_once=True))
     assert not verdict(forgotten).ok, "a daemon that has just started has never seen them"
 
 
@@ -207,7 +212,7 @@ def test_a_person_may_give_the_rest_up_by_a_failover_and_not_by_a_switchover() -
 
 def test_the_former_leader_takes_the_lock_back_at_once_if_only_members_without_the_end_are_left() -> None:
     view = cluster(None, status=Status(END, clean_stop=replace(STOP, members=("n1", "n3"))), failover=switchover())
-    memory = Memory(identified=True, started_once=True, former=cluster("n1"), unlocked_since=1000.0)
+    memory = memory_with(cluster_seen=True, started_once=True, last_led_view=cluster("n1"), unlocked_since=1000.0)
     obs = observation(replace(STANDBY, receive_lsn=END), view, memory=memory)
     assert verdict(answered(obs, peers=peers(peer("n2"), PeerAnswer("n3", "no answer")))).ok
     assert not verdict(answered(obs, peers=peers(peer("n2"), peer("n3", END)))).ok

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import Member, SyncState
 from patroni_clone.domain.model import ServerOptions
 from patroni_clone.rules.cycle import decide
-from patroni_clone.rules.model import Memory
+from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.steps import Begin, Clone
 from tests.support.rules import EMPTY, cluster, member, observation, steps
 
@@ -36,7 +36,7 @@ ARCHIVE = {"replication_state": "in archive recovery"}
 )
 def test_a_running_member_tagged_clonefrom_else_the_leader(others: tuple[Member, ...], source: str) -> None:
     """One that gets no WAL may lack segments that are gone: no copy of it would ever catch up."""
-    obs = observation(EMPTY, cluster("n2", LEADER, *others), memory=Memory(), watchdog_running=False)
+    obs = observation(EMPTY, cluster("n2", LEADER, *others), memory=LoopMemory(), watchdog_running=False)
     (begun,) = steps(decide(obs), Begin)
     assert isinstance(begun.procedure, Clone)
     assert begun.procedure.source is not None
@@ -51,7 +51,7 @@ def test_a_running_member_tagged_clonefrom_else_the_leader(others: tuple[Member,
 def test_who_may_take_over_by_sync_is_copied_from_the_leader(mode: object, voters: str, source: str) -> None:
     """Another replica may lag, and the leader may die before the copy has caught up."""
     view = cluster("n2", LEADER, member("n3", tags=TAGGED, **STREAMS), sync=SyncState("n2", (voters,), 0, 3))
-    obs = observation(EMPTY, view, {"synchronous_mode": mode}, memory=Memory(), watchdog_running=False)
+    obs = observation(EMPTY, view, {"synchronous_mode": mode}, memory=LoopMemory(), watchdog_running=False)
     (begun,) = steps(decide(obs), Begin)
     assert begun.procedure.source.name == source
 
@@ -69,7 +69,7 @@ def test_who_may_take_over_by_sync_is_not_restored_from_the_archive(
     mode: object, sync: SyncState, restored: bool
 ) -> None:
     """That lacks the end of the WAL, and the former leader, who has it, may only be late."""
-    obs = observation(EMPTY, cluster(None, sync=sync), {"synchronous_mode": mode}, memory=Memory())
+    obs = observation(EMPTY, cluster(None, sync=sync), {"synchronous_mode": mode}, memory=LoopMemory())
     decision = decide(replace(obs, options=ServerOptions(can_create_replica_without_leader=True)))
     assert bool(steps(decision, Begin)) is restored
     if not restored:

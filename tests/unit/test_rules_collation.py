@@ -7,10 +7,9 @@ from msgspec.structs import replace
 from patroni_clone.domain.model import PeerAnswer
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import Memory
 from patroni_clone.rules.replication import following
 from patroni_clone.rules.reporting.member_key import Identity, record
-from tests.support.rules import POSITION, STANDBY, answered, cluster, member, observation, peer, peers
+from tests.support.rules import POSITION, STANDBY, answered, cluster, member, memory_with, observation, peer, peers
 from tests.unit.test_rules_sync import looking, sender, wants
 
 MISMATCHED = replace(STANDBY, collation_mismatch=True)
@@ -19,7 +18,7 @@ MISMATCHED = replace(STANDBY, collation_mismatch=True)
 def wins(other: PeerAnswer, *, mine: bool, theirs: bool, waited: float = 0.0, priority: int = 1) -> bool:
     """Return True if n1 may take the free lock. `mine` and `theirs` say which member has a mismatch."""
     view = cluster(None, member("n1"), member("n2", collation_mismatch=theirs, tags={"failover_priority": priority}))
-    obs = observation(MISMATCHED if mine else STANDBY, view, memory=Memory(unlocked_since=1000.0 - waited))
+    obs = observation(MISMATCHED if mine else STANDBY, view, memory=memory_with(unlocked_since=1000.0 - waited))
     verdict = election.evaluate(answered(obs, peers=peers(other)))
     assert isinstance(verdict, Verdict)
     return verdict.ok
@@ -49,7 +48,7 @@ def test_the_member_is_the_last_choice_for_the_synchronous_standby() -> None:
 
 def test_a_standby_with_the_right_versions_fetches_the_last_wal_and_goes_first() -> None:
     view = cluster(None, member("n1", collation_mismatch=True), member("n2"))
-    memory = Memory(identified=True, unlocked_since=1000.0)
+    memory = memory_with(cluster_seen=True, unlocked_since=1000.0)
     ahead = replace(STANDBY, receive_lsn=POSITION + 1, collation_mismatch=True)
     mismatched = answered(observation(ahead, view, memory=memory), peers=peers(peer("n2")))
     assert not election.evaluate(mismatched).ok

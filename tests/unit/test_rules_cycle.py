@@ -21,7 +21,10 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide, prepare
-from patroni_clone.rules.model import CRASH_RECOVERY, DivergenceFacts, Memory, PostBootstrap, Rewind, RunningAction
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import CRASH_RECOVERY, DivergenceFacts, RunningAction
 from patroni_clone.rules.steps import (
     AbandonBootstrap,
     AbortStart,
@@ -48,7 +51,6 @@ from patroni_clone.rules.steps import (
     Promote,
     ReleaseLock,
     ReloadView,
-    Remember,
     Renew,
     RestartServer,
     SetState,
@@ -57,6 +59,7 @@ from patroni_clone.rules.steps import (
     StartStandby,
     StopNow,
     TouchMember,
+    UpdateMemory,
     WatchdogOff,
     WinInitialize,
     WriteConfig,
@@ -73,6 +76,7 @@ from tests.support.rules import (
     cluster,
     down,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -154,7 +158,7 @@ def test_a_watchdog_that_was_armed_for_no_promotion_is_not_left_to_bite() -> Non
 def test_the_watchdog_is_prepared_while_a_takeover_may_be_near(view: Cluster, more: dict[str, Any], near: bool) -> None:
     """And no longer: what was prepared for a lost race does not stay."""
     for prepared in (False, True):
-        taken = prepare(observation(STANDBY, view, memory=Memory(prepared=prepared), **more))
+        taken = prepare(observation(STANDBY, view, memory=memory_with(watchdog_prepared=prepared), **more))
         assert [s.wanted for s in taken if isinstance(s, PrepareWatchdog)] == ([near] if near is not prepared else [])
 
 
@@ -210,7 +214,7 @@ def test_nothing_is_promoted_without_a_watchdog_that_is_required() -> None:
 
 
 def test_a_failed_pre_promote_script_gives_the_lock_up() -> None:
-    memory = Memory(identified=True, pre_promote_failed=True)
+    memory = memory_with(cluster_seen=True, pre_promote_failed=True)
     decision = decide(answered(observation(STANDBY, memory=memory), renewed=True))
     assert decision.message == "Promotion cancelled because the pre-promote script failed"
     assert steps(decision, ReleaseLock)
@@ -244,7 +248,7 @@ def test_a_primary_without_the_lock_goes_on_in_pause() -> None:
 def test_a_new_leader_is_followed_by_a_reload_and_the_divergence_is_checked() -> None:
     decision = decide(answered(observation(STANDBY, cluster("n2")), recovery_change=RecoveryChange.RELOAD))
     assert steps(decision, FollowInPlace)[0].upstream.name == "n2"
-    assert steps(decision, Remember)[0].values["rewind"] is Rewind.CHECK
+    assert steps(decision, UpdateMemory)[0].values["rewind"] is Rewind.CHECK
 
 
 def test_a_restart_to_follow_never_happens_in_pause() -> None:
@@ -292,7 +296,7 @@ def test_a_crashed_former_primary_recovers_in_single_user_mode_once() -> None:
     obs = observation(down(PgState.STOPPED, Role.DEMOTED), cluster("n2"))
     decision = decide(obs)
     assert decision.message == CRASH_RECOVERY
-    again = replace(obs, memory=replace(obs.memory, crash_recovery_done=True))
+    again = replace(obs, memory=memory_with(obs.memory, crash_recovery_done=True))
     assert steps(decide(again), ReloadView)
 
 
@@ -315,10 +319,10 @@ def test_a_snapshot_of_the_leaders_disk_is_started_as_it_is(timeline: int, recov
 def test_a_stopped_standby_checks_for_divergence_then_starts() -> None:
     stopped = down(PgState.STOPPED, Role.REPLICA, "shut down in recovery")
     obs = answered(observation(stopped, cluster("n2")), reloaded=True)
-    assert steps(decide(obs), Remember)[0].values == {"rewind": Rewind.CHECK}
-    checking = replace(obs, memory=replace(obs.memory, rewind=Rewind.CHECK))
+    assert steps(decide(obs), UpdateMemory)[0].values == {"rewind": Rewind.CHECK}
+    checking = replace(obs, memory=memory_with(obs.memory, rewind=Rewind.CHECK))
     assert steps(decide(checking), CheckDivergence)
-    clean = replace(obs, memory=replace(obs.memory, rewind=Rewind.NOT_NEED))
+    clean = replace(obs, memory=memory_with(obs.memory, rewind=Rewind.NOT_NEED))
     decision = decide(clean)
     assert decision.message == "starting as a secondary"
     assert steps(decision, Begin)[0].procedure.upstream.name == "n2"
@@ -332,7 +336,7 @@ def test_in_pause_a_stopped_server_stays_stopped_and_the_lock_is_given_up() -> N
 
 
 def test_a_failed_start_of_a_leader_gives_the_lock_up() -> None:
-    memory = Memory(identified=True, recovering=True)
+    memory = memory_with(cluster_seen=True, recovering=True)
     decision = decide(observation(down(PgState.START_FAILED), memory=memory))
     assert decision.message == "removed leader key after trying and failing to start postgres"
     assert steps(decision, ReleaseLock)
@@ -342,7 +346,7 @@ def test_a_failed_start_of_a_leader_gives_the_lock_up() -> None:
 def starts(seconds: float, failed: int, leader: str | None = "n2", *, owner: bool = False) -> bool:
     """Whether a server is started again so many seconds after so many failures in a row."""
     stopped = down(PgState.START_FAILED, Role.REPLICA, "shut down in recovery")
-    memory = Memory(identified=True, rewind=Rewind.NOT_NEED, failed_starts=failed, crash_recovery_done=True)
+    memory = memory_with(cluster_seen=True, rewind=Rewind.NOT_NEED, failed_starts=failed, crash_recovery_done=True)
     obs = observation(stopped, cluster("n1" if owner else leader), memory=memory)
     obs = replace(obs, server=replace(obs.server, state_since=obs.now - seconds))
     return bool(steps(decide(answered(obs, reloaded=True, renewed=owner or None)), Begin))
@@ -363,33 +367,35 @@ def test_a_start_does_not_wait_when_its_reason_may_have_gone() -> None:
     assert starts(0, 0), "after a changed configuration, a request, a rewind"
     full = Vitals({Proof.DATA: Tried(900.0, 960.0, Trouble.NO_ROOM, True)})
     obs = replace(observation(down(PgState.START_FAILED), cluster("n2")), vitals=full)
-    assert {"disk_troubled": True} in [s.values for s in steps(Decision(prepare(obs)), Remember)]
-    room = replace(obs, vitals=Vitals(), memory=Memory(disk_troubled=True, failed_starts=4))
-    assert {"disk_troubled": False, "failed_starts": 0} in [s.values for s in steps(Decision(prepare(room)), Remember)]
+    assert {"had_disk_fault": True} in [s.values for s in steps(Decision(prepare(obs)), UpdateMemory)]
+    room = replace(obs, vitals=Vitals(), memory=memory_with(had_disk_fault=True, failed_starts=4))
+    assert {"had_disk_fault": False, "failed_starts": 0} in [
+        s.values for s in steps(Decision(prepare(room)), UpdateMemory)
+    ]
 
 
 def test_failed_starts_are_counted_until_one_succeeds() -> None:
-    memory = Memory(identified=True, recovering=True, failed_starts=2)
+    memory = memory_with(cluster_seen=True, recovering=True, failed_starts=2)
 
     def counted(server: ServerSnapshot) -> object:
         decision = decide(observation(server, cluster("n2"), memory=memory))
-        return next(s.values["failed_starts"] for s in steps(decision, Remember) if "failed_starts" in s.values)
+        return next(s.values["failed_starts"] for s in steps(decision, UpdateMemory) if "failed_starts" in s.values)
 
     assert (counted(down(PgState.START_FAILED)), counted(STANDBY)) == (3, 0)
 
 
 def test_a_server_that_waits_for_a_rewind_is_not_started_without_end_while_nobody_leads() -> None:
     """An interrupted pg_rewind prevents its start. With a leader the rewind follows at once."""
-    memory = Memory(identified=True, recovering=True, rewind=Rewind.NEED, failed_starts=1)
+    memory = memory_with(cluster_seen=True, recovering=True, rewind=Rewind.NEED, failed_starts=1)
 
     def after(leader: str | None) -> Decision:
         obs = observation(down(PgState.START_FAILED), cluster(leader), memory=memory)
         return decide(replace(obs, rewind_support=RewindSupport(True)))
 
     assert {"recovering": False, "start_timeout": None, "failed_starts": 2} in [
-        s.values for s in steps(after(None), Remember)
+        s.values for s in steps(after(None), UpdateMemory)
     ]
-    assert [s.values for s in steps(after("n2"), Remember)] == [{"recovering": False}]
+    assert [s.values for s in steps(after("n2"), UpdateMemory)] == [{"recovering": False}]
 
 
 # ------------------------------------------------------------------------------ starting, busy
@@ -447,24 +453,24 @@ def test_a_clonefrom_member_spares_the_leader() -> None:
 
 
 def test_the_first_node_wins_the_right_to_create_the_cluster() -> None:
-    obs = observation(EMPTY, Cluster(), memory=Memory())
+    obs = observation(EMPTY, Cluster(), memory=LoopMemory())
     assert decide(obs).steps == (WinInitialize(),)
     assert decide(answered(obs, acquired=False)).message == "failed to acquire initialize lock"
     assert decide(answered(obs, acquired=True)).message == "trying to bootstrap a new cluster"
 
 
 def test_a_store_that_lost_its_keys_gets_no_new_cluster_at_once() -> None:
-    lost = Memory(identified=True, unlocked_since=999.0)
+    lost = memory_with(cluster_seen=True, unlocked_since=999.0)
     assert decide(observation(EMPTY, Cluster(), memory=lost)).message == "waiting for leader to bootstrap"
-    restarted = Memory(fellows=frozenset({"n2"}), unlocked_since=999.0)
+    restarted = memory_with(known_peers=frozenset({"n2"}), unlocked_since=999.0)
     assert decide(observation(EMPTY, Cluster(), memory=restarted)).message == "waiting for leader to bootstrap"
-    long_ago = replace(lost, unlocked_since=1000.0 - 30)
+    long_ago = memory_with(lost, unlocked_since=1000.0 - 30)
     assert decide(observation(EMPTY, Cluster(), memory=long_ago)).steps == (WinInitialize(),)
 
 
 def test_a_bootstrap_that_another_leader_outran_starts_no_server() -> None:
     running = RunningAction("bootstrap", 999.0, Bootstrap())
-    obs = observation(EMPTY, cluster("n2", member("n2")), memory=Memory(bootstrapping=True), action=running)
+    obs = observation(EMPTY, cluster("n2", member("n2")), memory=memory_with(bootstrapping=True), action=running)
     assert decide(obs).steps == (CancelAction(),)
 
 
@@ -511,7 +517,7 @@ def test_data_of_another_cluster_end_the_daemon() -> None:
 
 
 def test_a_replica_that_finds_no_initialize_key_at_start_leaves_without_touching_postgres() -> None:
-    decision = decide(observation(STANDBY, cluster(None, initialize=None), memory=Memory()))
+    decision = decide(observation(STANDBY, cluster(None, initialize=None), memory=LoopMemory()))
     assert steps(decision, Fatal)[0].leave_server is True
     # the same later, after a wipe of the store, is no reason to leave
     assert not steps(decide(observation(STANDBY, cluster(None, initialize=None))), Fatal)
@@ -524,7 +530,7 @@ def test_a_standby_that_the_sync_key_lists_starts_without_an_initialize_key(
     """The store had lost its keys, and the daemon of the leader ended before it had written all of them back.
     Nobody else may lead in synchronous mode. Found by the simulation."""
     view = cluster(None, initialize=None, sync=SyncState(leader, voters, revision=3))
-    decision = decide(observation(STANDBY, view, {"synchronous_mode": True}, memory=Memory()))
+    decision = decide(observation(STANDBY, view, {"synchronous_mode": True}, memory=LoopMemory()))
     assert bool(steps(decision, WriteInitialize)) is starts
     assert bool(steps(decision, Fatal)) is not starts
 
@@ -567,17 +573,17 @@ def test_after_losing_the_winner_is_followed() -> None:
 
 
 def test_a_failed_bootstrap_is_given_up_and_a_finished_one_takes_the_lock() -> None:
-    memory = Memory(bootstrapping=True, post_bootstrap=PostBootstrap.FAILED)
-    for failed in (memory, replace(memory, post_bootstrap=PostBootstrap.RUNNING)):  # its thread met an exception
+    memory = memory_with(bootstrapping=True, post_bootstrap=PostBootstrap.FAILED)
+    for failed in (memory, memory_with(memory, post_bootstrap=PostBootstrap.RUNNING)):  # its thread met an exception
         assert decide(observation(memory=failed)).message == "failed to bootstrap the cluster"
-    finished = observation(memory=replace(memory, post_bootstrap=PostBootstrap.DONE))
+    finished = observation(memory=memory_with(memory, post_bootstrap=PostBootstrap.DONE))
     asked = answered(finished, watchdog=True)
     assert decide(asked).steps == (FinishBootstrap(),)
     assert decide(answered(asked, acquired=True)).message == "initialized a new cluster"
 
 
 def test_a_cluster_that_cannot_require_its_standbys_is_not_published_yet() -> None:
-    done = Memory(bootstrapping=True, post_bootstrap=PostBootstrap.DONE)
+    done = memory_with(bootstrapping=True, post_bootstrap=PostBootstrap.DONE)
     strict = {"synchronous_mode": True, "synchronous_mode_strict": True}
     asked = answered(observation(PRIMARY, Cluster(), strict, memory=done), watchdog=True)
     assert isinstance(decide(asked).steps[0], SetSyncNames)
@@ -587,10 +593,10 @@ def test_a_cluster_that_cannot_require_its_standbys_is_not_published_yet() -> No
 
 def test_a_new_cluster_whose_server_goes_after_others_knew_of_it_keeps_its_data() -> None:
     """The answer to the taking of the lock was lost: clients may have written to it since."""
-    memory = Memory(bootstrapping=True, post_bootstrap=PostBootstrap.DONE)
+    memory = memory_with(bootstrapping=True, post_bootstrap=PostBootstrap.DONE)
     for view in (cluster("n1"), cluster(None), cluster("n2")):
         decision = decide(observation(down(), view, memory=memory))
-        assert steps(decision, Remember)[0].values["bootstrapping"] is False
+        assert steps(decision, UpdateMemory)[0].values["bootstrapping"] is False
         assert not steps(decision, FailBootstrap)
     unguarded = answered(observation(view=cluster("n1"), memory=memory, watchdog_running=False), watchdog=False)
     assert not steps(decide(unguarded), FailBootstrap)
@@ -601,7 +607,7 @@ def test_a_new_cluster_whose_server_goes_after_others_knew_of_it_keeps_its_data(
 @pytest.mark.parametrize("view", [cluster("n2"), cluster(None, initialize="7000000000000000009")], ids=["led", "named"])
 @pytest.mark.parametrize("state", list(PostBootstrap))
 def test_a_bootstrap_gives_way_to_data_that_somebody_has_brought_meanwhile(view: Cluster, state: PostBootstrap) -> None:
-    memory = Memory(bootstrapping=True, post_bootstrap=state)
+    memory = memory_with(bootstrapping=True, post_bootstrap=state)
     decision = decide(answered(observation(view=view, memory=memory), watchdog=True))
     assert decision.message == "cancelled the bootstrap because the cluster exists already"
     assert steps(decision, AbandonBootstrap)
@@ -610,7 +616,7 @@ def test_a_bootstrap_gives_way_to_data_that_somebody_has_brought_meanwhile(view:
 
 def test_data_of_its_own_wait_for_a_bootstrap_elsewhere_unless_they_are_in_use() -> None:
     """A daemon that has just started finds an empty initialize key."""
-    fresh = Memory()
+    fresh = LoopMemory()
 
     def found(server, *others) -> Decision:
         return decide(observation(server, cluster(None, member("n1"), *others, initialize=""), memory=fresh))
@@ -656,36 +662,36 @@ def test_a_primary_that_was_replaced_writes_no_member_key_before_it_stops() -> N
 
 
 def test_leaving_pause_checks_what_was_done_by_hand() -> None:
-    memory = Memory(was_paused=True, identified=True, started_once=True)
-    found = [s for s in prepare(observation(STANDBY, cluster("n2"), memory=memory)) if isinstance(s, Remember)]
+    memory = memory_with(was_paused=True, cluster_seen=True, started_once=True)
+    found = [s for s in prepare(observation(STANDBY, cluster("n2"), memory=memory)) if isinstance(s, UpdateMemory)]
     assert any(s.values.get("rewind") is Rewind.CHECK for s in found)
 
 
 def test_a_rewind_that_is_needed_is_not_forgotten_after_a_pause() -> None:
     """A crash recovery may have been done for it: its checkpoint is in the way, and looks like the leader's WAL."""
-    memory = Memory(was_paused=True, identified=True, started_once=True, rewind=Rewind.NEED)
+    memory = memory_with(was_paused=True, cluster_seen=True, started_once=True, rewind=Rewind.NEED)
     cut_off = replace(STANDBY, replication_state="")
-    found = [s for s in prepare(observation(cut_off, cluster("n2"), memory=memory)) if isinstance(s, Remember)]
+    found = [s for s in prepare(observation(cut_off, cluster("n2"), memory=memory)) if isinstance(s, UpdateMemory)]
     assert [s.values["rewind"] for s in found if "rewind" in s.values] == [Rewind.NEED]
 
 
 def test_a_rewind_that_was_put_off_by_a_pause_is_forgotten_if_the_right_member_leads_again() -> None:
     """Else a good copy would be rewound, or made anew."""
-    memory = Memory(was_paused=True, identified=True, started_once=True, rewind=Rewind.NEED)
+    memory = memory_with(was_paused=True, cluster_seen=True, started_once=True, rewind=Rewind.NEED)
     streaming = replace(STANDBY, replication_state="streaming")
-    found = [s for s in prepare(observation(streaming, cluster("n2"), memory=memory)) if isinstance(s, Remember)]
+    found = [s for s in prepare(observation(streaming, cluster("n2"), memory=memory)) if isinstance(s, UpdateMemory)]
     assert [s.values["rewind"] for s in found if "rewind" in s.values] == [Rewind.CHECK]
 
 
 @pytest.mark.parametrize("before", [False, True])
 def test_a_cluster_that_begins_or_ceases_to_follow_another_is_compared_anew(before: bool) -> None:
     """Found by the simulation: a member had been compared with the server outside, and its upstream stayed the same."""
-    memory = Memory(followed_outside=before, identified=True, started_once=True, rewind=Rewind.NOT_NEED)
+    memory = memory_with(was_standby_cluster=before, cluster_seen=True, started_once=True, rewind=Rewind.NOT_NEED)
     outside = {"standby_cluster": {"host": "elsewhere"}}
 
     def armed(dynamic: dict[str, Any]) -> list[Rewind]:
         found = prepare(observation(STANDBY, cluster("n2"), memory=memory, dynamic=dynamic))
-        return [s.values["rewind"] for s in found if isinstance(s, Remember) and "rewind" in s.values]
+        return [s.values["rewind"] for s in found if isinstance(s, UpdateMemory) and "rewind" in s.values]
 
     assert armed({} if before else outside) == [Rewind.CHECK]
     assert armed(outside if before else {}) == []
@@ -772,7 +778,7 @@ def test_a_promoted_server_that_does_not_answer_is_a_primary() -> None:
 
 
 def test_a_failed_pre_promote_script_never_releases_the_lock_under_a_primary() -> None:
-    memory = Memory(identified=True, pre_promote_failed=True)
+    memory = memory_with(cluster_seen=True, pre_promote_failed=True)
     for server in (PRIMARY, replace(STANDBY, role=Role.PROMOTED)):
         decision = decide(answered(observation(server, memory=memory), renewed=True))
         assert steps(decision, Demote) == [Demote(release=True)]
@@ -787,7 +793,7 @@ def test_an_owner_on_an_old_timeline_steps_down() -> None:
 
 def test_a_cluster_being_made_is_stopped_when_the_store_is_away_for_long() -> None:
     """Others cannot see any more that somebody is at it."""
-    memory = Memory(bootstrapping=True, post_bootstrap=PostBootstrap.NOT_BEGUN)
+    memory = memory_with(bootstrapping=True, post_bootstrap=PostBootstrap.NOT_BEGUN)
     obs = observation(memory=memory, dcs_error="no answer")
     assert not decide(obs).steps
     assert steps(decide(replace(obs, now=obs.cluster_at + 31)), StopNow)
@@ -799,7 +805,7 @@ def test_a_cluster_being_made_is_stopped_when_the_store_is_away_for_long() -> No
 @pytest.mark.parametrize("leader", [None, "n2"])
 def test_a_standby_stopped_by_hand_in_pause_is_not_started_for_a_check(rewind: Rewind, leader: str | None) -> None:
     stopped = down(PgState.STOPPED, Role.REPLICA, "shut down in recovery")
-    obs = observation(stopped, cluster(leader), PAUSE, memory=Memory(identified=True, rewind=rewind))
+    obs = observation(stopped, cluster(leader), PAUSE, memory=memory_with(cluster_seen=True, rewind=rewind))
     unanswered = answered(obs, divergence=DivergenceFacts(None, None))
     begun = [s.procedure for s in steps(decide(unanswered), Begin)]
     assert not any(isinstance(p, StartStandby) for p in begun)
@@ -832,7 +838,7 @@ def test_who_finds_its_lock_is_promoted_only_if_nobody_has_more(
 ) -> None:
     """As long as a restarted server replays its own WAL, it has perhaps as much."""
     since = observation().now - waited if waited else None
-    memory = Memory(identified=True, started_once=True, lock_found=True, postponed_since=since)
+    memory = memory_with(cluster_seen=True, started_once=True, lock_inherited=True, postponed_since=since)
     obs = observation(replace(STANDBY, replaying=replaying), memory=memory)
     answers = {"renewed": True, "peers": peers(peer("n2", POSITION + theirs), peer("n3")), "announced": True}
     taken = all_steps(obs, answers)

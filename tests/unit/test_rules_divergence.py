@@ -17,12 +17,25 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover import history
-from patroni_clone.rules.model import DivergenceFacts, Memory, Rewind
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import DivergenceFacts
 from patroni_clone.rules.replication import slots
 from patroni_clone.rules.reporting import status
 from patroni_clone.rules.startup import divergence
-from patroni_clone.rules.steps import Begin, CheckDivergence, Log, Reclone, RecoverCrash, Remember, RewindFrom
-from tests.support.rules import POSITION, PRIMARY, STANDBY, answered, cluster, down, member, observation, steps
+from patroni_clone.rules.steps import Begin, CheckDivergence, Log, Reclone, RecoverCrash, RewindFrom, UpdateMemory
+from tests.support.rules import (
+    POSITION,
+    PRIMARY,
+    STANDBY,
+    answered,
+    cluster,
+    down,
+    member,
+    memory_with,
+    observation,
+    steps,
+)
 
 REMOTE = RemotePosition(3, False, (HistoryLine(1, 100), HistoryLine(2, 200)))
 FORK = (HistoryLine(1, 100),)
@@ -64,11 +77,11 @@ def test_a_timeline_that_the_leader_never_had() -> None:
 @pytest.mark.parametrize(("was_primary", "told"), [(True, 1), (False, 0)])
 def test_a_checkpoint_of_its_own_on_the_leaders_timeline_is_reported(was_primary: bool, told: int) -> None:
     """As after crash recovery for a rewind to a leader that was replaced. pg_rewind cannot remove it."""
-    obs = observation(down(), cluster("n2"), memory=Memory(identified=True, rewind=Rewind.CHECK))
+    obs = observation(down(), cluster("n2"), memory=memory_with(cluster_seen=True, rewind=Rewind.CHECK))
     facts = DivergenceFacts(LocalPosition(3, 900, was_primary, 1000), REMOTE)
     decision = divergence.resolve(answered(obs, divergence=facts))
     assert decision is not None
-    assert [step.values["rewind"] for step in steps(decision, Remember)] == [Rewind.NOT_NEED]
+    assert [step.values["rewind"] for step in steps(decision, UpdateMemory)] == [Rewind.NOT_NEED]
     assert ["patronictl reinit" in line.text for line in steps(decision, Log)] == [True] * told
 
 
@@ -76,13 +89,13 @@ def test_a_checkpoint_of_its_own_on_the_leaders_timeline_is_reported(was_primary
 def test_a_server_that_has_run_on_its_own_neither_streams_nor_leads(local: LocalPosition) -> None:
     """It would pass for the one with the most WAL when the leader is lost, and pg_rewind repairs nothing there."""
     facts = DivergenceFacts(local, REMOTE, same_wal=False)
-    obs = observation(down(), cluster("n2"), memory=Memory(identified=True, rewind=Rewind.CHECK))
+    obs = observation(down(), cluster("n2"), memory=memory_with(cluster_seen=True, rewind=Rewind.CHECK))
     decision = divergence.resolve(answered(obs, divergence=facts))
     assert decision is not None
-    assert [step.values["rewind"] for step in steps(decision, Remember)] == [Rewind.FOREIGN]
+    assert [step.values["rewind"] for step in steps(decision, UpdateMemory)] == [Rewind.FOREIGN]
     assert "patronictl reinit" in steps(decision, Log)[0].text
     for view in (cluster("n2"), cluster(None)):
-        stopped = replace(obs, cluster=view, memory=Memory(identified=True, rewind=Rewind.FOREIGN))
+        stopped = replace(obs, cluster=view, memory=memory_with(cluster_seen=True, rewind=Rewind.FOREIGN))
         assert steps(decide(stopped), Begin) == []
     options = ServerOptions(remove_on_diverged_timelines=True)
     decision = divergence.resolve(answered(replace(obs, options=options), divergence=facts))
@@ -96,14 +109,14 @@ def test_two_timelines_of_the_same_number_are_rewound_where_pg_rewind_can_tell_t
 ) -> None:
     """A member was promoted by hand beside the leader. So its last WAL is not the leader's either."""
     local = LocalPosition(timeline, 150, True, 180, (HistoryLine(1, 90), HistoryLine(2, 140))[: timeline - 1])
-    obs = observation(STANDBY, cluster("n2"), memory=Memory(identified=True, rewind=Rewind.CHECK))
+    obs = observation(STANDBY, cluster("n2"), memory=memory_with(cluster_seen=True, rewind=Rewind.CHECK))
     decision = divergence.resolve(answered(obs, divergence=DivergenceFacts(local, REMOTE, same_wal=False)))
     assert decision is not None
-    assert [step.values["rewind"] for step in steps(decision, Remember)] == [rewind]
+    assert [step.values["rewind"] for step in steps(decision, UpdateMemory)] == [rewind]
 
 
 def needing(server=STANDBY, **more):
-    memory = Memory(identified=True, rewind=Rewind.NEED, **more.pop("memory", {}))
+    memory = memory_with(cluster_seen=True, rewind=Rewind.NEED, **more.pop("memory", {}))
     return observation(server, cluster("n2"), memory=memory, **more)
 
 
@@ -136,7 +149,7 @@ def test_a_crashed_standby_gets_no_wal_of_its_own_before_it_can_be_rewound(
     decision = divergence.resolve(answered(needing(server), divergence=DivergenceFacts(LocalPosition(2, 99), remote)))
     assert decision is not None
     assert steps(decision, Begin) == []
-    assert [step.values["rewind"] for step in steps(decision, Remember)] == rewind
+    assert [step.values["rewind"] for step in steps(decision, UpdateMemory)] == rewind
 
 
 def test_without_pg_rewind_the_copy_is_made_anew_only_when_configured() -> None:
@@ -152,7 +165,7 @@ def test_a_divergence_that_cannot_be_mended_says_what_to_do() -> None:
     obs = observation(
         STANDBY,
         cluster("n2"),
-        memory=Memory(identified=True, rewind=Rewind.CHECK),
+        memory=memory_with(cluster_seen=True, rewind=Rewind.CHECK),
         rewind_support=RewindSupport(False, "wal_log_hints is off"),
     )
     obs = answered(obs, divergence=DivergenceFacts(LocalPosition(2, 201), REMOTE))
@@ -170,7 +183,7 @@ def test_nothing_is_given_up_while_it_is_unknown_whether_pg_rewind_can_be_used(a
         "options": ServerOptions(remove_on_diverged_timelines=allowed),
     }
     needed = divergence.resolve(needing(**more))
-    obs = observation(STANDBY, cluster("n2"), memory=Memory(identified=True, rewind=Rewind.CHECK), **more)
+    obs = observation(STANDBY, cluster("n2"), memory=memory_with(cluster_seen=True, rewind=Rewind.CHECK), **more)
     found = divergence.resolve(answered(obs, divergence=DivergenceFacts(LocalPosition(2, 201), REMOTE)))
     for decision in (needed, found):
         assert decision is not None
@@ -182,7 +195,7 @@ def test_nothing_is_given_up_while_it_is_unknown_whether_pg_rewind_can_be_used(a
 
 def test_no_check_before_the_leader_has_finished_its_promotion() -> None:
     view = cluster("n2", member("n1"), member("n2", role="promoted"))
-    obs = observation(STANDBY, view, memory=Memory(rewind=Rewind.CHECK))
+    obs = observation(STANDBY, view, memory=memory_with(rewind=Rewind.CHECK))
     assert divergence.resolve(obs) is None
 
 
@@ -215,7 +228,7 @@ def test_numbers_that_exist_elsewhere_are_not_used_again() -> None:
     assert history.next_timeline(observation(standby, known)) == 4
     announced = observation(standby, cluster(None, status=Status(POSITION, announced=2)))
     assert history.next_timeline(announced) == 3
-    again = replace(announced, memory=Memory(promoting_timeline=2))
+    again = replace(announced, memory=memory_with(promoting_timeline=2))
     assert history.next_timeline(again) == 2, "nothing came of my own announcement"
 
 
@@ -231,11 +244,11 @@ def test_status_of_the_leader() -> None:
 
 def test_slots_of_absent_members_are_retained_for_their_time() -> None:
     view = cluster("n1", member("n1"), member("n2"))
-    obs = observation(view=view, memory=Memory(slots_seen={"n3": 0.0, "n2": 0.0}))
+    obs = observation(view=view, memory=memory_with(slots_seen={"n3": 0.0, "n2": 0.0}))
     assert "n3" in status.slots_seen(obs)
     late = replace(obs, now=1900.0)
     assert set(status.slots_seen(late)) == {"n1", "n2"}
-    adopted = observation(view=replace(view, status=Status(1, None, ("old",))), memory=Memory())
+    adopted = observation(view=replace(view, status=Status(1, None, ("old",))), memory=LoopMemory())
     assert "old" in status.slots_seen(adopted)
 
 

@@ -15,7 +15,7 @@ from patroni_clone.domain.model import HistoryLine, PgState
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import candidates, election, manual
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import Memory, Rewind
+from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.replication import following
 from patroni_clone.rules.steps import AskPeers, ClearFailover, Decision, ReadHistory
 from tests.support.rules import (
@@ -27,6 +27,7 @@ from tests.support.rules import (
     answered,
     cluster,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -70,7 +71,7 @@ def test_a_living_primary_stops_everybody() -> None:
 
 
 def test_a_lag_tells_how_old_the_position_is_that_it_was_measured_with() -> None:
-    memory = Memory(optime_since=observation().now - 31.0)
+    memory = memory_with(optime_since=observation().now - 31.0)
     verdict = race(server=replace(STANDBY, receive_lsn=1, replay_lsn=1, flush_lsn=0), memory=memory)
     assert [(r.test, r.age) for r in verdict.reasons] == [("lag", 31.0)]
 
@@ -90,7 +91,7 @@ def test_a_higher_priority_wins_at_equal_position_only() -> None:
     view = cluster(None, member("n1"), member("n2", tags={"failover_priority": 5}))
     assert not race(peer("n2"), view=view).ok
     assert race(peer("n2", POSITION - 1), view=view).ok
-    former = Memory(former=cluster("n2", *view.members))
+    former = memory_with(last_led_view=cluster("n2", *view.members))
     assert race(peer("n2"), view=view, memory=former).ok
 
 
@@ -109,7 +110,7 @@ def test_a_standby_with_much_wal_to_replay_lets_one_go_first_that_has_replayed_i
     view = cluster(None, member("n1"), member("n2", tags={"failover_priority": 5 if mine < GB - 1 else 1}))
     assert race(peer("n2", end, replayed=end - theirs), server=server, view=view).ok is not waits
     assert race(peer("n2", end - 1, replayed=end - 1), server=server, view=view).ok is (mine < GB)
-    late = Memory(identified=True, unlocked_since=900.0)
+    late = memory_with(cluster_seen=True, unlocked_since=900.0)
     assert race(peer("n2", end, replayed=end - theirs), server=server, view=view, memory=late).ok
 
 
@@ -119,18 +120,21 @@ def test_a_member_that_could_not_be_promoted_is_not_waited_for(mode: object) -> 
     sync = cluster(None).sync.__class__("n1", ("n2",), 0, 3)
     view = cluster(None, member("n1"), member("n2", tags={"failover_priority": 5}), sync=sync)
     for holder, leads in (("n1", False), ("n2", True)):
-        memory = Memory(identified=True, unlocked_since=990.0, former=cluster(holder, *view.members))
+        memory = memory_with(cluster_seen=True, unlocked_since=990.0, last_led_view=cluster(holder, *view.members))
         assert race(peer("n2"), view=view, dynamic={"synchronous_mode": mode}, memory=memory).ok is leads
 
 
 @pytest.mark.parametrize(
-    "trouble", [{"gave_way": NOON.timestamp() - 9}, {"health": Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES)}]
+    "trouble",
+    [{"stepped_down_at": NOON.timestamp() - 9}, {"health": Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES)}],
 )
 def test_nobody_waits_for_a_better_member_that_could_not_be_promoted(trouble: dict[str, object]) -> None:
     """Both would wait equally long, and it would win again."""
     view = cluster(None, member("n1"), member("n2"))
     for holder, leads in (("n1", False), ("n2", True)):
-        memory = Memory(identified=True, unlocked_since=990.0, former=cluster(holder, *view.members), **trouble)
+        memory = memory_with(
+            cluster_seen=True, unlocked_since=990.0, last_led_view=cluster(holder, *view.members), **trouble
+        )
         assert race(peer("n2"), view=view, memory=memory).ok is leads
 
 
@@ -139,13 +143,15 @@ def test_a_member_that_cannot_serve_waits_for_a_leader_that_could(role: str, lea
     """Its daemon may only be restarting."""
     view = cluster(None, member("n1"), member("n2", role=role))
     health = Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM)
-    memory = Memory(identified=True, unlocked_since=990.0, former=cluster("n2", *view.members), health=health)
+    memory = memory_with(
+        cluster_seen=True, unlocked_since=990.0, last_led_view=cluster("n2", *view.members), health=health
+    )
     assert race(peer("n2"), view=view, memory=memory).ok is leads
 
 
 def test_members_of_the_last_view_are_asked_too() -> None:
     view = cluster(None, member("n1"))
-    asked = asks(election.evaluate)(observation(STANDBY, view, memory=Memory(former=cluster("n2"))))
+    asked = asks(election.evaluate)(observation(STANDBY, view, memory=memory_with(last_led_view=cluster("n2"))))
     assert isinstance(asked, Decision)
     assert {m.name for m in steps(asked, AskPeers)[0].members} == {"n2", "n3"}
 
@@ -181,12 +187,12 @@ def test_in_pause_an_earlier_primary_does_not_take_the_lock_that_the_store_has_l
     pause, wiped = {"pause": True}, cluster(None, history=None, status=Status())
     newer = peer("n2", in_recovery=False, timeline=2)
     assert not race(newer, peer("n3"), server=PRIMARY, dynamic=pause, view=wiped).ok
-    slept = Memory(identified=True, former=cluster("n1", history=History(())))
+    slept = memory_with(cluster_seen=True, last_led_view=cluster("n1", history=History(())))
     assert not race(newer, peer("n3"), server=PRIMARY, dynamic=pause, view=wiped, memory=slept).ok
     assert race(newer, peer("n3"), server=replace(PRIMARY, timeline=3), dynamic=pause, view=wiped).ok
     assert race(peer("n2", error="no answer"), peer("n3"), server=PRIMARY, dynamic=pause, view=wiped).ok
     for leads, allowed in (("n2", False), ("n1", True)):
-        memory = Memory(identified=True, former=cluster(leads, status=Status(POSITION, announced=2)))
+        memory = memory_with(cluster_seen=True, last_led_view=cluster(leads, status=Status(POSITION, announced=2)))
         verdict = race(
             peer("n2", error="no answer"), peer("n3"), server=PRIMARY, dynamic=pause, view=wiped, memory=memory
         )
@@ -203,29 +209,29 @@ def test_who_missed_a_timeline_waits_a_while_for_those_who_have_it() -> None:
     """After a power cut the former leader of an older timeline may come back first."""
     view = cluster(None, history=History(((1, 5, "x"),)))
     silent = peer("n3", error="no answer")
-    early = race(peer("n2"), silent, view=view, memory=Memory(identified=True, unlocked_since=990.0))
+    early = race(peer("n2"), silent, view=view, memory=memory_with(cluster_seen=True, unlocked_since=990.0))
     assert not early.ok
     assert "n3 may have it: waiting for up to 20 seconds" in texts(early)
-    assert race(peer("n2"), silent, view=view, memory=Memory(identified=True, unlocked_since=970.0)).ok
-    assert race(peer("n2"), peer("n3"), view=view, memory=Memory(identified=True, unlocked_since=990.0)).ok
+    assert race(peer("n2"), silent, view=view, memory=memory_with(cluster_seen=True, unlocked_since=970.0)).ok
+    assert race(peer("n2"), peer("n3"), view=view, memory=memory_with(cluster_seen=True, unlocked_since=990.0)).ok
 
 
 @pytest.mark.parametrize("gone", [{"start_failed": True}, {"uninitialized": True}])
 def test_a_member_that_cannot_come_back_soon_is_not_awaited(gone: dict[str, bool]) -> None:
     """The leader's server has a broken file, and the only standby has not seen its timeline yet."""
     view = cluster(None, history=History(((1, 5, "x"),)))
-    memory = Memory(identified=True, unlocked_since=990.0)
+    memory = memory_with(cluster_seen=True, unlocked_since=990.0)
     assert race(peer("n2"), peer("n3", error="no position", **gone), view=view, memory=memory).ok
 
 
 def test_who_lacks_known_wal_waits_a_while_for_those_who_still_replay() -> None:
     """After a power cut a standby tells small positions until it has replayed what it has."""
     view = cluster(None, status=Status(POSITION + 5))
-    still, memory = peer("n3", POSITION - 9, replaying=True), Memory(identified=True, unlocked_since=990.0)
+    still, memory = peer("n3", POSITION - 9, replaying=True), memory_with(cluster_seen=True, unlocked_since=990.0)
     early = race(peer("n2"), still, view=view, memory=memory)
     assert not early.ok
     assert "n3 may have it: waiting for up to 20 seconds" in texts(early)
-    assert race(peer("n2"), still, view=view, memory=replace(memory, unlocked_since=970.0)).ok
+    assert race(peer("n2"), still, view=view, memory=memory_with(memory, unlocked_since=970.0)).ok
     assert race(peer("n2"), still, view=cluster(None, status=Status(POSITION)), memory=memory).ok
 
 
@@ -292,7 +298,7 @@ def test_a_member_of_higher_priority_is_waited_for_while_a_lease_would_last() ->
     sync = cluster(None).sync.__class__("n1", ("n2", "n3"), 1, 3)
     view = cluster(None, member("n2", tags={"failover_priority": 2}), member("n3"), sync=sync)
     for since, leads in ((980.0, False), (970.0, True)):
-        memory = Memory(identified=True, unlocked_since=since)
+        memory = memory_with(cluster_seen=True, unlocked_since=since)
         others = (peer("n2"), peer("n3", error="down"))
         assert race(*others, view=view, dynamic={"synchronous_mode": "quorum"}, memory=memory).ok is leads
 
@@ -347,12 +353,12 @@ def test_when_the_candidate_is_gone_the_others_race() -> None:
 
 def test_the_source_of_a_switchover_takes_the_lock_back_only_when_nobody_else_can() -> None:
     view = cluster(None, failover=switchover(leader="n1"))
-    memory = Memory(identified=True, former=cluster("n1"))
+    memory = memory_with(cluster_seen=True, last_led_view=cluster("n1"))
     assert not race(peer("n2"), peer("n3"), view=view, memory=memory).ok
     assert race(peer("n2", error="x"), peer("n3", error="x"), view=view, memory=memory).ok
     # whoever could have it may lack the votes
-    assert not race(peer("n2"), peer("n3"), view=view, memory=replace(memory, unlocked_since=991.0)).ok
-    assert race(peer("n2"), peer("n3"), view=view, memory=replace(memory, unlocked_since=990.0)).ok
+    assert not race(peer("n2"), peer("n3"), view=view, memory=memory_with(memory, unlocked_since=991.0)).ok
+    assert race(peer("n2"), peer("n3"), view=view, memory=memory_with(memory, unlocked_since=990.0)).ok
 
 
 def test_a_switchover_that_was_left_over_when_somebody_else_led_decides_nothing() -> None:
@@ -362,13 +368,13 @@ def test_a_switchover_that_was_left_over_when_somebody_else_led_decides_nothing(
     source = cluster(None, failover=switchover("n3", leader="n1"), sync=sync)
     assert not race(ahead, gone, view=source, dynamic={"synchronous_mode": "quorum"}).ok
     candidate = cluster(None, failover=switchover("n1", leader="n2"))
-    assert not race(ahead, gone, view=candidate, memory=Memory(identified=True, former=cluster("n3"))).ok
+    assert not race(ahead, gone, view=candidate, memory=memory_with(cluster_seen=True, last_led_view=cluster("n3"))).ok
 
 
 def test_a_standby_that_has_replayed_everything_fetches_the_last_byte_and_is_promoted() -> None:
     end = POSITION + 9 * GB
     slow = peer("n2", end, replayed=POSITION)
-    memory = Memory(identified=True, unlocked_since=1000.0)
+    memory = memory_with(cluster_seen=True, unlocked_since=1000.0)
     obs = observation(replace(STANDBY, receive_lsn=end - 1, replay_lsn=end - 1), cluster(None), memory=memory)
     obs = answered(obs, peers=peers(slow, peer("n3", error="x")))
     assert not election.evaluate(obs).ok
@@ -386,7 +392,7 @@ def test_a_switchover_costs_no_more_than_a_failover_when_its_leader_has_died_bef
     end = POSITION + 10**9
     stopped = Status(end, clean_stop=CleanStop(end, 1, ("n2",)))
     view = cluster(None, failover=switchover(leader="n2"), status=stopped)
-    memory = Memory(identified=True, unlocked_since=600.0)
+    memory = memory_with(cluster_seen=True, unlocked_since=600.0)
     assert not race(replace(peer("n2", error="x"), uninitialized=True), peer("n3"), view=view, memory=memory).ok
 
 
@@ -452,7 +458,7 @@ def test_who_has_diverged_and_cannot_be_rewound_is_no_candidate_unless_a_person_
     ("mine", "waited", "leads"), [("not needed", 0, True), ("failed", 0, False), ("failed", 30, True)]
 )
 def test_who_has_diverged_leads_only_if_nobody_else_does(mine: str, waited: int, leads: bool) -> None:
-    memory = Memory(identified=True, rewind=Rewind(mine), unlocked_since=observation().now - waited)
+    memory = memory_with(cluster_seen=True, rewind=Rewind(mine), unlocked_since=observation().now - waited)
     view = cluster(None, member("n1"), member("n2", diverged=True), member("n3"))
     assert race(peer("n2", POSITION - 1), peer("n3", error="refused"), view=view, memory=memory).ok is leads
     further = race(peer("n2", POSITION + 1), peer("n3", error="refused"), view=view, memory=memory)
@@ -461,7 +467,7 @@ def test_who_has_diverged_leads_only_if_nobody_else_does(mine: str, waited: int,
 
 @pytest.mark.parametrize("waited", [0, 30])
 def test_who_has_run_on_its_own_never_leads_by_itself(waited: int) -> None:
-    memory = Memory(identified=True, rewind=Rewind.FOREIGN, unlocked_since=observation().now - waited)
+    memory = memory_with(cluster_seen=True, rewind=Rewind.FOREIGN, unlocked_since=observation().now - waited)
     assert not race(peer("n2", POSITION - 1), peer("n3", error="refused"), memory=memory).ok
 
 
@@ -516,7 +522,7 @@ def test_who_has_all_wal_of_the_stopped_leader_may_lead_though_sync_does_not_lis
     def may_lead(since: float = 900.0, announced: int | None = None, leader: str = "N8", **server: int) -> bool:
         status = Status(POSITION, announced=announced, clean_stop=stop)
         view = cluster(None, member("n1"), sync=SyncState(leader, ("n9",), 0, 1), status=status)
-        memory = Memory(unlocked_since=since)
+        memory = memory_with(unlocked_since=since)
         obs = observation(replace(STANDBY, **server), view, {"synchronous_mode": True}, memory=memory)
         found = election.evaluate(obs)
         assert isinstance(found, Verdict)

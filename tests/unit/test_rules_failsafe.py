@@ -13,7 +13,8 @@ from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election, failsafe
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import ConsentRound, Memory, Observation, RunningAction
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.model import ConsentRound, Observation, RunningAction
 from patroni_clone.rules.replication import slots
 from patroni_clone.rules.steps import (
     AbortStart,
@@ -35,6 +36,7 @@ from tests.support.rules import (
     decide,
     down,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -174,9 +176,9 @@ def race(*answers: Any, listed: Any, **more: Any) -> Verdict | Decision:
     return asks(election.evaluate)(answered(obs, peers=peers(*answers)))
 
 
-@pytest.mark.parametrize("memory", [Memory(started_at=980.0), Memory(unlocked_since=970.0)])
-def test_who_is_not_listed_or_has_just_started_needs_to_hear_of_every_listed_member(memory: Memory) -> None:
-    listed = URLS if memory.started_at > 0 else {"n2": URLS["n2"], "n3": URLS["n3"]}
+@pytest.mark.parametrize("memory", [memory_with(started_at=980.0), memory_with(unlocked_since=970.0)])
+def test_who_is_not_listed_or_has_just_started_needs_to_hear_of_every_listed_member(memory: LoopMemory) -> None:
+    listed = URLS if memory.observed.started_at > 0 else {"n2": URLS["n2"], "n3": URLS["n3"]}
     first = race(listed=listed, memory=memory)
     assert isinstance(first, Decision)
     assert [m.name for m in steps(first, AskPeers)[0].members] == ["n2", "n3"]
@@ -198,7 +200,7 @@ def test_who_is_not_listed_or_has_just_started_needs_to_hear_of_every_listed_mem
 def test_an_unlisted_member_is_promoted_only_after_ttl_and_with_every_commit(stop, waited, lacking, promoted) -> None:
     view = cluster(None, failsafe={"n2": URLS["n2"]}, status=Status(POSITION, clean_stop=stop))
     server = replace(STANDBY, receive_lsn=POSITION - lacking, replay_lsn=POSITION - lacking)
-    obs = observation(server, view, ON, memory=Memory(unlocked_since=1000.0 - waited))
+    obs = observation(server, view, ON, memory=memory_with(unlocked_since=1000.0 - waited))
     others = peers(peer("n2", error="no data", uninitialized=True), peer("n3", error="no answer"))
     assert election.evaluate(answered(obs, peers=others)).ok is promoted
 
@@ -206,7 +208,7 @@ def test_an_unlisted_member_is_promoted_only_after_ttl_and_with_every_commit(sto
 def test_a_candidate_that_the_list_bars_drops_the_request_as_everybody_waits_for_it() -> None:
     """Found by the simulation: nobody led any more."""
     others = {"n2": URLS["n2"], "n3": URLS["n3"]}
-    for listed, memory, drops in ((others, Memory(), True), (URLS, Memory(started_at=980.0), False)):
+    for listed, memory, drops in ((others, LoopMemory(), True), (URLS, memory_with(started_at=980.0), False)):
         view = cluster(None, failsafe=listed, failover=switchover("n1", "n2"))
         obs = answered(observation(STANDBY, view, ON, memory=memory), peers=peers(peer("n2"), peer("n3", error="down")))
         verdict = election.evaluate(obs)
@@ -215,7 +217,7 @@ def test_a_candidate_that_the_list_bars_drops_the_request_as_everybody_waits_for
 
 
 def test_a_listed_member_that_has_run_for_ttl_races_as_always() -> None:
-    verdict = race(peer("n2", error="refused"), peer("n3"), listed=URLS, memory=Memory(started_at=970.0))
+    verdict = race(peer("n2", error="refused"), peer("n3"), listed=URLS, memory=memory_with(started_at=970.0))
     assert isinstance(verdict, Verdict)
     assert verdict.ok
 
@@ -239,7 +241,7 @@ def test_a_promise_makes_its_holder_the_leader_of_a_free_cluster_only() -> None:
     assert view.leader_member.conn_kwargs == {"host": "n2", "port": 5432, "dbname": "postgres"}
     assert failsafe.led_by(cluster("n3"), PING).leader_name == "n3"
     assert failsafe.led_by(free, None) is free
-    assert decide(observation(STANDBY, view, ON, memory=Memory(identified=True))).message != ""
+    assert decide(observation(STANDBY, view, ON, memory=memory_with(cluster_seen=True))).message != ""
 
 
 def test_a_leader_known_by_its_request_alone_says_whether_a_member_can_be_rewound_to_it() -> None:

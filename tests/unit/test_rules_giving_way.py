@@ -17,7 +17,8 @@ from patroni_clone.rules import leading
 from patroni_clone.rules.cycle import decide, prepare
 from patroni_clone.rules.failover import candidates, election
 from patroni_clone.rules.health import step_down
-from patroni_clone.rules.model import Memory, Observation, RunningAction
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.model import Observation, RunningAction
 from patroni_clone.rules.steps import (
     Begin,
     CancelAction,
@@ -29,12 +30,12 @@ from patroni_clone.rules.steps import (
     Note,
     Promote,
     ReleaseLock,
-    Remember,
     RestartServer,
     ResumeServer,
     SetRole,
     StartPrimary,
     StartStandby,
+    UpdateMemory,
 )
 from tests.support.rules import (
     POSITION,
@@ -44,6 +45,7 @@ from tests.support.rules import (
     cluster,
     down,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -65,16 +67,16 @@ def leader(
     *,
     server: Any = PRIMARY,
     answers: dict[str, PeerAnswer] | None = None,
-    memory: Memory | None = None,
+    memory: LoopMemory | None = None,
     **more: Any,
 ) -> Observation:
     """The leader after the preparations of a cycle, its lock renewed."""
     settings = {"dynamic": ON, **more}
-    memory = memory or Memory(identified=True, started_once=True)
+    memory = memory or memory_with(cluster_seen=True, started_once=True)
     obs = replace(observation(server, memory=memory, **settings), vitals=Vitals(tried))
     for step in step_down.note_health(obs):
         if hasattr(step, "values"):
-            obs = replace(obs, memory=replace(obs.memory, **step.values))
+            obs = replace(obs, memory=obs.memory.updated(step.values))
     return answered(obs, renewed=True, peers=BETTER if answers is None else answers)
 
 
@@ -86,7 +88,7 @@ def decided(obs: Observation) -> Decision:
             return decision
         for step in decision.steps:
             if hasattr(step, "values"):
-                obs = replace(obs, memory=replace(obs.memory, **step.values))
+                obs = replace(obs, memory=obs.memory.updated(step.values))
             else:
                 raise AssertionError(step)
     raise AssertionError("no end")
@@ -101,7 +103,7 @@ def outlook(obs: Observation) -> Outlook:
     """What the row remembers first."""
     decision = step_down.decide(obs)
     assert decision is not None
-    (step,) = steps(decision, Remember)
+    (step,) = steps(decision, UpdateMemory)
     found = step.values["outlook"]
     assert isinstance(found, Outlook)
     return found
@@ -204,7 +206,7 @@ def test_a_candidate_that_lags_will_do_only_if_allowed_and_after_a_second_patien
 
 
 def test_after_it_was_called_off_the_server_is_left_in_peace() -> None:
-    memory = Memory(identified=True, started_once=True, called_off=980.0)
+    memory = memory_with(cluster_seen=True, started_once=True, no_successor_at=980.0)
     obs = leader(SILENT, memory=memory)
     assert way(obs) is None
     assert not outlook(obs).better, "until the next attempt clients have only this server"
@@ -215,7 +217,7 @@ def test_the_leader_of_a_standby_cluster_releases_the_lock() -> None:
     obs = leader(FULL, server=STANDBY, dynamic={**ON, "standby_cluster": {"host": "h"}})
     decision = decided(obs)
     assert steps(decision, ReleaseLock)
-    assert {"stood_back_at": obs.now}.items() <= steps(decision, Remember)[0].values.items()
+    assert {"yielded_at": obs.now}.items() <= steps(decision, UpdateMemory)[0].values.items()
     still_primary = leader(FULL, dynamic={**ON, "standby_cluster": {"host": "h"}})
     assert step_down.decide(still_primary) is None
     assert not steps(decision, Begin)
@@ -281,7 +283,7 @@ def test_a_stopped_postmaster_gets_sigcont_once() -> None:
 
 def test_one_that_was_found_stopped_in_pause_gets_it_after_that() -> None:
     paused = leader(STOPPED, dynamic={**ON, "pause": True})
-    assert paused.memory.health.trouble is Trouble.STOPPED
+    assert paused.memory.fitness.health.trouble is Trouble.STOPPED
     after = replace(paused, dynamic=Dynamic(ON))
     assert steps(Decision(step_down.note_health(after)), ResumeServer)
 
@@ -296,7 +298,7 @@ def test_a_former_primary_that_was_stopped_stands_still_until_it_is_demoted(serv
 # ------------------------------------------------------------------------------------------ a failed start
 
 FAILED = replace(down(PgState.START_FAILED), state_since=999.0)
-TRIED = Memory(identified=True, started_once=True, recovering=True)
+TRIED = memory_with(cluster_seen=True, started_once=True, recovering=True)
 
 
 def test_a_crash_is_followed_by_a_start_in_place() -> None:
@@ -308,7 +310,7 @@ def test_a_crash_is_followed_by_a_start_in_place() -> None:
 def test_a_read_only_start_on_a_full_disk_has_no_time_limit() -> None:
     """Only this member may have the last commits, and nobody better is there to receive them yet."""
     server = replace(down(PgState.STARTING), state_since=1.0, postmaster_alive=True)
-    memory = replace(TRIED, read_only=True, start_timeout=300)
+    memory = memory_with(TRIED, read_only=True, start_timeout=300)
     decision = decided(leader(FULL, server=server, memory=memory, answers=peers(peer("n2"), peer("n3"))))
     assert not steps(decision, Demote)
     assert decision.message == "PostgreSQL starts read-only: it still replays its WAL"
@@ -327,7 +329,7 @@ def test_with_full_disks_everywhere_the_leader_keeps_the_lock_and_serves_reads()
     decision = decided(obs)
     assert not steps(decision, ReleaseLock)
     assert steps(decision, SetRole)
-    kept = Memory(identified=True, started_once=True, read_only=True, crash_recovery_done=True)
+    kept = memory_with(cluster_seen=True, started_once=True, read_only=True, crash_recovery_done=True)
     again = answered(leader(young, server=FAILED, memory=kept, answers=full), reloaded=True)
     assert isinstance(steps(decided(again), Begin)[0].procedure, StartStandby)
     reading = leader(young, server=STANDBY, memory=kept, answers=full)
@@ -337,7 +339,7 @@ def test_with_full_disks_everywhere_the_leader_keeps_the_lock_and_serves_reads()
 def test_a_leader_that_was_never_promoted_gives_way_to_the_one_before() -> None:
     """`/sync` still names that one as the leader, and it has every acknowledged commit. Found by the simulation."""
     view = cluster(sync=SyncState("n2", ("n1",), revision=3))
-    kept = Memory(identified=True, started_once=True, read_only=True, crash_recovery_done=True)
+    kept = memory_with(cluster_seen=True, started_once=True, read_only=True, crash_recovery_done=True)
     full = {Proof.DATA: Tried(900.0, 999.0, Trouble.NO_ROOM, True)}
     found = way(leader(full, server=STANDBY, memory=kept, view=view, dynamic={**ON, "synchronous_mode": True}))
     assert found is not None
@@ -350,7 +352,7 @@ FOUND_FULL = {Proof.DATA: Tried(None, 999.0, Trouble.NO_ROOM, True)}
 
 def test_a_new_daemon_does_not_promote_a_server_on_a_full_disk() -> None:
     """The promotion would end the server, and each later one, too. The daemon does not remember why it is a standby."""
-    new = Memory(identified=True, started_once=True)
+    new = memory_with(cluster_seen=True, started_once=True)
     obs = leader(FOUND_FULL, server=STANDBY, memory=new, answers=NOBODY)
     assert (decided(obs).message, steps(decided(obs), Begin)) == (leading.NO_ROOM, [])
     found = way(leader(FOUND_FULL, server=STANDBY, memory=new))
@@ -371,16 +373,16 @@ def test_whoever_wins_the_lock_needs_room_for_a_wal_segment() -> None:
         assert not promoted(scarce, **more)
         assert promoted({**scarce, "wal": Room(17 << 20, 1 << 30)}, **more)
         assert promoted({}, **more)
-    new = Memory(identified=True, started_once=True, started_at=997.0)
+    new = memory_with(cluster_seen=True, started_once=True, started_at=997.0)
     assert not promoted({}, memory=new), "the first look at the disk takes a moment"
-    assert promoted({}, memory=replace(new, started_at=994.0))
+    assert promoted({}, memory=memory_with(new, started_at=994.0))
 
 
 def test_a_leader_that_does_not_even_start_read_only_leaves_the_lead_to_one_with_little_room() -> None:
     little = {"data": Room(4 << 24, 1 << 40)}
-    kept = Memory(identified=True, started_once=True, recovering=True, read_only=True, crash_recovery_done=True)
+    kept = memory_with(cluster_seen=True, started_once=True, recovering=True, read_only=True, crash_recovery_done=True)
     others = peers(peer("n2", able=True, rooms=little), peer("n3", trouble="data disk full"))
-    assert way(leader(FULL, server=FAILED, memory=replace(kept, read_only=False), answers=others)) is None
+    assert way(leader(FULL, server=FAILED, memory=memory_with(kept, read_only=False), answers=others)) is None
     found = way(leader(FULL, server=FAILED, memory=kept, answers=others))
     assert found is not None
     assert found.way == "abandon"
@@ -414,10 +416,10 @@ def test_no_standby_is_started_on_a_disk_that_hangs() -> None:
 
 
 def test_a_member_that_cannot_serve_lets_others_go_first_for_ttl_seconds() -> None:
-    sick = Memory(identified=True, health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
+    sick = memory_with(cluster_seen=True, health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
 
     def free(since: float) -> Observation:
-        obs = observation(STANDBY, cluster(None), memory=replace(sick, unlocked_since=since))
+        obs = observation(STANDBY, cluster(None), memory=memory_with(sick, unlocked_since=since))
         return answered(obs, peers=peers(peer("n2"), peer("n3")))
 
     early, late = election.evaluate(free(990.0)), election.evaluate(free(970.0))
@@ -439,14 +441,14 @@ def test_a_member_with_little_room_lets_an_equal_one_with_more_go_first() -> Non
 
 def test_it_also_waits_for_those_that_do_not_answer() -> None:
     """Perhaps only this member does not reach them."""
-    sick = Memory(identified=True, health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
+    sick = memory_with(cluster_seen=True, health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
     silent = peers(peer("n2", error="timeout"), peer("n3", error="timeout"))
 
-    def ok(memory: Memory, since: float) -> bool:
-        obs = observation(STANDBY, cluster(None), memory=replace(memory, unlocked_since=since))
+    def ok(memory: LoopMemory, since: float) -> bool:
+        obs = observation(STANDBY, cluster(None), memory=memory_with(memory, unlocked_since=since))
         return election.evaluate(answered(obs, peers=silent)).ok
 
-    assert [ok(sick, 990.0), ok(sick, 970.0), ok(Memory(identified=True), 990.0)] == [False, True, True]
+    assert [ok(sick, 990.0), ok(sick, 970.0), ok(memory_with(cluster_seen=True), 990.0)] == [False, True, True]
 
 
 # ------------------------------------------------------------------------------------------ who must be left in peace
@@ -458,7 +460,9 @@ def test_it_also_waits_for_those_that_do_not_answer() -> None:
 )
 def test_a_server_that_works_again_is_not_killed_while_it_proves_itself(proof: Proof, trouble: Trouble) -> None:
     """A storage that all members share has hung, and a standby has proved itself a moment earlier."""
-    sick = Memory(identified=True, started_once=True, health=Health(Ability.UNABLE, proof, trouble, 900.0, 960.0))
+    sick = memory_with(
+        cluster_seen=True, started_once=True, health=Health(Ability.UNABLE, proof, trouble, 900.0, 960.0)
+    )
     healed = {proof: Tried(998.0, row=3, row_since=985.0)}
     assert way(leader(healed, memory=sick)) is None
 
@@ -475,7 +479,7 @@ def test_a_start_in_place_is_not_cancelled_if_nobody_is_better(procedure: Any) -
     """As that of a single member after the fourth crash, or when somebody restarts it with less work_mem."""
     crashes = Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES, 900.0, 900.0)
     alone = cluster("n1", member("n1", role="primary"))
-    obs = observation(down(), alone, memory=Memory(identified=True, started_once=True, health=crashes))
+    obs = observation(down(), alone, memory=memory_with(cluster_seen=True, started_once=True, health=crashes))
     running = replace(obs, action=RunningAction("start", 999.0, procedure))
     assert not steps(decide(answered(running, renewed=True)), CancelAction)
 
@@ -484,7 +488,7 @@ def test_a_start_in_place_is_cancelled_for_a_better_member_and_what_people_order
     crashes = Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES, 900.0, 900.0)
 
     def cancelled(procedure: Any, health: Health, **memory: Any) -> bool:
-        known = Memory(identified=True, started_once=True, health=health, **memory)
+        known = memory_with(cluster_seen=True, started_once=True, health=health, **memory)
         running = replace(observation(down(), memory=known), action=RunningAction("start", 999.0, procedure))
         found = decide(answered(running, renewed=True, peers=BETTER))
         return bool(steps(found, CancelAction) or steps(found, Fence))
@@ -492,7 +496,7 @@ def test_a_start_in_place_is_cancelled_for_a_better_member_and_what_people_order
     broken = replace(crashes, proof=Proof.DATA, trouble=Trouble.BROKEN)
     assert [cancelled(each, crashes) for each in (StartPrimary(300), RestartServer(None))] == [True, False]
     assert [cancelled(each, broken) for each in (StartPrimary(300), RestartServer(None))] == [True, True]
-    assert not cancelled(StartPrimary(300), broken, called_off=990.0), "nobody had all WAL a moment ago"
+    assert not cancelled(StartPrimary(300), broken, no_successor_at=990.0), "nobody had all WAL a moment ago"
     assert not cancelled(StartPrimary(300), replace(broken, healing=True))
 
 
@@ -508,7 +512,7 @@ def test_a_start_in_place_is_cancelled_for_a_better_member_and_what_people_order
 )
 def test_a_stop_that_hangs_ends_in_the_fence(procedure: Any, lag: int, fenced: bool) -> None:
     silent = Health(Ability.UNABLE, Proof.DATA, Trouble.SILENT, 900.0, 960.0)
-    memory = Memory(identified=True, started_once=True, health=silent)
+    memory = memory_with(cluster_seen=True, started_once=True, health=silent)
     stopping = replace(PRIMARY, state=PgState.STOPPING, in_recovery=None)
     obs = replace(observation(stopping, memory=memory), action=RunningAction("stop", 950.0, procedure))
     others = peers(peer("n2", POSITION - lag, **ABLE), peer("n3", error="refused"))
@@ -518,7 +522,7 @@ def test_a_stop_that_hangs_ends_in_the_fence(procedure: Any, lag: int, fenced: b
 
 def test_a_read_only_leader_leaves_the_lead_to_a_member_with_less_than_2_percent_free() -> None:
     """That has 150 GB, and this server cannot be promoted at all. A member that tells nothing is taken by then."""
-    kept = Memory(identified=True, started_once=True, read_only=True, crash_recovery_done=True)
+    kept = memory_with(cluster_seen=True, started_once=True, read_only=True, crash_recovery_done=True)
     long = {Proof.DATA: Tried(800.0, 870.0, Trouble.NO_ROOM, True)}
     some = {"data": Room(150 << 30, 10 << 40), "wal": Room(150 << 30, 10 << 40)}
     for second in (peer("n2"), peer("n2", able=True, rooms=some)):

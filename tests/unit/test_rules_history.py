@@ -12,7 +12,7 @@ from patroni_clone.domain.cluster import HISTORY, MEMBERS, Cluster, RawKey, View
 from patroni_clone.rules import upkeep
 from patroni_clone.rules.failover import history
 from patroni_clone.rules.steps import Demote, Log, UpdateHistory
-from tests.support.rules import POSITION, PRIMARY, all_steps, cluster, observation
+from tests.support.rules import POSITION, PRIMARY, all_steps, cluster, memory_with, observation
 
 GOOD = [[1, 100, "x", "t", "n1"], [2, 200, "x", "t", "n1"]]
 
@@ -54,7 +54,7 @@ def test_it_is_logged_once() -> None:
     obs = observation(view=cluster(problems=("history: x",)))
     steps = [step for task in upkeep.TASKS for step in task(obs)]
     assert Log("DCS key history: x", "warning") in steps
-    later = replace(obs, memory=replace(obs.memory, problems=("history: x",)))
+    later = replace(obs, memory=memory_with(obs.memory, unparsable_keys=("history: x",)))
     assert not [step for task in upkeep.TASKS for step in task(later) if isinstance(step, Log)]
 
 

@@ -9,19 +9,20 @@ from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import PgState, Role, ServerSnapshot, Unfinished
 from patroni_clone.rules.cycle import decide, prepare
-from patroni_clone.rules.model import Memory, Observation
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.model import Observation
 from patroni_clone.rules.steps import (
     Begin,
     Bootstrap,
     Clone,
     DropInitialize,
     Fatal,
-    Remember,
     StopNow,
+    UpdateMemory,
     WinInitialize,
     WriteInitialize,
 )
-from tests.support.rules import EMPTY, PRIMARY, STANDBY, answered, cluster, member, observation, steps
+from tests.support.rules import EMPTY, PRIMARY, STANDBY, answered, cluster, member, memory_with, observation, steps
 
 DEBRIS = replace(EMPTY, unfinished=Unfinished.BOOTSTRAP)
 WAITING = Member("n2", {"state": "stopped", "role": "uninitialized", "conn_url": "postgres://n2:5432/postgres"})
@@ -29,16 +30,18 @@ WAITING = Member("n2", {"state": "stopped", "role": "uninitialized", "conn_url":
 
 def seen(server: ServerSnapshot, *members: Member, initialize: str | None = "") -> Observation:
     view = cluster(None, member("n1"), *members, initialize=initialize)
-    return observation(server, view, memory=Memory(), watchdog_running=False)
+    return observation(server, view, memory=LoopMemory(), watchdog_running=False)
 
 
 def test_an_interrupted_bootstrap_frees_its_key_and_begins_anew() -> None:
     """Where the key may be somebody else's, nobody must have been seen to be at it for ttl seconds."""
     found = seen(replace(EMPTY, unfinished=Unfinished.KEY), WAITING)
     found = replace(found, cluster=replace(found.cluster, initialize_revision=7))
-    (noted,) = [s.values["orphan"] for s in prepare(found) if isinstance(s, Remember) and "orphan" in s.values]
+    (noted,) = [
+        s.values["orphaned_key"] for s in prepare(found) if isinstance(s, UpdateMemory) and "orphaned_key" in s.values
+    ]
     assert noted == (7, found.now)
-    waiting = replace(found, memory=replace(found.memory, orphan=noted))
+    waiting = replace(found, memory=memory_with(found.memory, orphaned_key=noted))
     assert not steps(decide(replace(waiting, now=found.now + 29)), DropInitialize)
     decision = decide(replace(waiting, now=found.now + 30))
     assert steps(decision, DropInitialize) == [DropInitialize(7)]
@@ -48,7 +51,7 @@ def test_an_interrupted_bootstrap_frees_its_key_and_begins_anew() -> None:
 
     at_it = Member("n2", {"state": "initializing new cluster", "role": "uninitialized"})
     busy = replace(waiting, cluster=replace(waiting.cluster, members=(at_it,)))
-    assert any(s.values.get("orphan", 0) is None for s in prepare(busy) if isinstance(s, Remember))
+    assert any(s.values.get("orphaned_key", 0) is None for s in prepare(busy) if isinstance(s, UpdateMemory))
 
     freed = seen(DEBRIS, WAITING, initialize=None)
     assert steps(decide(freed), WinInitialize)
@@ -83,7 +86,7 @@ def test_a_half_made_cluster_that_still_runs_is_stopped_first() -> None:
 
 def test_it_joins_the_cluster_that_others_have_made_meanwhile() -> None:
     server = replace(DEBRIS, state=PgState.STOPPED, role=Role.UNINITIALIZED)
-    obs = observation(server, cluster("n2"), memory=Memory(), watchdog_running=False)
+    obs = observation(server, cluster("n2"), memory=LoopMemory(), watchdog_running=False)
     begun = steps(decide(obs), Begin)
     assert isinstance(begun[0].procedure, Clone)
 

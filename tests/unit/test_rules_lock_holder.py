@@ -11,9 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.model import DataDir, PgState, RecoveryChange, Role
-from patroni_clone.rules.model import Memory, Rewind
+from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.steps import Demote, Fatal, ReleaseLock, Renew, SetRole
-from tests.support.rules import PRIMARY, STANDBY, SYSTEM_ID, all_steps, down, observation, peer, peers
+from tests.support.rules import PRIMARY, STANDBY, SYSTEM_ID, all_steps, down, memory_with, observation, peer, peers
 
 ANSWERS = {
     "renewed": True,
@@ -42,7 +42,7 @@ def test_the_lock_is_renewed_or_released(server: str) -> None:
     identifiers, settings = (SYSTEM_ID, "", "7000000000000000002"), ({}, {"pause": True})
     for identifier, found, dynamic, memory in product(identifiers, DataDir, settings, MEMORIES):
         snapshot = replace(SERVERS[server], system_identifier=identifier, data_dir=found)
-        obs = observation(snapshot, dynamic=dynamic, memory=Memory(identified=True, started_once=True, **memory))
+        obs = observation(snapshot, dynamic=dynamic, memory=memory_with(cluster_seen=True, started_once=True, **memory))
         taken = all_steps(obs, ANSWERS)
         assert any(isinstance(step, Renew | ReleaseLock | Demote | Fatal) for step in taken), (obs, taken)
 

@@ -19,7 +19,10 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide
-from patroni_clone.rules.model import Memory, Observation, PostBootstrap, Rewind, RunningAction
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import Observation, RunningAction
 from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.steps import Fatal, Log
 from tests.support.rules import (
@@ -33,6 +36,7 @@ from tests.support.rules import (
     cluster,
     down,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -59,11 +63,11 @@ def seen(
     return answered(observation(server, view, **more), **(answers or {}))
 
 
-def memory(**values: Any) -> dict[str, Memory]:
-    return {"memory": Memory(**{"identified": True, "started_once": True, **values})}
+def memory(**values: Any) -> dict[str, LoopMemory]:
+    return {"memory": memory_with(**{"cluster_seen": True, "started_once": True, **values})}
 
 
-def created(state: PostBootstrap) -> dict[str, Memory]:
+def created(state: PostBootstrap) -> dict[str, LoopMemory]:
     return memory(bootstrapping=True, post_bootstrap=state)
 
 
@@ -200,11 +204,11 @@ LINES = [
     ),
     (
         "No initialize key in DCS and PostgreSQL is running as replica, aborting start",
-        seen(STANDBY, cluster(None, initialize=None), **memory(identified=False)),
+        seen(STANDBY, cluster(None, initialize=None), **memory(cluster_seen=False)),
     ),
     (
         "Please first start Patroni on the node running as primary",
-        seen(STANDBY, cluster(None, initialize=None), **memory(identified=False)),
+        seen(STANDBY, cluster(None, initialize=None), **memory(cluster_seen=False)),
     ),
     (
         f"system ID mismatch, node n1 belongs to a different cluster: {FOREIGN} != {SYSTEM_ID}",
@@ -273,7 +277,7 @@ LINES = [
     ),
     (
         "Ignoring former leader n2 having priority 2",
-        seen(STANDBY, PREFERRED, {"peers": REACHED}, **memory(former=BY_N2)),
+        seen(STANDBY, PREFERRED, {"peers": REACHED}, **memory(last_led_view=BY_N2)),
     ),
 ]
 

@@ -12,7 +12,7 @@ from patroni_clone.domain.model import SlotInfo, WalSender
 from patroni_clone.domain.syncnames import parse_standby_names
 from patroni_clone.rules.replication import sync
 from patroni_clone.rules.steps import SetSyncNames, WriteSync
-from tests.support.rules import POSITION, member
+from tests.support.rules import POSITION, member, memory_with
 from tests.unit.test_rules_sync import ON, QUORUM, STRICT, looking
 
 STREAMING = {"replication_state": "streaming"}
@@ -41,7 +41,7 @@ class Primary:
                 view = replace(view, sync=SyncState("n1", step.voters, step.quorum, 5))
             elif isinstance(step, SetSyncNames):
                 server = replace(server, synchronous_standby_names=step.value or "")
-            self.obs = replace(obs, cluster=view, server=server, memory=replace(obs.memory, sync=plan.memory))
+            self.obs = replace(obs, cluster=view, server=server, memory=memory_with(obs.memory, sync=plan.memory))
         return set(self.obs.cluster.sync.voters), self._required()
 
     def _required(self) -> set[str]:

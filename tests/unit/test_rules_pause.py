@@ -27,7 +27,9 @@ from patroni_clone.domain.model import (
 from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide, prepare
-from patroni_clone.rules.model import DivergenceFacts, Memory, Observation, PostBootstrap, Rewind
+from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import DivergenceFacts, Observation
 from patroni_clone.rules.steps import (
     AbandonBootstrap,
     AbortStart,
@@ -59,6 +61,7 @@ from tests.support.rules import (
     cluster,
     down,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -110,8 +113,8 @@ def paused(draw: Any) -> Observation:
         view,
         {**PAUSE, **more},
         tags=Tags(draw(st.sampled_from([{}, {"nofailover": True}, {"nostream": True}, {"replicatefrom": "n3"}]))),
-        memory=Memory(
-            identified=draw(st.booleans()),
+        memory=memory_with(
+            cluster_seen=draw(st.booleans()),
             started_once=True,
             recovering=draw(st.booleans()),
             rewind=draw(st.sampled_from(SETTLED)),
@@ -151,7 +154,7 @@ def test_a_named_candidate_takes_no_lock_for_data_of_unknown_origin() -> None:
 
 def test_what_is_going_on_when_pause_begins_is_left_alone() -> None:
     """A bootstrap that runs is finished: half of a cluster is of no use."""
-    memory = Memory(bootstrapping=True, post_bootstrap=PostBootstrap.DONE)
+    memory = memory_with(bootstrapping=True, post_bootstrap=PostBootstrap.DONE)
     decision = decide(observation(PRIMARY, cluster(None), PAUSE, memory=memory))
     assert not any(isinstance(step, FORBIDDEN) for step in decision.steps)
 
@@ -185,11 +188,11 @@ def test_in_pause_a_standby_keeps_what_the_member_lacks_that_somebody_has_promot
         {"pause": True},
         options=ServerOptions(remove_on_diverged_timelines=removal),
         rewind_support=RewindSupport(not removal),
-        memory=Memory(identified=True, was_paused=True, started_once=True, rewind=Rewind.NOT_NEED),
+        memory=memory_with(cluster_seen=True, was_paused=True, started_once=True, rewind=Rewind.NOT_NEED),
     )
     answers = {"divergence": facts, "recovery_change": RecoveryChange.NONE}
     assert not [step for step in all_steps(obs, answers) if isinstance(step, Begin)]
-    requested = replace(obs, memory=replace(obs.memory, rewind_in_pause=True))
+    requested = replace(obs, memory=memory_with(obs.memory, rewind_in_pause=True))
     assert [step for step in all_steps(requested, answers) if isinstance(step, Begin)]
     resumed = replace(obs, dynamic=Dynamic({}))
     assert [step for step in all_steps(resumed, answers) if isinstance(step, Begin)]

@@ -8,15 +8,16 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Member, Status
 from patroni_clone.domain.model import PendingChange, PgState
-from patroni_clone.rules.model import Checkpoint, Memory, Rewind
+from patroni_clone.rules.memory.promotion_memory import Checkpoint
+from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.reporting import member_key
-from tests.support.rules import NOON, POSITION, PRIMARY, STANDBY, cluster, down, member, observation
+from tests.support.rules import NOON, POSITION, PRIMARY, STANDBY, cluster, down, member, memory_with, observation
 
 IDENTITY = member_key.Identity("postgres://n1:5432/postgres", "http://n1:8008/patroni")
 
 
 def test_record_of_a_primary() -> None:
-    data = member_key.record(observation(memory=Memory(checkpoint=Checkpoint.DONE)), IDENTITY)
+    data = member_key.record(observation(memory=memory_with(checkpoint=Checkpoint.DONE)), IDENTITY)
     assert data == {
         "conn_url": "postgres://n1:5432/postgres",
         "api_url": "http://n1:8008/patroni",
@@ -41,7 +42,9 @@ def test_record_of_a_standby_and_of_a_stopped_server() -> None:
 def test_a_member_that_gave_way_says_so_in_each_cycle_alike() -> None:
     """Each change wakes the other members, which may have given way themselves: they would keep each other awake."""
     wall = NOON + timedelta(seconds=0.9)
-    obs = observation(STANDBY, cluster("n2"), memory=Memory(identified=True, gave_way=wall.timestamp()), wall=wall)
+    obs = observation(
+        STANDBY, cluster("n2"), memory=memory_with(cluster_seen=True, stepped_down_at=wall.timestamp()), wall=wall
+    )
     first = member_key.record(obs, IDENTITY)
     later = replace(obs, wall=wall + timedelta(milliseconds=2), cluster=cluster("n2", Member("n1", first)))
     assert member_key.record(later, IDENTITY) == first
@@ -70,13 +73,13 @@ def test_record_of_pending_restarts_pause_and_tags() -> None:
 def test_a_member_that_has_diverged_for_good_tells_the_others() -> None:
     """They would else take its newer timeline for the cluster's, and wait for it."""
     for state in Rewind:
-        data = member_key.record(observation(STANDBY, cluster("n2"), memory=Memory(rewind=state)), IDENTITY)
+        data = member_key.record(observation(STANDBY, cluster("n2"), memory=memory_with(rewind=state)), IDENTITY)
         assert Member("n1", data).diverged is (state in (Rewind.FAILED, Rewind.FOREIGN))
 
 
 def test_a_timeline_that_the_cluster_never_had_is_no_merit() -> None:
     """Of a former remote server, or of a server that somebody has promoted: the rewind was not done yet."""
     for timeline, diverged in ((2, False), (3, True)):
-        server, memory = replace(STANDBY, timeline=timeline), Memory(rewind=Rewind.NEED)
+        server, memory = replace(STANDBY, timeline=timeline), memory_with(rewind=Rewind.NEED)
         view = cluster("n2", status=Status(announced=2))
         assert Member("n1", member_key.record(observation(server, view, memory=memory), IDENTITY)).diverged is diverged

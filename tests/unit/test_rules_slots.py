@@ -12,11 +12,11 @@ from patroni_clone.domain.health import Room, Vitals
 from patroni_clone.domain.model import PgState, Role, SlotInfo, SlotPlan
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide
-from patroni_clone.rules.model import Answers, Memory, Observation, RunningAction
+from patroni_clone.rules.model import Answers, Observation, RunningAction
 from patroni_clone.rules.replication.slots import complaints, copy, plan
 from patroni_clone.rules.reporting import status
 from patroni_clone.rules.steps import Begin, CancelAction, CopySlots
-from tests.support.rules import PRIMARY, STANDBY, cluster, member, observation
+from tests.support.rules import PRIMARY, STANDBY, cluster, member, memory_with, observation
 
 LOGICAL = {"type": "logical", "database": "app", "plugin": "pgoutput"}
 SLOTS = {"slots": {"cdc": LOGICAL, "backup": None}}
@@ -216,7 +216,7 @@ def test_nothing_is_restarted_for_a_copy_at_a_bad_time(hindrance: dict[str, Any]
 
 def test_a_standby_that_takes_over_keeps_the_slot_of_the_leader_that_has_gone() -> None:
     """Found by the simulation: its key expires together with the lock, and the new leader knew nobody else yet."""
-    known = Memory(slots_seen={"n1": 995.0, "n2": 995.0, "n3": 995.0})
+    known = memory_with(slots_seen={"n1": 995.0, "n2": 995.0, "n3": 995.0})
     taken = cluster("n1", member("n1"), member("n3"), status=POSITIONS)
     assert plan(observation(STANDBY, taken, memory=known)).retained == {"n2"}
     assert plan(observation(STANDBY, cluster(None, member("n1")), memory=known)).retained == {"n2", "n3"}
@@ -234,7 +234,7 @@ def test_a_member_that_does_not_stream_fills_nobodys_disk() -> None:
     }
     members = [member("n1", role="primary"), member("n2"), member("n3"), member("n4")]
     stands = {name: (slot.restart_lsn or 0, 1000.0 - 300) for name, slot in slots.items()}
-    obs = leader(*members, memory=Memory(slots_seen={"n5": 995.0}, slots_idle=stands))
+    obs = leader(*members, memory=memory_with(slots_seen={"n5": 995.0}, slots_idle=stands))
     roomy = replace(
         obs,
         server=replace(PRIMARY, flush_lsn=size, slots=slots),
@@ -257,7 +257,7 @@ def test_a_standby_that_only_restarts_keeps_its_slot_on_a_disk_that_is_nearly_fu
     scarce = replace(leader(), server=replace(PRIMARY, flush_lsn=size, slots={"n2": slot}))
 
     def dropped(free: int, seconds: float, stood: int | None = slot.restart_lsn) -> bool:
-        memory = Memory(slots_idle={"n2": (stood or 0, 1000.0 - seconds)})
+        memory = memory_with(slots_idle={"n2": (stood or 0, 1000.0 - seconds)})
         obs = replace(scarce, memory=memory, vitals=Vitals(rooms={"wal": Room(free << 30, size)}))
         return "n2" not in plan(obs).physical
 
@@ -274,7 +274,7 @@ def test_a_disk_that_never_has_much_room_is_not_filled_by_a_slot_either(rest: in
 
     def kept(retained: int) -> bool:
         slot = SlotInfo("n2", "physical", restart_lsn=size - (retained << 30))
-        memory = Memory(slots_idle={"n2": (slot.restart_lsn or 0, 600.0)})
+        memory = memory_with(slots_idle={"n2": (slot.restart_lsn or 0, 600.0)})
         obs = replace(leader(memory=memory), server=replace(PRIMARY, flush_lsn=size, slots={"n2": slot}))
         return "n2" in plan(replace(obs, vitals=Vitals(rooms={"wal": Room((rest - retained) << 30, size)}))).physical
 
@@ -319,7 +319,7 @@ def test_a_standby_keeps_the_slot_of_a_member_that_restarts_as_long_as_the_leade
     obs = replace(standby(member("n1"), member("n2", role="primary"), *away), server=server)
 
     def kept(seconds: float) -> bool:
-        memory = Memory(slots_seen={"n3": 1000.0}, slots_idle={"n3": (slot.restart_lsn or 0, 1000.0 - seconds)})
+        memory = memory_with(slots_seen={"n3": 1000.0}, slots_idle={"n3": (slot.restart_lsn or 0, 1000.0 - seconds)})
         found = plan(replace(obs, memory=memory, vitals=Vitals(rooms={"wal": Room(49 << 30, size)})))
         return "n3" in {*found.physical, *found.retained}
 
@@ -328,7 +328,7 @@ def test_a_standby_keeps_the_slot_of_a_member_that_restarts_as_long_as_the_leade
 
 def test_a_member_that_never_leads_keeps_the_slots_of_absent_followers() -> None:
     """Those of living members that do not follow it are not wanted there."""
-    known = Memory(slots_seen={"n2": 995.0, "n3": 995.0})
+    known = memory_with(slots_seen={"n2": 995.0, "n3": 995.0})
     tags = {"nofailover": True}
     relay = standby(member("n1", tags=tags), member("n2", role="primary"), memory=known)
     assert plan(relay).retained == {"n3"}
@@ -338,14 +338,14 @@ def test_a_member_that_never_leads_keeps_the_slots_of_absent_followers() -> None
 
 def test_all_members_give_up_the_slot_of_an_absent_one_with_the_leader() -> None:
     """Each would begin to count when the leader had come to its end, and after a switchover all of them anew."""
-    known = Memory(slots_seen={"n1": 995.0, "n2": 995.0, "n3": 995.0})
+    known = memory_with(slots_seen={"n1": 995.0, "n2": 995.0, "n3": 995.0})
     told = cluster("n2", member("n1"), member("n2"), status=Status(1, {}, ("n1", "n2")))
     assert "n3" not in status.slots_seen(observation(STANDBY, told, memory=known))
     assert "n3" in status.slots_seen(observation(STANDBY, replace(told, leader=None), memory=known))
 
 
 def test_the_time_without_the_store_is_nobodys_absence() -> None:
-    known = Memory(slots_seen={"n1": 5000.0, "n2": 5000.0, "n3": 4000.0})
+    known = memory_with(slots_seen={"n1": 5000.0, "n2": 5000.0, "n3": 4000.0})
     view = cluster("n1", member("n1"), status=Status(1, {}, ("n1", "n2", "n3")))
     seen = status.slots_seen(observation(PRIMARY, view, memory=known, now=9000.0))
     assert seen == {"n1": 9000.0, "n2": 9000.0, "n3": 8000.0}
@@ -354,7 +354,7 @@ def test_the_time_without_the_store_is_nobodys_absence() -> None:
 def test_slots_that_are_here_count_as_wanted_when_the_store_tells_nothing() -> None:
     """Found by the simulation: it had been emptied, and the daemon was started anew."""
     server = replace(STANDBY, slots={"n3": SlotInfo("n3", "physical"), "cdc": SlotInfo("cdc", "logical")})
-    obs = observation(server, cluster("n2", member("n1"), member("n2")), memory=Memory(started_at=990.0))
+    obs = observation(server, cluster("n2", member("n1"), member("n2")), memory=memory_with(started_at=990.0))
     assert status.slots_seen(obs) == {"n1": 1000.0, "n2": 1000.0, "n3": 990.0}
     assert "n3" not in status.slots_seen(replace(obs, now=990.0 + 1800))
     told = replace(obs, cluster=replace(obs.cluster, status=Status(1, {}, ())))
@@ -390,7 +390,7 @@ def test_the_slots_of_a_leader_before_4_0_stand_still() -> None:
 
 def test_the_time_of_an_absent_member_runs_out() -> None:
     obs = leader(
-        member("n1", role="primary"), member("n2"), memory=Memory(slots_seen={"n2": 0.0, "n3": 0.0, "backup": 0.0})
+        member("n1", role="primary"), member("n2"), memory=memory_with(slots_seen={"n2": 0.0, "n3": 0.0, "backup": 0.0})
     )
     assert status.expired(obs, status.slots_seen(obs)) == []
     late = replace(obs, now=1900.0)

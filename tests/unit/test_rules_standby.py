@@ -20,7 +20,9 @@ from patroni_clone.domain.model import (
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop import wire
 from patroni_clone.rules.cycle import decide
-from patroni_clone.rules.model import DEMOTE_CLUSTER, DivergenceFacts, Memory, PostBootstrap, Rewind, RunningAction
+from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import DEMOTE_CLUSTER, DivergenceFacts, RunningAction
 from patroni_clone.rules.remote_cluster import remote
 from patroni_clone.rules.replication.following import whom
 from patroni_clone.rules.replication.slots import plan
@@ -64,6 +66,7 @@ from tests.support.rules import (
     cluster,
     down,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -83,7 +86,7 @@ SECTION = {
 FOLLOWS = {"standby_cluster": SECTION}
 PAUSED = {**FOLLOWS, "pause": True}
 LEADER = replace(STANDBY, role=Role.STANDBY_LEADER)
-SETTLED = Memory(identified=True, started_once=True, rewind=Rewind.NOT_NEED)
+SETTLED = memory_with(cluster_seen=True, started_once=True, rewind=Rewind.NOT_NEED)
 
 
 def obs_of(server=LEADER, view=None, dynamic=FOLLOWS, **more):
@@ -269,7 +272,7 @@ def test_a_standby_cluster_never_gets_a_primary(
         standby_view(leader, initialize=initialize, failover=request),
         {**FOLLOWS, "pause": pause},
         tags=Tags(tags),
-        memory=replace(SETTLED, rewind=rewind, bootstrapping=bootstrapping),
+        memory=memory_with(SETTLED, rewind=rewind, bootstrapping=bootstrapping),
     )
     answers = {"renewed": truth, "acquired": truth, "watchdog": True, "announced": True, "recovery_change": change}
     answers |= {"peers": peers(peer("n2"), peer("n3")), "timeline_ended": truth, "reloaded": True}
@@ -345,7 +348,7 @@ def race(obs, *answers):
 
 def test_timeline_watchdog_and_backoff_do_not_matter_in_the_race() -> None:
     dynamic = {**FOLLOWS, "check_timeline": True, "primary_race_backoff": 60, "synchronous_mode": True}
-    memory = replace(SETTLED, unlocked_since=1000.0, previous_position=1)
+    memory = memory_with(SETTLED, unlocked_since=1000.0, previous_position=1)
     view = standby_view(None, history=History(((1, 1, ""), (2, 2, ""))))
     obs = obs_of(STANDBY, view, dynamic, memory=memory, watchdog_healthy=False)
     assert steps(race(obs), Acquire)
@@ -379,7 +382,7 @@ def test_in_pause_the_standby_leader_keeps_lock_and_upstream() -> None:
 
 def test_a_standby_leader_that_is_down_starts_as_one() -> None:
     server = down(PgState.STOPPED, Role.REPLICA, "shut down in recovery")
-    obs = obs_of(server, memory=replace(SETTLED, rewind=Rewind.NOT_NEED))
+    obs = obs_of(server, memory=memory_with(SETTLED, rewind=Rewind.NOT_NEED))
     decision = decide(answered(obs, renewed=True, reloaded=True))
     assert decision.message == "starting as a standby leader because i had the session lock"
     assert steps(decision, Begin)[0].procedure == StartStandby(remote.member(obs), Role.STANDBY_LEADER, 300)
@@ -409,7 +412,7 @@ def test_the_first_member_is_created_from_the_remote_server() -> None:
 
 def test_its_end_needs_neither_watchdog_nor_connections() -> None:
     """A copy may recover for long before it accepts connections; that is no failure."""
-    memory = replace(SETTLED, bootstrapping=True, post_bootstrap=PostBootstrap.DONE)
+    memory = memory_with(SETTLED, bootstrapping=True, post_bootstrap=PostBootstrap.DONE)
     starting = replace(LEADER, state=PgState.STARTING, in_recovery=None)
     obs = obs_of(starting, cluster(None, member("n1"), initialize=""), memory=memory)
     assert steps(decide(obs), FinishBootstrap)
@@ -437,33 +440,33 @@ def test_a_new_timeline_of_the_remote_server_leads_to_a_check() -> None:
     assert steps(decide(answered(obs, renewed=True)), FindTimeline) == [FindTimeline(2)]
     armed = decide(answered(obs, renewed=True, timeline_ended=True))
     assert armed.steps[0].values == {"rewind": Rewind.CHECK}
-    checking = replace(obs, memory=replace(SETTLED, rewind=Rewind.CHECK))
+    checking = replace(obs, memory=memory_with(SETTLED, rewind=Rewind.CHECK))
     asked = decide(answered(checking, renewed=True))
     assert steps(asked, CheckDivergence) == [CheckDivergence(remote.member(obs))]
 
 
 def test_who_streams_has_not_diverged() -> None:
-    decision = idle(obs_of(memory=replace(SETTLED, rewind=Rewind.CHECK)))
+    decision = idle(obs_of(memory=memory_with(SETTLED, rewind=Rewind.CHECK)))
     assert decision.steps[0].values == {"rewind": Rewind.NOT_NEED}
     assert not steps(idle(obs_of()), FindTimeline)
 
 
 def test_a_receiver_without_an_answer_proves_nothing() -> None:
     """It is shown as streaming also when the remote server is about to refuse it."""
-    knocking = obs_of(replace(LEADER, receiving=False), memory=replace(SETTLED, rewind=Rewind.CHECK))
+    knocking = obs_of(replace(LEADER, receiving=False), memory=memory_with(SETTLED, rewind=Rewind.CHECK))
     asked = decide(answered(knocking, renewed=True))
     assert steps(asked, CheckDivergence) == [CheckDivergence(remote.member(knocking))]
 
 
 def test_a_diverged_standby_leader_is_rewound_from_the_remote_primary() -> None:
-    obs = obs_of(LAGGING, memory=replace(SETTLED, rewind=Rewind.NEED))
+    obs = obs_of(LAGGING, memory=memory_with(SETTLED, rewind=Rewind.NEED))
     decision = idle(obs)
     assert decision.message == f"running pg_rewind from {remote.member(obs).name}"
     assert steps(decision, Begin)[0].procedure == RewindFrom(remote.member(obs))
 
 
 def test_a_remote_standby_decides_nothing() -> None:
-    checking = obs_of(LAGGING, memory=replace(SETTLED, rewind=Rewind.CHECK))
+    checking = obs_of(LAGGING, memory=memory_with(SETTLED, rewind=Rewind.CHECK))
     facts = DivergenceFacts(LocalPosition(3, POSITION), RemotePosition(0, True))
     assert idle(checking, divergence=facts).message == "no action. I am (n1), the standby leader with the lock"
 
@@ -471,7 +474,7 @@ def test_a_remote_standby_decides_nothing() -> None:
 def test_the_data_of_a_standby_cluster_are_not_replaced_because_they_diverged() -> None:
     obs = obs_of(
         LAGGING,
-        memory=replace(SETTLED, rewind=Rewind.NEED),
+        memory=memory_with(SETTLED, rewind=Rewind.NEED),
         rewind_support=RewindSupport(False, "no"),
         options=ServerOptions(remove_on_diverged_timelines=True),
     )
@@ -522,7 +525,7 @@ def test_a_recorded_cycle_of_a_standby_leader_replays_alike() -> None:
 def test_who_lags_leads_a_site_only_if_no_member_can_have_more(known: list[str]) -> None:
     """All machines have lost their power, and n2, which led, does not come up: its key has expired since."""
     view = cluster(None, member(ME), member("n3"), status=Status(POSITION, followed=Followed(1, POSITION + (32 << 20))))
-    memory = replace(SETTLED, unlocked_since=0.0, fellows=frozenset(known))
+    memory = memory_with(SETTLED, unlocked_since=0.0, known_peers=frozenset(known))
     decision = decide(answered(obs_of(STANDBY, view, memory=memory), peers=peers(peer("n3"))))
     assert bool(steps(decision, Acquire)) is (known == ["n3"])
 

@@ -13,7 +13,8 @@ from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import Memory, Observation
+from patroni_clone.rules.memory import LoopMemory
+from patroni_clone.rules.model import Observation
 from patroni_clone.rules.replication import sync, sync_standbys
 from patroni_clone.rules.replication.quorum import Published, Required, Wait
 from patroni_clone.rules.replication.sync_memory import Mark, Owing, SyncMemory
@@ -25,8 +26,8 @@ from patroni_clone.rules.steps import (
     DeleteSync,
     ReleaseLock,
     ReloadView,
-    Remember,
     SetSyncNames,
+    UpdateMemory,
     WriteSync,
 )
 from tests.support.rules import (
@@ -37,6 +38,7 @@ from tests.support.rules import (
     answered,
     cluster,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -69,7 +71,7 @@ def looking(
         replace(PRIMARY, walsenders=rows, synchronous_standby_names=names, synchronous_commit="on", **server),
         view,
         ON if dynamic is None else dynamic,
-        memory=Memory(sync=known),
+        memory=memory_with(sync=known),
     )
 
 
@@ -79,7 +81,7 @@ def step(obs: Observation):
 
 def wants(obs: Observation) -> frozenset[str]:
     """Who ought to be required."""
-    return sync._wanted(obs, sync_standbys.Senders(obs), obs.memory.sync, frozenset()).names
+    return sync._wanted(obs, sync_standbys.Senders(obs), obs.memory.replication.sync, frozenset()).names
 
 
 # ------------------------------------------------------------------------------------------- candidates
@@ -342,7 +344,9 @@ def test_a_voter_whose_data_are_being_replaced_has_no_vote_and_the_others_need_a
     members = (member("n1", role="primary"), member("n2", state="creating replica"), member("n3"))
     known = {"names": "ANY 1 (n2,n3)", "dynamic": dynamic, "members": members}
     behind = looking(sender("n3", POSITION - 200, "quorum"), published=SyncState("n1", ("n2", "n3"), 1, 5), **known)
-    cut_off = replace(behind, memory=Memory(sync=long_absent("n2", "n3")), server=replace(behind.server, walsenders=()))
+    cut_off = replace(
+        behind, memory=memory_with(sync=long_absent("n2", "n3")), server=replace(behind.server, walsenders=())
+    )
     left = SyncState("n1", ("n3",), 1, 5)
     assert step(behind) == step(cut_off) == WriteSync("n1", left.voters, left.quorum, 5)
     assert step(replace(behind, cluster=replace(behind.cluster, sync=left))) == SetSyncNames("ANY 1 (n3)")
@@ -412,7 +416,7 @@ def test_the_loop_watches_only_where_it_leads() -> None:
 
 
 def elected(published: SyncState, dynamic: dict, *, raced: int | None = 5, **server) -> Observation:
-    memory = Memory(sync=SyncMemory(raced=raced))
+    memory = memory_with(sync=SyncMemory(raced=raced))
     return observation(replace(STANDBY, **server), cluster("n1", sync=published), dynamic, memory=memory)
 
 
@@ -427,7 +431,7 @@ def test_what_a_new_leader_writes_first(dynamic, written, names) -> None:
     obs = elected(SyncState("n2", ("n1", "n3"), 0, 5), dynamic, synchronous_standby_names="x")
     assert sync.before_promotion(obs).steps == (written,)
     after = SyncState("n1", written.voters, written.quorum, 6)
-    obs = replace(obs, cluster=replace(obs.cluster, sync=after), memory=Memory(sync=SyncMemory(proven=6)))
+    obs = replace(obs, cluster=replace(obs.cluster, sync=after), memory=memory_with(sync=SyncMemory(proven=6)))
     assert sync.before_promotion(obs).steps == (SetSyncNames(names or None),)
     assert sync.before_promotion(replace_server(obs, synchronous_standby_names=names)) is None
 
@@ -450,17 +454,17 @@ def test_a_key_that_changed_after_the_election_voids_it() -> None:
 
 def test_unless_strict_a_checkpoint_delays_no_promotion_and_nobody_counts_until_it_is_over() -> None:
     obs = elected(SyncState("n1", ("n2", "n3"), 1, 5), QUORUM, synchronous_standby_names="ANY 1 (n2,n3)", deaf=True)
-    obs = replace(obs, memory=Memory(sync=SyncMemory(proven=5)))
+    obs = replace(obs, memory=memory_with(sync=SyncMemory(proven=5)))
     assert sync.before_promotion(obs).steps == (WriteSync("n1", (), 0, 5),)
     after = replace(obs, cluster=replace(obs.cluster, sync=SyncState("n1", (), 0, 6)))
-    after = replace(after, memory=Memory(sync=SyncMemory(proven=6)))
+    after = replace(after, memory=memory_with(sync=SyncMemory(proven=6)))
     assert sync.before_promotion(after).steps == (SetSyncNames(None),)
     assert sync.before_promotion(replace_server(after, synchronous_standby_names="", deaf=False)) is None
 
 
 def test_no_promotion_while_commits_would_wait_for_nobody() -> None:
     obs = elected(SyncState("n1", ("n2",), 0, 5), {**ON, **STRICT}, synchronous_standby_names="n2", deaf=True)
-    obs = replace(obs, memory=Memory(sync=SyncMemory(proven=5)))
+    obs = replace(obs, memory=memory_with(sync=SyncMemory(proven=5)))
     assert sync.before_promotion(obs).message == sync.DEAF
     assert sync.before_promotion(replace_server(obs, deaf=False)) is None
 
@@ -469,7 +473,7 @@ def test_what_a_forced_failover_loses_is_lost_by_its_promotion_only() -> None:
     """Until then `/sync` names those who have every commit: one of them takes over if nothing comes of it."""
     before = SyncState("n2", ("n3",), 0, 5)
     obs = elected(before, ON, synchronous_standby_names="")
-    obs = replace(obs, memory=Memory(sync=replace(obs.memory.sync, unproven=True)))
+    obs = replace(obs, memory=memory_with(sync=replace(obs.memory.replication.sync, unproven=True)))
     assert sync.before_promotion(obs).steps == (SetSyncNames(STRICT_SYNC_PLACEHOLDER),)
     ready = replace_server(obs, synchronous_standby_names=STRICT_SYNC_PLACEHOLDER)
     assert sync.before_promotion(ready) is None
@@ -495,7 +499,7 @@ def test_a_member_that_cannot_be_promoted_gives_the_sync_key_back() -> None:
     before, mine = SyncState("n2", ("n1", "n3"), 0, 5), SyncState("n1", (), 0, 6)
     memory = SyncMemory().written(before, mine, "n1", STANDBY.postmaster_start_time)
     obs = elected(mine, ON)
-    obs = replace(obs, memory=replace(obs.memory, sync=memory))
+    obs = replace(obs, memory=memory_with(obs.memory, sync=memory))
     assert sync.give_back(obs) == (WriteSync("n2", ("n1", "n3"), 0, 6),)
     assert sync.give_back(replace_server(obs, postmaster_start_time="later")) == ()
     assert sync.give_back(replace_server(obs, in_recovery=False)) == ()
@@ -509,9 +513,9 @@ def test_a_member_that_cannot_be_promoted_gives_the_sync_key_back() -> None:
 
 def test_marks_of_another_life_are_forgotten() -> None:
     memory = SyncMemory(proven=6, mark=Mark("", STARTED, 0, 1))
-    obs = observation(STANDBY, cluster("n1", sync=SyncState("n1", (), 0, 6)), ON, memory=Memory(sync=memory))
+    obs = observation(STANDBY, cluster("n1", sync=SyncState("n1", (), 0, 6)), ON, memory=memory_with(sync=memory))
     decision = sync.before_promotion(obs)
-    assert decision.steps == (Remember({"sync": SyncMemory(proven=6)}),)
+    assert decision.steps == (UpdateMemory({"sync": SyncMemory(proven=6)}),)
 
 
 # ------------------------------------------------------------------------------------------- elections
@@ -560,9 +564,9 @@ def test_who_must_ask_to_be_released() -> None:
 
 def test_asking_is_a_tag_in_the_member_key() -> None:
     identity = Identity("postgres://n1:5432/postgres", "http://n1:8008/patroni")
-    obs = observation(STANDBY, memory=Memory(leaving_sync=True))
+    obs = observation(STANDBY, memory=memory_with(leaving_sync=True))
     assert record(obs, identity)["tags"] == {"nosync": True, "sync_priority": 0}
-    assert "tags" not in record(replace(obs, memory=Memory()), identity)
+    assert "tags" not in record(replace(obs, memory=LoopMemory()), identity)
 
 
 def test_stop_timeout_only_where_the_standbys_have_everything() -> None:

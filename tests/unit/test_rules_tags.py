@@ -13,7 +13,7 @@ from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover.candidates import candidates
-from patroni_clone.rules.model import Memory, Rewind
+from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.replication.following import whom
 from patroni_clone.rules.replication.slots import plan
 from patroni_clone.rules.reporting.status import slots_seen
@@ -38,6 +38,7 @@ from tests.support.rules import (
     answered,
     cluster,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -46,7 +47,7 @@ from tests.support.rules import (
 )
 
 PAUSE = {"pause": True}
-SETTLED = Memory(identified=True, started_once=True, rewind=Rewind.NOT_NEED)
+SETTLED = memory_with(cluster_seen=True, started_once=True, rewind=Rewind.NOT_NEED)
 
 
 def tagged(name: str, **tags):

@@ -10,7 +10,8 @@ from patroni_clone.domain.model import LocalPosition, PgState, RecoveryChange, R
 from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover import candidates, election
 from patroni_clone.rules.failover.candidates import Verdict
-from patroni_clone.rules.model import CRASH_RECOVERY, DivergenceFacts, Memory, Observation, Rewind, RunningAction
+from patroni_clone.rules.memory.rewind_memory import Rewind
+from patroni_clone.rules.model import CRASH_RECOVERY, DivergenceFacts, Observation, RunningAction
 from patroni_clone.rules.steps import (
     AskPeers,
     Begin,
@@ -19,9 +20,9 @@ from patroni_clone.rules.steps import (
     Demote,
     Procedure,
     RecoverCrash,
-    Remember,
     StartPrimary,
     StartStandby,
+    UpdateMemory,
 )
 from tests.support.rules import (
     POSITION,
@@ -33,6 +34,7 @@ from tests.support.rules import (
     cluster,
     down,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -92,8 +94,8 @@ def test_who_gets_nothing_on_an_ended_timeline_is_checked_again(mine: int, recei
     promoted by hand: its key names the same member as before."""
     view = cluster("n2", member("n1"), member("n2", role="primary", timeline=2))
     server = replace(STANDBY, timeline=mine, receiving=receiving)
-    memory = Memory(identified=True, started_once=True, rewind=Rewind.NOT_NEED)
-    armed = [s for s in steps(decide(observation(server, view, memory=memory)), Remember) if "rewind" in s.values]
+    memory = memory_with(cluster_seen=True, started_once=True, rewind=Rewind.NOT_NEED)
+    armed = [s for s in steps(decide(observation(server, view, memory=memory)), UpdateMemory) if "rewind" in s.values]
     assert [s.values["rewind"] for s in armed] == [Rewind.CHECK] * checks
 
 
@@ -104,10 +106,12 @@ def test_who_had_diverged_and_gets_wal_from_the_leader_all_the_same_is_checked_a
     """Others would ignore its WAL when they elect a leader."""
     view = cluster("n2", member("n1"), member("n2", role="primary", timeline=2))
     server = replace(STANDBY, timeline=timeline, receiving=receiving)
-    obs = observation(server, view, memory=Memory(identified=True, started_once=True, rewind=Rewind.FAILED))
+    obs = observation(server, view, memory=memory_with(cluster_seen=True, started_once=True, rewind=Rewind.FAILED))
     here, there = LocalPosition(2, POSITION), RemotePosition(2, False, (), SYSTEM_ID)
     answers = {"divergence": DivergenceFacts(here, there), "recovery_change": RecoveryChange.NONE}
-    states = [s.values["rewind"] for s in all_steps(obs, answers) if isinstance(s, Remember) and "rewind" in s.values]
+    states = [
+        s.values["rewind"] for s in all_steps(obs, answers) if isinstance(s, UpdateMemory) and "rewind" in s.values
+    ]
     assert states == ([Rewind.CHECK, Rewind.NOT_NEED] if timeline == 2 and receiving else [])
 
 

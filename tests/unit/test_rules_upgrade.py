@@ -38,11 +38,11 @@ from patroni_clone.rules.steps import (
     Log,
     ReleaseLock,
     ReloadView,
-    Remember,
     RestoreUpgrade,
     TidyUpgrade,
+    UpdateMemory,
 )
-from tests.support.rules import PRIMARY, STANDBY, cluster, member, observation
+from tests.support.rules import PRIMARY, STANDBY, cluster, member, memory_with, observation
 
 OLD, NEW = PRIMARY.system_identifier, "7999999999999999999"
 
@@ -52,7 +52,7 @@ def seen(phase: str, server: Any, leader: str | None, key: Any = None, **changes
     upgrade = Upgrade("a", "15", "18", "n1", phase, **{"old": OLD, "new": NEW, **(key or {})})
     view = replace(cluster(leader), upgrade=upgrade, initialize=changes.pop("initialize", upgrade.identifier))
     obs = observation(server, view)
-    memory = replace(obs.memory, upgrade=upgrade, outdated_since=obs.now - 1)
+    memory = memory_with(obs.memory, upgrade=upgrade, outdated_since=obs.now - 1)
     return replace(obs, **{"memory": memory, **changes})
 
 
@@ -81,7 +81,7 @@ def test_a_member_with_old_data_never_leads(phase: str) -> None:
     assert steps(seen(phase, STANDBY, "n1")) == [ReleaseLock]
     demoted = cycle.decide(seen(phase, PRIMARY, "n1"))
     assert Demote in [type(step) for step in demoted.steps]
-    assert Remember({"led": True}) in demoted.steps, "what it has written since is kept when it gets the other data"
+    assert UpdateMemory({"led": True}) in demoted.steps, "what it has written since is kept when it gets the other data"
     earlier = {"old": "7555555555555555555", "earlier": (OLD,)}
     assert steps(seen("given up", STANDBY, "n1", earlier)) == [ReleaseLock], "it has missed two upgrades"
 
@@ -98,7 +98,7 @@ def test_replicas_take_turns_and_those_that_may_lead_go_first() -> None:
     obs = seen("follow", STANDBY, "n2")
     waiting = replace(obs, cluster=replace(obs.cluster, members=(*others, member("n1"))))
     assert steps(waiting) == []
-    late = replace(waiting.memory, outdated_since=obs.now - 61)
+    late = memory_with(waiting.memory, outdated_since=obs.now - 61)
     assert steps(replace(waiting, memory=late)) == [Begin], "it does not wait for ever"
     last = member("n0", upgrade="waiting", tags={"nofailover": True})
     assert steps(replace(obs, cluster=replace(obs.cluster, members=(last, *others[1:])))) == [Begin]
@@ -113,7 +113,7 @@ def test_a_replica_at_work_keeps_the_others_waiting_as_long_as_it_gets_on() -> N
         seen_now = replace(obs, now=now, memory=memory, cluster=replace(obs.cluster, members=members))
         decision = cycle.decide(seen_now)
         for step in decision.steps:
-            memory = replace(memory, **step.values) if isinstance(step, Remember) else memory
+            memory = memory.updated(step.values) if isinstance(step, UpdateMemory) else memory
         return [type(step) for step in decision.steps] != [Begin], memory
 
     obs = seen("follow", STANDBY, "n2")
@@ -129,7 +129,7 @@ def test_a_replica_at_work_keeps_the_others_waiting_as_long_as_it_gets_on() -> N
 
 def test_two_replicas_that_notice_the_upgrade_together_do_not_begin_together() -> None:
     obs = seen("follow", STANDBY, "n0")
-    obs = replace(obs, memory=replace(obs.memory, outdated_since=obs.now))
+    obs = replace(obs, memory=memory_with(obs.memory, outdated_since=obs.now))
     leads, other = member("n0", role="primary"), member("n2")
     assert steps(replace(obs, cluster=replace(obs.cluster, members=(leads, member("n1"), other)))) == [Begin]
     second = replace(obs, name="n2", cluster=replace(obs.cluster, members=(leads, member("n1"), other)))
@@ -142,7 +142,7 @@ def test_what_a_member_shows_of_its_way_to_the_new_version() -> None:
     assert upgrade.step(obs) == "waiting"
     copying = RunningAction("upgrade", 0.0, ComeAlong(Upstream("n2", {})))
     assert upgrade.step(replace(obs, action=copying, server=ServerSnapshot())) == "in progress", "its data are gone"
-    failed = replace(obs, memory=replace(obs.memory, outdated_since=obs.now + 30))
+    failed = replace(obs, memory=memory_with(obs.memory, outdated_since=obs.now + 30))
     assert upgrade.step(failed).startswith("failed"), "nobody waits for it"
 
 
@@ -243,9 +243,9 @@ def test_without_a_leader_the_old_server_serves_readers() -> None:
         STANDBY, postmaster_alive=False, control=ControlData({"Database cluster state": "shut down in recovery"})
     )
     begun = cycle.decide(seen("follow", down, None)).steps
-    assert [type(step) for step in begun] == [Remember, Begin]
+    assert [type(step) for step in begun] == [UpdateMemory, Begin]
     waiting = seen("follow", down, None)
-    waiting = replace(waiting, memory=replace(waiting.memory, outdated_since=waiting.now + 30))
+    waiting = replace(waiting, memory=memory_with(waiting.memory, outdated_since=waiting.now + 30))
     assert steps(waiting) == [], "it has just failed"
     primary = replace(down, control=ControlData({"Database cluster state": "shut down"}))
     assert steps(seen("follow", primary, None)) == []
@@ -270,7 +270,7 @@ def test_a_member_that_has_them_beside_its_present_data_brings_the_old_data_back
     [begun] = cycle.decide(obs).steps
     assert isinstance(begun, Begin)
     assert isinstance(begun.procedure, GoBack)
-    failed = replace(obs.memory, outdated_since=obs.now + 30)
+    failed = memory_with(obs.memory, outdated_since=obs.now + 30)
     assert steps(replace(obs, memory=failed)) == []
     assert steps(seen("back", replace(PRIMARY, system_identifier=NEW), "n1", back))[-1] is Demote, "it leads as yet"
     other = replace(seen("back", upgraded, None, back, initialize=NEW), name="n3")
@@ -341,8 +341,8 @@ def test_data_from_before_an_upgrade_never_lead_because_the_store_is_older() -> 
     assert steps(restored(STANDBY, "n1")) == [ReleaseLock]
     assert Demote in steps(restored(PRIMARY, "n1"))
     obs = seen("follow", STANDBY, "n2")
-    unaware = replace(obs, memory=replace(obs.memory, upgrade=None))
-    assert cycle.decide(unaware).steps == (Remember({"upgrade": obs.cluster.upgrade}),)
+    unaware = replace(obs, memory=memory_with(obs.memory, upgrade=None))
+    assert cycle.decide(unaware).steps == (UpdateMemory({"upgrade": obs.cluster.upgrade}),)
 
 
 def test_the_upgraded_leader_goes_on_with_an_older_store() -> None:

@@ -13,7 +13,7 @@ from patroni_clone.domain.model import PgState, Role
 from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.rules.cycle import backoff_left, decide, prepare
 from patroni_clone.rules.failover import election
-from patroni_clone.rules.model import Memory, Observation, RunningAction
+from patroni_clone.rules.model import Observation, RunningAction
 from patroni_clone.rules.reporting import status
 from patroni_clone.rules.steps import (
     Acquire,
@@ -22,8 +22,8 @@ from patroni_clone.rules.steps import (
     Log,
     Promote,
     ReleaseLock,
-    Remember,
     SetRole,
+    UpdateMemory,
     WatchdogOff,
 )
 from tests.support.rules import (
@@ -35,6 +35,7 @@ from tests.support.rules import (
     cluster,
     down,
     member,
+    memory_with,
     observation,
     peer,
     peers,
@@ -51,7 +52,7 @@ def unlocked(
     *, since: float, before: int | None = POSITION, backoff: int = 25, server=STANDBY, more=None, failover=None
 ) -> Observation:
     """At 1000.0, with nobody in the lock since `since`, and `before` bytes of WAL in the cycle before."""
-    memory = Memory(identified=True, started_once=True, unlocked_since=since, previous_position=before)
+    memory = memory_with(cluster_seen=True, started_once=True, unlocked_since=since, previous_position=before)
     dynamic = {"primary_race_backoff": backoff, **(more or {})}
     return observation(server, cluster(None, failover=failover), dynamic, memory=memory)
 
@@ -107,18 +108,18 @@ def test_there_is_no_race_to_wait_for_in_pause() -> None:
 
 def test_the_time_runs_from_the_first_cycle_without_a_leader() -> None:
     lost = observation(STANDBY, cluster(None))
-    assert {"unlocked_since": 1000.0} in [s.values for s in prepare(lost) if isinstance(s, Remember)]
-    later = replace(lost, memory=replace(lost.memory, unlocked_since=990.0))
+    assert {"unlocked_since": 1000.0} in [s.values for s in prepare(lost) if isinstance(s, UpdateMemory)]
+    later = replace(lost, memory=memory_with(lost.memory, unlocked_since=990.0))
     seen = replace(later, cluster=cluster("n2"))
-    assert not any("unlocked_since" in s.values for s in prepare(later) if isinstance(s, Remember))
-    assert any(s.values.get("unlocked_since", 0) is None for s in prepare(seen) if isinstance(s, Remember))
+    assert not any("unlocked_since" in s.values for s in prepare(later) if isinstance(s, UpdateMemory))
+    assert any(s.values.get("unlocked_since", 0) is None for s in prepare(seen) if isinstance(s, UpdateMemory))
 
 
 # ------------------------------------------------------------------------------ a promotion that does not come about
 
 
 def promoting(server=STANDBY, since: float | None = None, **more: Any) -> Observation:
-    memory = Memory(identified=True, started_once=True, postponed_since=since)
+    memory = memory_with(cluster_seen=True, started_once=True, postponed_since=since)
     return answered(observation(server, memory=memory, **more), renewed=True)
 
 
@@ -134,18 +135,18 @@ def promoting(server=STANDBY, since: float | None = None, **more: Any) -> Observ
 def test_the_lock_is_not_held_for_ever_without_a_primary(server, answers, dynamic, message: str) -> None:
     first = decide(answered(promoting(server, dynamic=dynamic), **answers))
     assert message in first.message
-    assert {"postponed_since": 1000.0} in [s.values for s in steps(first, Remember)]
+    assert {"postponed_since": 1000.0} in [s.values for s in steps(first, UpdateMemory)]
     again = decide(answered(promoting(server, 980.0, dynamic=dynamic), **answers))
     assert message in again.message
     assert not again.steps
     last = decide(answered(promoting(server, 970.0, dynamic=dynamic), **answers))
-    assert {"postponed_since": None, "stood_back_at": 1000.0} in [s.values for s in steps(last, Remember)]
+    assert {"postponed_since": None, "yielded_at": 1000.0} in [s.values for s in steps(last, UpdateMemory)]
     assert steps(last, ReleaseLock)
 
 
 def test_who_gave_the_lock_up_lets_others_go_first_for_ttl_seconds() -> None:
     for gave_up, free in ((975.0, False), (970.0, True)):
-        memory = Memory(identified=True, started_once=True, stood_back_at=gave_up)
+        memory = memory_with(cluster_seen=True, started_once=True, yielded_at=gave_up)
         obs = observation(STANDBY, cluster(None), memory=memory)
         verdict = election.evaluate(answered(obs, peers=peers(peer("n2"), peer("n3"))))
         assert verdict.ok is free
@@ -158,16 +159,18 @@ def test_a_promotion_that_ends_slowly_keeps_its_lock() -> None:
 
 
 def test_the_time_is_forgotten_with_the_lock_and_with_the_promotion() -> None:
-    lost = observation(STANDBY, cluster("n2"), memory=Memory(identified=True, started_once=True, postponed_since=1.0))
-    assert {"postponed_since": None} in [s.values for s in prepare(lost) if isinstance(s, Remember)]
+    lost = observation(
+        STANDBY, cluster("n2"), memory=memory_with(cluster_seen=True, started_once=True, postponed_since=1.0)
+    )
+    assert {"postponed_since": None} in [s.values for s in prepare(lost) if isinstance(s, UpdateMemory)]
     begun = decide(answered(promoting(since=990.0), announced=True))
     assert isinstance(steps(begun, Begin)[0].procedure, Promote)
-    assert any(s.values.get("postponed_since", 0) is None for s in steps(begun, Remember))
+    assert any(s.values.get("postponed_since", 0) is None for s in steps(begun, UpdateMemory))
 
 
 def test_a_failed_pre_promote_script_keeps_its_node_out_of_the_race_for_ttl_seconds() -> None:
     for released, free in ((975.0, False), (970.0, True)):
-        memory = Memory(identified=True, started_once=True, pre_promote_released_at=released)
+        memory = memory_with(cluster_seen=True, started_once=True, pre_promote_released_at=released)
         obs = observation(STANDBY, cluster(None), memory=memory)
         verdict = election.evaluate(answered(obs, peers=peers(peer("n2"), peer("n3"))))
         assert verdict.ok is free
@@ -231,7 +234,7 @@ def test_a_standby_that_starts_says_so_and_races_no_more_than_it_should() -> Non
 @pytest.mark.parametrize(("limit", "request_limit", "left"), [(300, None, 290), (15, None, 5), (300, 20.0, 10)])
 def test_the_limit_of_a_start(limit: int, request_limit: float | None, left: int) -> None:
     starting = replace(PRIMARY, state=PgState.STARTING, in_recovery=None, state_since=990.0)
-    memory = Memory(identified=True, start_timeout=request_limit)
+    memory = memory_with(cluster_seen=True, start_timeout=request_limit)
     obs = observation(starting, dynamic={"primary_start_timeout": limit}, memory=memory)
     assert decide(answered(obs, renewed=True)).message == (
         f"PostgreSQL is still starting up, {left} seconds until timeout"
@@ -241,7 +244,7 @@ def test_the_limit_of_a_start(limit: int, request_limit: float | None, left: int
 def test_only_who_led_is_announced_as_demoted_when_its_start_has_failed() -> None:
     for role, told in ((Role.PRIMARY, True), (Role.STANDBY_LEADER, True), (Role.REPLICA, False)):
         failed = down(PgState.START_FAILED, role=role)
-        decision = decide(observation(failed, memory=Memory(identified=True, recovering=True)))
+        decision = decide(observation(failed, memory=memory_with(cluster_seen=True, recovering=True)))
         assert decision.message == "removed leader key after trying and failing to start postgres"
         assert bool(steps(decision, SetRole)) is told
         assert steps(decision, ReleaseLock)
@@ -256,6 +259,6 @@ def test_times_of_absent_members_begin_anew_with_a_new_leader() -> None:
     ttl = {"member_slots_ttl": 100}
     seen = status.slots_seen(observation(view=retained, dynamic=ttl))
     assert seen == {"n1": 1000.0, "n2": 1000.0}
-    known = Memory(slots_seen={"n1": 990.0, "n2": 901.0, "n3": 899.0})
+    known = memory_with(slots_seen={"n1": 990.0, "n2": 901.0, "n3": 899.0})
     assert status.slots_seen(observation(view=retained, dynamic=ttl, memory=known)) == {"n1": 1000.0, "n2": 901.0}
     assert status.slots_seen(observation(view=retained, dynamic={"member_slots_ttl": 0})) == {}

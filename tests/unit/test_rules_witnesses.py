@@ -12,11 +12,23 @@ from patroni_clone.domain.model import PeerAnswer, Role, WalSender
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules import cycle
 from patroni_clone.rules.failover import quorum_barrier
-from patroni_clone.rules.model import Memory, Observation, Vote, VoteRequest
+from patroni_clone.rules.memory.election_memory import Vote, VoteRequest
+from patroni_clone.rules.model import Observation
 from patroni_clone.rules.replication import following
 from patroni_clone.rules.replication.sync_memory import SyncMemory
-from patroni_clone.rules.steps import Detach, ReleaseLock, Remember, RequestVotes, WriteSync
-from tests.support.rules import POSITION, STANDBY, answered, cluster, member, observation, peer, peers, steps
+from patroni_clone.rules.steps import Detach, ReleaseLock, RequestVotes, UpdateMemory, WriteSync
+from tests.support.rules import (
+    POSITION,
+    STANDBY,
+    answered,
+    cluster,
+    member,
+    memory_with,
+    observation,
+    peer,
+    peers,
+    steps,
+)
 
 NOW = 1000.0
 QUORUM = {"synchronous_mode": "quorum"}
@@ -30,7 +42,9 @@ def won(
         replace(STANDBY, walsenders=tuple(WalSender(name, "streaming", "async") for name in here)),
         cluster("n1", sync=SyncState("n2", voters, quorum, 5), **more),
         QUORUM,
-        memory=Memory(identified=True, sync=SyncMemory(raced=5), postponed_since=NOW - waited if waited else None),
+        memory=memory_with(
+            cluster_seen=True, sync=SyncMemory(raced=5), postponed_since=NOW - waited if waited else None
+        ),
     )
 
 
@@ -96,7 +110,7 @@ def test_a_voter_whose_key_has_expired_is_asked_at_its_last_address() -> None:
     following_n2, memory = cluster("n2", sync=obs.cluster.sync), obs.memory
     for view in (following_n2, replace(following_n2, members=left), replace(obs.cluster, members=left)):
         for step in cycle.prepare(replace(obs, cluster=view, memory=memory)):
-            memory = replace(memory, **step.values) if isinstance(step, Remember) else memory
+            memory = memory.updated(step.values) if isinstance(step, UpdateMemory) else memory
     (request,) = steps(quorum_barrier.wait_for_promises(replace(obs, cluster=view, memory=memory)), RequestVotes)
     assert member("n3").api_url in [m.api_url for m in request.members]
 
@@ -104,13 +118,13 @@ def test_a_voter_whose_key_has_expired_is_asked_at_its_last_address() -> None:
 def test_a_daemon_that_has_never_seen_the_key_of_a_voter_takes_its_address_from_failsafe() -> None:
     obs = won()
     view = replace(obs.cluster, leader=None, members=(member("n1"),), failsafe={"n3": "http://n3:8008/patroni"})
-    noted = [s.values for s in cycle.prepare(replace(obs, cluster=view)) if isinstance(s, Remember)]
+    noted = [s.values for s in cycle.prepare(replace(obs, cluster=view)) if isinstance(s, UpdateMemory)]
     assert [n["voter_addresses"]["n3"] for n in noted if "voter_addresses" in n] == ["http://n3:8008/patroni"]
 
 
 def asked(leader: str, *, ago: float = 0.0, **more: Any) -> Observation:
     """n3 has asked n1 for its vote, and n1 sees `leader` as the lock holder."""
-    memory = Memory(identified=True, started_once=True, vote_request=VoteRequest("n3", NOW - ago))
+    memory = memory_with(cluster_seen=True, started_once=True, vote_request=VoteRequest("n3", NOW - ago))
     return observation(STANDBY, cluster(leader), QUORUM, memory=memory, **more)
 
 
@@ -134,7 +148,7 @@ def test_no_vote(obs: Observation) -> None:
 
 
 def test_an_old_view_does_not_lead_a_voter_back_to_the_former_primary() -> None:
-    memory = Memory(vote=Vote("n3", peer("n1", detached=True), binding_until=NOW + 1))
+    memory = memory_with(vote=Vote("n3", peer("n1", detached=True), binding_until=NOW + 1))
     obs = observation(STANDBY, cluster("n2"), QUORUM, memory=memory)
     assert following.whom(obs) is None
     assert following.whom(replace(obs, cluster=cluster("n3"))).name == "n3"
@@ -152,6 +166,6 @@ def test_replicatefrom_does_not_lead_a_voter_back_to_the_former_primary(role: st
 
 def test_a_voter_that_acquires_the_lock_withdraws_its_vote() -> None:
     """Otherwise it would answer the next request with its vote, although it is the primary by then."""
-    memory = Memory(vote=Vote("n3", peer("n1", detached=True), binding_until=NOW + 20))
+    memory = memory_with(vote=Vote("n3", peer("n1", detached=True), binding_until=NOW + 20))
     assert not quorum_barrier.expired(observation(STANDBY, cluster("n2"), QUORUM, memory=memory))
     assert quorum_barrier.expired(observation(STANDBY, cluster("n1"), QUORUM, memory=memory))

@@ -14,9 +14,9 @@ _LEVELS = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ER
 HANDLERS = Handlers()
 
 
-@HANDLERS.add(s.Remember)
-def _remember(loop: Context, step: s.Remember, obs: m.Observation) -> m.Observation:
-    return loop.remember(obs, **step.values)
+@HANDLERS.add(s.UpdateMemory)
+def _update_memory(loop: Context, step: s.UpdateMemory, obs: m.Observation) -> m.Observation:
+    return loop.apply(obs, step)
 
 
 @HANDLERS.add(s.Log)

@@ -8,6 +8,7 @@ from ...dcs import DcsError
 from ...domain.model import StopMode, Unfinished
 from ...rules import model as m
 from ...rules import steps as s
+from ...rules.memory import bootstrap_memory
 from ..log import logger
 from .handlers import IGNORE, Context, Handlers, answered
 
@@ -50,8 +51,7 @@ def _finish_bootstrap(loop: Context, _: s.FinishBootstrap, obs: m.Observation) -
         mine = loop.state.lease.acquire_after_bootstrap(obs.cluster.leader if obs.owner else None)
         if mine:
             # From now on clients connect to this leader, even if the next request to the DCS fails.
-            created = s.remember(bootstrapping=False, post_bootstrap=m.PostBootstrap.NOT_BEGUN, identified=True)
-            loop.state.remember(**created.values, founded=True)
+            loop.state.apply(bootstrap_memory.CLUSTER_CREATED | bootstrap_memory.cluster_began(as_leader=True))
             if dcs.initialize(obs.server.system_identifier, create=False):
                 loop.parts.server.initialize_key_settled()
             dcs.set_config_value(loop.parts.config.dynamic)
@@ -65,7 +65,7 @@ def _finish_bootstrap(loop: Context, _: s.FinishBootstrap, obs: m.Observation) -
 @HANDLERS.add(s.FailBootstrap)
 def _fail_bootstrap(loop: Context, _: s.FailBootstrap, obs: m.Observation) -> m.Observation:
     if _move_new_data_aside(loop):
-        loop.state.remember(bootstrapping=False)
+        loop.state.apply(bootstrap_memory.ABANDONED)
     if loop.parts.dcs.cancel_initialization():
         loop.parts.server.initialize_key_settled()
     return _exit_daemon(loop, replace(obs, memory=loop.state.memory))
@@ -78,7 +78,7 @@ def _abandon_bootstrap(loop: Context, _: s.AbandonBootstrap, obs: m.Observation)
     if obs.cluster.initialized:
         loop.parts.server.initialize_key_settled()
     loop.state.disarm()
-    return loop.remember(obs, bootstrapping=False, post_bootstrap=m.PostBootstrap.NOT_BEGUN)
+    return loop.apply(obs, bootstrap_memory.ENDED)
 
 
 def _move_new_data_aside(loop: Context) -> bool:

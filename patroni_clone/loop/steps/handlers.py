@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ...dcs import DcsError
 from ...rules.failover import failsafe
 from ...rules.model import Observation
-from ...rules.steps import Step
+from ...rules.steps import Step, UpdateMemory
 from ..log import logger
 from ..long_action import LongAction
 from ..state import LoopState
@@ -23,9 +23,9 @@ class Context:
     def __init__(self, state: LoopState, action: LongAction) -> None:
         self.state, self.parts, self.action = state, state.parts, action
 
-    def remember(self, obs: Observation, /, **values: object) -> Observation:
+    def apply(self, obs: Observation, update: UpdateMemory) -> Observation:
         """Change the memory, and return `obs` with the new memory."""
-        self.state.remember(**values)
+        self.state.apply(update)
         return replace(obs, memory=self.state.memory)
 
     def reload_view(self, obs: Observation) -> Observation:

@@ -8,6 +8,7 @@ from ...dcs import DcsError
 from ...rules import model as m
 from ...rules import steps as s
 from ...rules.failover import history
+from ...rules.memory import promotion_memory, replication_memory
 from ..log import logger
 from .handlers import AS_OUTAGE, IGNORE, Context, Handlers, answered, assume
 
@@ -28,7 +29,7 @@ def _announce_promotion(loop: Context, step: s.AnnouncePromotion, obs: m.Observa
     position = server.position or known.optime
     if not loop.parts.dcs.announce_timeline(step.timeline, known.announced, position, server.replay_lsn):
         return answered(obs, announced=False)
-    obs = loop.remember(obs, promoting_timeline=step.timeline)
+    obs = loop.apply(obs, promotion_memory.announced(step.timeline))
     return answered(obs, announced=True)
 
 
@@ -75,11 +76,13 @@ def _write_sync(loop: Context, step: s.WriteSync, obs: m.Observation) -> m.Obser
     new = loop.parts.dcs.write_sync_state(step.leader, step.voters, step.quorum, step.revision)
     if new is None:
         retry_at = loop.parts.runtime.monotonic() + _SYNC_RETRY_SECONDS
-        obs = loop.remember(obs, sync=replace(obs.memory.sync, proven=None, retry_at=retry_at))
+        obs = loop.apply(
+            obs, replication_memory.sync_changed(replace(obs.memory.replication.sync, proven=None, retry_at=retry_at))
+        )
         logger.info("Synchronous replication key updated by someone else.")
         return answered(obs, sync_done=True)
-    known = obs.memory.sync.written(obs.cluster.sync, new, obs.name, obs.server.postmaster_start_time)
-    obs = loop.remember(obs, sync=known)
+    known = obs.memory.replication.sync.written(obs.cluster.sync, new, obs.name, obs.server.postmaster_start_time)
+    obs = loop.apply(obs, replication_memory.sync_changed(known))
     if obs.dynamic.synchronous_mode == "quorum":
         names = ", ".join(step.voters) or "nobody"
         logger.info("Setting leader to %s, quorum to %d of (%s)", step.leader, step.quorum, names)
@@ -94,6 +97,6 @@ def _delete_sync(loop: Context, step: s.DeleteSync, obs: m.Observation) -> m.Obs
     # Do not delete a missing key, because the DCS could carry that out late, when the mode is on again.
     if step.revision is None or loop.parts.dcs.delete_sync_state(step.revision):
         logger.info("Disabled synchronous replication: removed the /sync key")
-        loop.state.remember(names_read_by=None)
+        loop.state.apply(replication_memory.sync_names_read(None))
         loop.parts.server.set_synchronous_standby_names(None)
     return answered(obs, sync_done=True)

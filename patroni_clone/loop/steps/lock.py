@@ -8,6 +8,7 @@ from ...dcs import DcsError
 from ...rules import model as m
 from ...rules import steps as s
 from ...rules.failover import quorum_barrier
+from ...rules.memory import replication_memory
 from ..leader_lock import Renewal
 from ..log import logger
 from .handlers import AS_OUTAGE, IGNORE, Context, Handlers, answered
@@ -42,7 +43,7 @@ def _acquire(loop: Context, step: s.Acquire, obs: m.Observation) -> m.Observatio
     except DcsError as error:
         return loop.unavailable(obs, error)
     if acquired:
-        obs = loop.remember(obs, sync=quorum_barrier.elected(obs, unproven=step.unproven))
+        obs = loop.apply(obs, replication_memory.sync_changed(quorum_barrier.elected(obs, unproven=step.unproven)))
     return answered(obs, acquired=acquired, reloaded=False)
 
 

@@ -10,6 +10,8 @@ from ...domain.cluster import Status
 from ...domain.model import Consent, FailsafePing, PeerAnswer
 from ...rules import model as m
 from ...rules import steps as s
+from ...rules.memory import election_memory
+from ...rules.memory.election_memory import Vote
 from ...rules.upgrade import comparable, newest
 from ..log import logger
 from .handlers import AS_OUTAGE, Context, Handlers, answered, assume
@@ -71,7 +73,7 @@ def _detach(loop: Context, step: s.Detach, obs: m.Observation) -> m.Observation:
             detached=True,
         )
         until = 0.0 if obs.dcs_error is None else loop.parts.runtime.monotonic() + obs.dynamic.timing.ttl
-        obs = loop.remember(obs, vote=m.Vote(step.candidate, answer, until))
+        obs = loop.apply(obs, election_memory.voted(Vote(step.candidate, answer, until)))
         loop.state.publish()
     return answered(replace(obs, server=loop.parts.server.observe()), detached=detached)
 

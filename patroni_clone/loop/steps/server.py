@@ -11,6 +11,8 @@ from ...domain.values import parse_int
 from ...rules import model as m
 from ...rules import steps as s
 from ...rules.failover import manual
+from ...rules.memory import promotion_memory, replication_memory
+from ...rules.memory.rewind_memory import Rewind
 from ...rules.replication import sync
 from ...rules.startup import divergence
 from .. import procedures
@@ -78,12 +80,14 @@ def _set_state(loop: Context, step: s.SetState, obs: m.Observation) -> m.Observa
 def _set_sync_names(loop: Context, step: s.SetSyncNames, obs: m.Observation) -> m.Observation:
     logger.info("Setting synchronous_standby_names to '%s'", step.value or "")
     if step.value is None:
-        loop.state.remember(names_read_by=None)
+        loop.state.apply(replication_memory.sync_names_read(None))
     again = loop.parts.runtime.monotonic() + sync.RETRY_SECONDS
-    loop.state.remember(sync=replace(obs.memory.sync, retry_at=again))  # applies if the next line fails
+    loop.state.apply(
+        replication_memory.sync_changed(replace(obs.memory.replication.sync, retry_at=again))
+    )  # applies if the next line fails
     loop.parts.server.set_synchronous_standby_names(step.value, prevail=True)
     asked = (step.value, loop.parts.runtime.monotonic())
-    obs = loop.remember(obs, sync=replace(obs.memory.sync, asked=asked))
+    obs = loop.apply(obs, replication_memory.sync_changed(replace(obs.memory.replication.sync, asked=asked)))
     obs = replace(obs, server=loop.parts.server.observe())
     return answered(obs, sync_set=True, sync_done=obs.server.in_recovery is False)
 
@@ -100,8 +104,10 @@ def _demote(loop: Context, step: s.Demote, obs: m.Observation) -> m.Observation:
     kind = "offline" if step.offline else ("immediate" if step.release else "immediate-nolock")
     logger.info("Demoting self (%s)", kind)
     state.forget_checkpoint()
-    obs = loop.remember(obs, **divergence.request_check(obs).values)
-    obs = loop.remember(obs, sync=replace(obs.memory.sync, former=None))  # it may have served clients
+    obs = loop.apply(obs, divergence.request_check(obs))
+    obs = loop.apply(
+        obs, replication_memory.sync_changed(replace(obs.memory.replication.sync, former=None))
+    )  # it may have served clients
     left = state.lease.left
     if not step.release:
         state.lease.drop()
@@ -120,7 +126,7 @@ def _demote(loop: Context, step: s.Demote, obs: m.Observation) -> m.Observation:
     server.set_role(Role.DEMOTED)
     if step.release:
         state.lease.release(None)
-    if loop.action.current is None and not step.examine and obs.memory.rewind is not m.Rewind.FOREIGN:
+    if loop.action.current is None and not step.examine and obs.memory.divergence.rewind is not Rewind.FOREIGN:
         _begin(loop, s.Begin("starting after demotion", s.StartAfterDemotion(alone=step.offline)), obs)
     return obs
 
@@ -162,14 +168,14 @@ def _start_checkpoint(loop: Context, _: s.StartCheckpoint, obs: m.Observation) -
         if error is not None:
             logger.warning("The checkpoint after promotion failed and will be tried again: %s", error)
         if state.checkpoint_epoch == epoch:  # ignore the result of an earlier promotion
-            state.remember(checkpoint=m.Checkpoint.UNKNOWN if error else m.Checkpoint.DONE)
+            state.apply(promotion_memory.CHECKPOINT_NEEDED if error else promotion_memory.CHECKPOINT_DONE)
             loop.action.wake()
 
     try:
         loop.parts.runtime.spawn("checkpoint", work)
     except RuntimeError as error:  # no thread is available
         logger.error("The checkpoint after promotion could not be begun: %s", error)
-        state.remember(checkpoint=m.Checkpoint.UNKNOWN)
+        state.apply(promotion_memory.CHECKPOINT_NEEDED)
     return obs
 
 

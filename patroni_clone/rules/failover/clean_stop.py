@@ -38,7 +38,9 @@ def last(obs: Observation) -> CleanStop | None:
     """Return the clean stop of the last primary, unless another member has announced its promotion since."""
     status = obs.cluster.status
     stop, announced = status.clean_stop, status.announced or 0
-    own = announced == obs.memory.promoting_timeline  # it did not take place, because this server is a standby
+    own = (
+        announced == obs.memory.promotion.promoting_timeline
+    )  # it did not take place, because this server is a standby
     if (obs.sync_active or obs.quorum_active) and status.announced_by:
         # A member writes its name to /sync before it announces a promotion, and takes it back if that fails.
         own = own or (obs.cluster.sync.leader or "").lower() != status.announced_by.lower()
@@ -110,7 +112,7 @@ def volumes_awaited(obs: Observation) -> bool:
 
 
 def _unlocked_for(obs: Observation) -> float:
-    return 0.0 if obs.memory.unlocked_since is None else obs.now - obs.memory.unlocked_since
+    return 0.0 if obs.memory.election.unlocked_since is None else obs.now - obs.memory.election.unlocked_since
 
 
 def _has_all(obs: Observation, stop: CleanStop, timeline: int, position: int, begun: int) -> bool:
@@ -124,7 +126,7 @@ def _has_all(obs: Observation, stop: CleanStop, timeline: int, position: int, be
 
 def _known(obs: Observation, name: str) -> Member:
     """Return the member, also if its key has expired. One that this daemon has never seen has no address."""
-    former = obs.memory.former.member(name) if obs.memory.former else None
+    former = obs.memory.election.last_led_view.member(name) if obs.memory.election.last_led_view else None
     return obs.cluster.member(name) or former or Member(name)
 
 

@@ -58,7 +58,7 @@ def _other_primary(obs: Observation) -> Verdict | None:
 
 
 def _pre_promote_failed(obs: Observation) -> Verdict | None:
-    released_at = obs.memory.pre_promote_released_at
+    released_at = obs.memory.election.pre_promote_released_at
     if released_at is None or obs.now >= released_at + obs.dynamic.timing.ttl:
         return None
     text = "backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily"
@@ -66,7 +66,7 @@ def _pre_promote_failed(obs: Observation) -> Verdict | None:
 
 
 def _just_released_lock(obs: Observation) -> Verdict | None:
-    released_at = obs.memory.stood_back_at
+    released_at = obs.memory.election.yielded_at
     if released_at is None or obs.now >= released_at + obs.dynamic.timing.ttl:
         return None
     if not check_candidates(obs, again=True).ok:

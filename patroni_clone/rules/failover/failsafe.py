@@ -101,7 +101,7 @@ def veto(obs: Observation) -> Verdict | None:
     listed, stop, request = obs.cluster.failsafe, clean_stop.last(obs), requested(obs.cluster)
     if not obs.dynamic.failsafe_mode or not listed or remote.configured(obs):
         return None  # A standby leader never runs by consent.
-    until = obs.memory.started_at + obs.dynamic.timing.ttl
+    until = obs.memory.observed.started_at + obs.dynamic.timing.ttl
     if obs.name not in listed:
         why = "failsafe mode is on and this member is not in /failsafe"
         complete = clean_stop.has_commits(obs, stop) if stop else obs.server.position >= obs.cluster.status.optime

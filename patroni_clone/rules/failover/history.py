@@ -70,7 +70,7 @@ def taken(obs: Observation) -> tuple[HistoryLine, ...]:
     lines = [HistoryLine(tl, lsn, reason) for tl, lsn, reason in numbers if tl is not None and lsn is not None]
     announced = obs.cluster.status.announced or 0
     newest = max((line.timeline for line in lines), default=0)
-    if announced > max(newest + 1, mine) and announced != obs.memory.promoting_timeline:
+    if announced > max(newest + 1, mine) and announced != obs.memory.promotion.promoting_timeline:
         lines.append(HistoryLine(announced - 1, 1, "announced for a promotion"))
     return tuple(lines) if any(line.timeline >= mine for line in lines) else ()
 

@@ -21,7 +21,8 @@ from ...domain.model import PeerAnswer
 from ...domain.values import format_lsn
 from ..asking import AnswersNeeded, require_peers
 from ..health import assessment
-from ..model import Observation, Rewind
+from ..memory.rewind_memory import Rewind
+from ..model import Observation
 from ..remote_cluster import remote
 from ..startup import divergence
 from ..steps import ReadHistory, Reason
@@ -61,7 +62,7 @@ def _run(obs: Observation, race: _Race) -> Verdict:
 
 def _foreign_wal(obs: Observation, race: _Race) -> Verdict | None:
     """The daemon does not start such a server, but an operator may have."""
-    return FOREIGN_WAL if obs.memory.rewind is Rewind.FOREIGN else None
+    return FOREIGN_WAL if obs.memory.divergence.rewind is Rewind.FOREIGN else None
 
 
 def _diverged(obs: Observation, race: _Race) -> Verdict | None:
@@ -111,7 +112,7 @@ def _lag(obs: Observation) -> int:
     the remote server has abandoned."""
     server, status = obs.server, obs.cluster.status
     if not (remote.configured(obs) and server.receiving):
-        return max(status.optime, obs.memory.told_position) - server.position
+        return max(status.optime, obs.memory.election.failsafe_lsn) - server.position
     last = status.followed
     return last.position - server.position if last is not None and server.timeline <= last.timeline else 0
 
@@ -121,7 +122,7 @@ def _remote_wal_lost(obs: Observation, members: Iterable[Member]) -> bool:
 
     That happens when the remote server is restored from a disk snapshot on the same timeline. All members must answer,
     because one with more WAL still goes first. This includes members whose keys have expired after a power failure."""
-    names = {m.name for m in members} | (obs.memory.fellows - {obs.name})
+    names = {m.name for m in members} | (obs.memory.election.known_peers - {obs.name})
     answers = [obs.answers.peers.get(name) for name in names]
     follows = remote.configured(obs) and obs.server.receiving and clean_stop.volumes_awaited(obs)
     return follows and all(answer is not None and not answer.error for answer in answers)
@@ -186,7 +187,7 @@ def is_rival(obs: Observation, member: Member, answer: PeerAnswer) -> bool:
     fetch_seconds = obs.dynamic.timing.ttl if answer.position > obs.server.position else 0
     unhealthy = answer.able is False and not answer.no_room and patience(obs) <= 0
     unlisted = failsafe.unlisted(obs, member.name) and patience(obs) <= -fetch_seconds
-    stuck = (unhealthy or unlisted) and obs.memory.unlocked_since is not None
+    stuck = (unhealthy or unlisted) and obs.memory.election.unlocked_since is not None
     return not (answer.error or member.tags.nofailover or unarmed(obs, answer) or (stuck and answer.in_recovery))
 
 
@@ -245,7 +246,7 @@ def _wait_for_healthier(obs: Observation, polled: Iterable[Member]) -> Reason | 
 
     They may be unreachable only from here. One of them is then promoted in a moment."""
     mine, answers = assessment.own_rank(obs), obs.answers.peers
-    if mine is assessment.Rank.WELL or obs.memory.unlocked_since is None or patience(obs) <= 0:
+    if mine is assessment.Rank.WELL or obs.memory.election.unlocked_since is None or patience(obs) <= 0:
         return None
     silent = [m.name for m in polled if m.name not in answers or missing_peers.comes_back(answers[m.name])]
     if not silent:

@@ -21,7 +21,7 @@ def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
 
     A standby that has followed no leader since its start cannot know what it lacks. After a power failure the other
     members, including the former primary, may start a moment later, so they get `ttl` seconds, like a failed leader."""
-    left, since = patience(obs), obs.memory.unlocked_since
+    left, since = patience(obs), obs.memory.election.unlocked_since
     if obs.sync_active or remote.configured(obs) or since is None:
         return None
     if not _followed_nobody(obs):
@@ -68,9 +68,9 @@ def _followed_nobody(obs: Observation) -> bool:
     Return False if the DCS shows who has all WAL, because this member was the last leader or that leader stopped
     cleanly."""
     led = obs.cluster.leaders[-1:] == [obs.name] and obs.server.timeline >= history.newest(obs.cluster)
-    if not obs.memory.was_standby or led or clean_stop.last(obs) is not None:
+    if not obs.memory.recovery.was_standby or led or clean_stop.last(obs) is not None:
         return False
-    return obs.memory.former is None or not obs.tags.nostream
+    return obs.memory.election.last_led_view is None or not obs.tags.nostream
 
 
 def _recovery_seconds(obs: Observation, member: Member) -> float:

@@ -79,7 +79,7 @@ def _open_race(obs: Observation, request: Failover, exclude: str | None) -> Verd
 
 def _lock_untaken(obs: Observation) -> bool:
     """Return True if the lock has been free for `loop_wait`. The former leader then races like all other members."""
-    since = obs.memory.unlocked_since
+    since = obs.memory.election.unlocked_since
     return since is not None and obs.now - since >= obs.dynamic.timing.loop_wait
 
 

@@ -18,8 +18,8 @@ from .candidates import left_behind
 def other_members(obs: Observation) -> list[Member]:
     """Return the other members of the current view, of the last view that had a leader, and of `/failsafe`."""
     found: dict[str, Member] = {}
-    if obs.memory.former:
-        found.update(obs.memory.former.by_name)
+    if obs.memory.election.last_led_view:
+        found.update(obs.memory.election.last_led_view.by_name)
     if obs.cluster.failsafe:
         found.update({n: Member(n, {"api_url": url}) for n, url in obs.cluster.failsafe.items() if n not in found})
     found.update(obs.cluster.by_name)

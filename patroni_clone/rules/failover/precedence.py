@@ -36,7 +36,7 @@ seconds. For a smaller difference, the wait would cost as much as it saves.
 
 def patience(obs: Observation) -> float:
     """Return how many more seconds this member waits for preferred members. The result is 0 or less after the wait."""
-    since = obs.now if obs.memory.unlocked_since is None else obs.memory.unlocked_since
+    since = obs.now if obs.memory.election.unlocked_since is None else obs.memory.election.unlocked_since
     return since + obs.dynamic.timing.ttl - obs.now if obs.cluster.unlocked else 0.0
 
 
@@ -72,7 +72,9 @@ def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
     """Return whether the other standby, which is not ahead of this member, goes first."""
     if patience(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name)):
         return _NO_WAIT
-    held_lock = obs.memory.former is not None and obs.memory.former.leader_name == member.name
+    held_lock = (
+        obs.memory.election.last_led_view is not None and obs.memory.election.last_led_view.leader_name == member.name
+    )
     near = obs.cluster.status.optime - answer.position <= obs.dynamic.maximum_lag_on_failover
     can_catch_up = not held_lock and answer.timeline == obs.server.timeline and near
     rival = _Rival(member, answer, answer.position == obs.server.position, held_lock, can_catch_up)
@@ -152,13 +154,13 @@ def former_leader(obs: Observation) -> str | None:
     stop = clean_stop.last(obs)  # This member may have been cut off while that leader ran.
     if stop is not None:
         return stop.members[0]
-    return obs.memory.former.leader_name if obs.memory.former else None
+    return obs.memory.election.last_led_view.leader_name if obs.memory.election.last_led_view else None
 
 
 def _not_promoted(obs: Observation, member: Member) -> bool:
     """Return True if the member held the lock last and was not promoted. Waiting for it would let it win again and
     again."""
-    last = obs.memory.former.leader_member if obs.memory.former else None
+    last = obs.memory.election.last_led_view.leader_member if obs.memory.election.last_led_view else None
     if last is None or last.name != member.name:
         return False
     return not primary_role(last.role or "") and last.role != Role.STANDBY_LEADER

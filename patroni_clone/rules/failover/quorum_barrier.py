@@ -17,12 +17,13 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Member
 from ...domain.model import PeerAnswer, Role
+from ..memory import election_memory
 from ..model import Observation
 from ..replication.following import whom
 from ..replication.sync import next_standbys
 from ..replication.sync_memory import SyncMemory
 from ..startup import divergence
-from ..steps import Decision, Detach, ReadHistory, Reason, ReleaseLock, RequestVotes, Step, ask, done, remember
+from ..steps import Decision, Detach, ReadHistory, Reason, ReleaseLock, RequestVotes, Step, ask, done
 from . import clean_stop, votes
 from .candidates import left_behind
 
@@ -34,7 +35,10 @@ _REQUEST_SECONDS = 5.0  # the winner repeats its request for as long as it waits
 def elected(obs: Observation, *, unproven: bool) -> SyncMemory:
     """Return what the winner of an election remembers for its promotion."""
     return replace(
-        obs.memory.sync, raced=obs.cluster.sync.revision, unproven=unproven, next_standbys=next_standbys(obs)
+        obs.memory.replication.sync,
+        raced=obs.cluster.sync.revision,
+        unproven=unproven,
+        next_standbys=next_standbys(obs),
     )
 
 
@@ -51,7 +55,7 @@ def wait_for_promises(obs: Observation) -> Decision | None:
     if answers is None:
         members = tuple(filter(None, (_member(obs, name) for name in names)))
         # The first answers normally suffice. If they did not, wait for the slower members too.
-        return ask(RequestVotes(members, needed if obs.memory.postponed_since is None else len(members)))
+        return ask(RequestVotes(members, needed if obs.memory.promotion.postponed_since is None else len(members)))
     final = [answer for answer in answers.values() if _is_final(obs, answer)]
     if obs.answers.history is None and any(left_behind(obs, answer) for answer in final):
         return ask(ReadHistory())
@@ -85,7 +89,7 @@ def _wait_for_voters(obs: Observation, names: list[str], granted: set[str], need
 def _votes_needed(obs: Observation) -> int:
     """Return how many other members must promise. None must if the former primary has shut down, if `/sync` already
     names this member, or if the operator has accepted a loss."""
-    sync, memory = obs.cluster.sync, obs.memory.sync
+    sync, memory = obs.cluster.sync, obs.memory.replication.sync
     if not obs.quorum_active or sync.leader == obs.name or memory.unproven or clean_stop.of_sync_leader(obs):
         return 0
     if memory.raced != sync.revision:
@@ -95,8 +99,8 @@ def _votes_needed(obs: Observation) -> int:
 
 def _member(obs: Observation, name: str) -> Member | None:
     """Find a voter, also if its member key has expired because it cannot reach the DCS."""
-    url = obs.memory.voter_addresses.get(name)
-    former = obs.memory.former.member(name) if obs.memory.former else None
+    url = obs.memory.election.voter_addresses.get(name)
+    former = obs.memory.election.last_led_view.member(name) if obs.memory.election.last_led_view else None
     return obs.cluster.member(name) or former or (Member(name, {"api_url": url}) if url else None)
 
 
@@ -107,7 +111,7 @@ def _is_final(obs: Observation, answer: PeerAnswer) -> bool:
     itself does not wait at all."""
     if answer.error or not answer.in_recovery or answer.replaying:
         return False
-    since = obs.memory.postponed_since
+    since = obs.memory.promotion.postponed_since
     here = (s.application_name.lower() for s in obs.server.walsenders if s.state in ("catchup", "streaming"))
     return answer.detached or answer.name.lower() in here or (since is not None and obs.now >= since + PATIENCE_SECONDS)
 
@@ -120,7 +124,7 @@ def vote(obs: Observation) -> Decision | None:
 
     A voter that can read the DCS votes only for the lock holder, and follows it. Otherwise it has to believe the
     request, and follows no server."""
-    request, given, server = obs.memory.vote_request, obs.memory.vote, obs.server
+    request, given, server = obs.memory.election.vote_request, obs.memory.election.vote, obs.server
     if request is None or obs.now >= request.at + _REQUEST_SECONDS:
         return None
     if obs.answers.detached is not None or (given is not None and given.candidate == request.candidate):
@@ -137,8 +141,8 @@ def vote(obs: Observation) -> Decision | None:
 def expired(obs: Observation) -> tuple[Step, ...]:
     """Forget a vote as soon as this member may follow a server other than the candidate, the election is over, or
     this member has won it after all."""
-    given = obs.memory.vote
+    given = obs.memory.election.vote
     if given is None or (obs.now < given.binding_until and not obs.owner):
         return ()
     over = obs.cluster.leader_name != given.candidate or obs.cluster.sync.leader == given.candidate
-    return (remember(vote=None, vote_request=None),) if over else ()
+    return (election_memory.VOTE_ENDED,) if over else ()

@@ -5,7 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ..asking import require_peers
-from ..model import Observation, Rewind
+from ..memory.rewind_memory import Rewind
+from ..model import Observation
 from ..steps import Reason
 from . import history, positions
 from .candidates import FOREIGN_WAL, Verdict, refuse
@@ -21,7 +22,7 @@ def evaluate(obs: Observation) -> Verdict:
 
 
 def _while_paused(obs: Observation) -> Verdict:
-    ours, theirs, former = obs.server.system_identifier, obs.cluster.initialize, obs.memory.former
+    ours, theirs, former = obs.server.system_identifier, obs.cluster.initialize, obs.memory.election.last_led_view
     if theirs not in (None, "", ours):
         return refuse("system identifier", "this primary belongs to another cluster", value=ours, limit=theirs)
     newest = stored = history.newest(obs.cluster)
@@ -44,7 +45,7 @@ def _separate_server(obs: Observation, newest: int) -> Verdict | None:
 
     Such a primary has less WAL than the last leader published, and a standby on the same timeline has more."""
     server = obs.server
-    if obs.memory.rewind is Rewind.FOREIGN:
+    if obs.memory.divergence.rewind is Rewind.FOREIGN:
         return FOREIGN_WAL
     if not (0 < server.position < obs.cluster.status.optime and server.timeline == (newest or 1)):
         return None
@@ -73,7 +74,11 @@ def _newer_primary(obs: Observation) -> Verdict | None:
     While the cluster is paused, a primary keeps running without the lock, even after another member was promoted. If
     the DCS has lost its keys since, only that member knows of the promotion."""
     others = {
-        m.name: m for view in (obs.memory.former, obs.cluster) if view for m in view.members if m.name != obs.name
+        m.name: m
+        for view in (obs.memory.election.last_led_view, obs.cluster)
+        if view
+        for m in view.members
+        if m.name != obs.name
     }
     require_peers(obs, others.values())
     for name in others:

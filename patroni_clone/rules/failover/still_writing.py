@@ -15,7 +15,7 @@ def check_last_leader(obs: Observation) -> Verdict | None:
 
     The DCS may have lost the lock before that leader has noticed. Tags and operator requests make no difference,
     because the result would be a split brain."""
-    last = obs.memory.former.leader_member if obs.memory.former else None
+    last = obs.memory.election.last_led_view.leader_member if obs.memory.election.last_led_view else None
     if last is None or last.name == obs.name or clean_stop.last(obs) is not None:
         return None
     require_peers(obs, [last])
@@ -49,7 +49,7 @@ def check_unsupervised_server(obs: Observation) -> Verdict | None:
 def _unsupervised(obs: Observation) -> Upstream | None:
     """Return the server that may have been the last primary: the candidate of an unfinished switchover, the last
     leader, or else the server that this standby streams from."""
-    status, former = obs.cluster.status, obs.memory.former
+    status, former = obs.cluster.status, obs.memory.election.last_led_view
     if status.clean_stop is not None:
         name = status.announced_by
     else:
@@ -66,7 +66,7 @@ def check_switchover_leader(obs: Observation, name: str) -> Verdict | None:
 
     No daemon stops that leader while the cluster is paused. Patroni and versions up to 73cc3a5 publish no clean stop,
     and become a standby a few seconds after it."""
-    former = obs.memory.former.member(name) if obs.memory.former else None
+    former = obs.memory.election.last_led_view.member(name) if obs.memory.election.last_led_view else None
     member = obs.cluster.member(name) or former
     require_peers(obs, [member] if member else [])
     answer = obs.answers.peers.get(name)
@@ -78,7 +78,7 @@ def check_switchover_leader(obs: Observation, name: str) -> Verdict | None:
 
 def about_to_end(obs: Observation) -> bool:
     """Return True if the last leader may have released the lock during its shutdown, and will soon be a standby."""
-    since = obs.memory.unlocked_since
+    since = obs.memory.election.unlocked_since
     return since is not None and obs.now < since + obs.dynamic.timing.ttl
 
 
@@ -93,14 +93,17 @@ def switchover_under_way(obs: Observation) -> bool:
     Such a switchover is completed even if the cluster has been paused since. Otherwise the cluster would have no
     primary until the pause ends."""
     request, stop = obs.cluster.failover, obs.cluster.status.clean_stop
-    if obs.memory.handing_over and obs.cluster.unlocked:
+    if obs.memory.handover.handing_over and obs.cluster.unlocked:
         # Another member may have become the primary unseen, but then it has announced a timeline and replaced `stop`.
         return stop is not None or (obs.cluster.status.announced or 0) <= obs.server.timeline
     now = request is None or (request.leader is None and request.scheduled_at is None)
     if now and obs.cluster.unlocked and stop is not None and len(stop.members) > 1:
         # The leader has handed over, because its daemon stopped cleanly or for a failover. That does not count if it
         # happened before a reboot, after which the operator starts the servers.
-        return obs.memory.former is not None and obs.memory.former.leader_name == stop.members[0]
+        return (
+            obs.memory.election.last_led_view is not None
+            and obs.memory.election.last_led_view.leader_name == stop.members[0]
+        )
     if request is None or request.leader is None or request.scheduled_at is not None or stop is None:
         return False
     return obs.cluster.unlocked and stop.members[0] == request.leader

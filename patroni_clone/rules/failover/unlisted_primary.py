@@ -14,21 +14,26 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Member
 from ...domain.model import PeerAnswer
+from ..memory import election_memory
 from ..model import Observation
-from ..steps import Acquire, AskUnlistedPeers, Decision, DeclineLock, Reason, ask, remember
+from ..steps import Acquire, AskUnlistedPeers, Decision, DeclineLock, Reason, ask
 
 
 def apply_veto(obs: Observation, decision: Decision) -> Decision:
     """Return `decision`, unless it acquires the lock while an unlisted member is, or may be, the primary."""
-    if obs.memory.former is not None or obs.pause or not any(isinstance(step, Acquire) for step in decision.steps):
+    if (
+        obs.memory.election.last_led_view is not None
+        or obs.pause
+        or not any(isinstance(step, Acquire) for step in decision.steps)
+    ):
         return decision
-    listed, before = obs.cluster.by_name, obs.memory.unlisted_primary
+    listed, before = obs.cluster.by_name, obs.memory.election.unlisted_primary
     members = unlisted_members(obs.known_peers, listed)
     if members and obs.answers.unlisted is None:
         return ask(AskUnlistedPeers(members))
     primary = find_primary(before, listed, obs.answers.unlisted or {}, obs.server.system_identifier)
     if primary != before:
-        decision = replace(decision, steps=(remember(unlisted_primary=primary), *decision.steps))
+        decision = replace(decision, steps=(election_memory.unlisted_primary_checked(primary), *decision.steps))
     if primary is None:
         return decision
     steps = tuple(DeclineLock(primary) if isinstance(step, Acquire) else step for step in decision.steps)

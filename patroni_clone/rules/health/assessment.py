@@ -65,7 +65,7 @@ def _changes(obs: Observation) -> int:
     not a change."""
     rows = obs.cluster.history.rows if obs.cluster.history else ()
     leaders = [(row[3], row[4]) for row in rows if len(row) >= 5]
-    count, before = 0, obs.name if obs.memory.founded else None
+    count, before = 0, obs.name if obs.memory.bootstrap.sole_leader else None
     for time, leader in leaders:
         if leader != before and _recent(obs, time):
             count += 1
@@ -104,7 +104,7 @@ def crashes(obs: Observation) -> tuple[float, ...]:
         return ()
     now = obs.wall.timestamp()
     known = {round(t, 1) for t in (*earlier, *obs.vitals.crashes)}
-    since = max(obs.memory.forgiven, now - obs.dynamic.unable_within)
+    since = max(obs.memory.fitness.crashes_ignored_until, now - obs.dynamic.unable_within)
     return tuple(sorted(t for t in known if since < t <= now))
 
 
@@ -118,7 +118,7 @@ def health(obs: Observation) -> Health:
         return Health()
     found = [_assess_probe(obs, proof, tried) for proof, tried in obs.vitals.tried.items() if _applies(obs, proof)]
     worst = min((h for h in (*found, _crash_loop(obs)) if h.proof is not None), key=_severity, default=Health())
-    before = obs.memory.health
+    before = obs.memory.fitness.health
     explained = before.no_room and worst.trouble is Trouble.CRASHES
     if before.unable and (explained or not worst.unable) and not _proved_again(obs, before):
         return replace(before, healing=not before.no_room)
@@ -152,7 +152,7 @@ def _assess_probe(obs: Observation, proof: Proof, tried: Tried) -> Health:
 
 def _crash_loop(obs: Observation) -> Health:
     seen, allowed = crashes(obs), crashes_allowed(obs)
-    explained = obs.memory.failed_starts > 0 and disk_fails(obs)  # The disk's own timeout applies.
+    explained = obs.memory.recovery.failed_starts > 0 and disk_fails(obs)  # The disk's own timeout applies.
     if len(seen) < allowed or explained or not _applies(obs, Proof.SERVER):
         return Health()
     since = obs.now - (obs.wall.timestamp() - seen[0])
@@ -192,7 +192,7 @@ def promotable(vitals: Vitals) -> bool:
 
 def first_look(obs: Observation) -> bool:
     """Return True if this daemon has just started, and its first probe of the WAL disk is about to finish."""
-    young = obs.now < obs.memory.started_at + _FIRST_LOOK_SECONDS
+    young = obs.now < obs.memory.observed.started_at + _FIRST_LOOK_SECONDS
     return young and obs.dynamic.unable_mode != "off" and "wal" not in obs.vitals.rooms
 
 
@@ -235,7 +235,7 @@ def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool =
 
     A member that reports nothing, such as Patroni, counts as able. A running server is better than none, so a member's
     past counts against it only while this server is up. `again` means that no better member was found in time."""
-    health, server = obs.memory.health, obs.server
+    health, server = obs.memory.fitness.health, obs.server
     writes_between_crashes = health.trouble is Trouble.CRASHES and server.running
     if answer.trouble and (answer.trouble != CRASH_LOOP or writes_between_crashes):
         return answer.trouble
@@ -255,7 +255,11 @@ def _lacks_disk_space(obs: Observation, answer: PeerAnswer, again: bool) -> str 
     segment = obs.vitals.wal_segment
     if roomy(answer.rooms, segment) or (again and _some_room(answer.rooms, segment)):
         return None
-    if again and obs.memory.read_only and all(segment_fits(room.free, segment) for room in answer.rooms.values()):
+    if (
+        again
+        and obs.memory.fitness.read_only
+        and all(segment_fits(room.free, segment) for room in answer.rooms.values())
+    ):
         return None
     return "too little room on its disks" if answer.rooms else "it does not tell its free space"
 
@@ -280,7 +284,7 @@ class Rank(IntEnum):
 
 
 def own_rank(obs: Observation) -> Rank:
-    health = obs.memory.health
+    health = obs.memory.fitness.health
     if health.unable and health.trouble is not Trouble.CRASHES:
         return Rank.UNABLE
     if obs.server.collation_mismatch:
@@ -308,7 +312,7 @@ def rank(obs: Observation, member: Member, answer: PeerAnswer) -> Rank:
 
 def _last_leader_was_full(obs: Observation) -> bool:
     """Return True if the last leader's disk was full."""
-    former = obs.memory.former.leader_member if obs.memory.former else None
+    former = obs.memory.election.last_led_view.leader_member if obs.memory.election.last_led_view else None
     return former is not None and bool(former.trouble.get("room"))
 
 
@@ -316,7 +320,7 @@ def gave_way(obs: Observation) -> float:
     """Return the Unix time at which this member last stepped down, even under an earlier daemon, or 0."""
     member = obs.cluster.member(obs.name)
     told = member.data.get("gave_way") if member is not None else None
-    return max(obs.memory.gave_way, float(told) if isinstance(told, int | float) else 0.0)
+    return max(obs.memory.fitness.stepped_down_at, float(told) if isinstance(told, int | float) else 0.0)
 
 
 def listed(names: Iterable[str]) -> str:

@@ -29,6 +29,7 @@ from ..asking import asks
 from ..failover import manual
 from ..failover.candidates import Verdict, candidates, check_candidates, requested
 from ..leading import NO_ROOM, renewal
+from ..memory import election_memory, health_memory, promotion_memory, recovery_memory
 from ..model import Observation, RunningAction
 from ..remote_cluster import remote
 from ..replication import sync
@@ -54,7 +55,6 @@ from ..steps import (
     UpgradeServer,
     ask,
     done,
-    remember,
 )
 from . import assessment
 
@@ -84,17 +84,19 @@ SETTLE_SECONDS = 5.0  # After a failed start the disks are probed again, because
 def note_health(obs: Observation) -> tuple[Step, ...]:
     """Remember the server's health, and report when a fault begins, changes or ends."""
     if obs.pause and assessment.crashes(obs):
-        return (remember(forgiven=obs.wall.timestamp()),)
-    now, before = assessment.health(obs), obs.memory.health
+        return (health_memory.crashes_ignored(obs.wall.timestamp()),)
+    now, before = assessment.health(obs), obs.memory.fitness.health
     steps: list[Step] = []
     if now != before:
-        steps.append(remember(health=now))
-    if now.ability is Ability.ABLE and obs.memory.outlook != Outlook():
-        steps.append(remember(outlook=Outlook(), called_off=None))
-    if obs.memory.read_only and not now.no_room:
-        steps.append(remember(read_only=False))
-    if now.unable and 0 < obs.memory.gave_way <= obs.wall.timestamp() - _LATER_SECONDS:
-        steps.append(remember(gave_way=obs.wall.timestamp()))  # The time counts from when the server is able again.
+        steps.append(health_memory.assessed(now))
+    if now.ability is Ability.ABLE and obs.memory.fitness.outlook != Outlook():
+        steps.append(health_memory.RECOVERED)
+    if obs.memory.fitness.read_only and not now.no_room:
+        steps.append(health_memory.READ_ONLY_ENDED)
+    if now.unable and 0 < obs.memory.fitness.stepped_down_at <= obs.wall.timestamp() - _LATER_SECONDS:
+        steps.append(
+            health_memory.stepped_down(obs.wall.timestamp())
+        )  # The time counts from when the server is able again.
     if (now.ability, now.proof, now.trouble) != (before.ability, before.proof, before.trouble):
         steps.append(_report(obs, now, before))
     return (*steps, *_resume_stopped_server(obs, now))
@@ -106,13 +108,13 @@ def _resume_stopped_server(obs: Observation, now: Health) -> tuple[Step, ...]:
     A primary without the lock stays stopped, because it would accept writes beside the new primary until it is demoted.
     """
     if now.trouble is not Trouble.STOPPED:
-        return (remember(resumed=False),) if obs.memory.resumed else ()
+        return (health_memory.PROCESSES_RUNNING,) if obs.memory.fitness.resumed else ()
     gives_way = obs.action is not None and obs.action.gives_way
-    if obs.memory.resumed or gives_way or obs.pause or obs.dynamic.unable_mode != "on":
+    if obs.memory.fitness.resumed or gives_way or obs.pause or obs.dynamic.unable_mode != "on":
         return ()
     if obs.server.primary and not obs.owner:
         return ()
-    return remember(resumed=True), ResumeServer()
+    return health_memory.SIGCONT_SENT, ResumeServer()
 
 
 def _report(obs: Observation, now: Health, before: Health) -> Note:
@@ -134,7 +136,7 @@ def _report(obs: Observation, now: Health, before: Health) -> Note:
 @asks
 def decide(obs: Observation) -> Decision | None:
     """Decide whether the leader steps down. Return None if it has no fault, or if nothing follows from the fault."""
-    now = obs.memory.health
+    now = obs.memory.fitness.health
     if now.ability is Ability.ABLE or not _may_decide(obs):
         return None
     way = way_for(obs.server, now, standby_cluster=remote.configured(obs))
@@ -147,11 +149,11 @@ def decide(obs: Observation) -> Decision | None:
     if not obs.answers.renewed:
         return None
     if now.healing:
-        return None if obs.memory.outlook == HEALING else Decision((remember(outlook=HEALING),))
+        return None if obs.memory.fitness.outlook == HEALING else Decision((health_memory.outlook_changed(HEALING),))
     possible = _check_better_member(obs, now, way)
     outlook = _outlook(obs, possible)
-    if outlook != obs.memory.outlook:
-        return Decision((remember(outlook=outlook),))
+    if outlook != obs.memory.fitness.outlook:
+        return Decision((health_memory.outlook_changed(outlook),))
     if obs.dynamic.unable_mode != "on":
         return None
     request = requested(obs.cluster)
@@ -165,8 +167,8 @@ def _step_down_or_wait(obs: Observation, now: Health, way: str, possible: Verdic
     """Step down if a better member exists. Otherwise keep a server with a full disk read-only."""
     # This also holds after a restart of the daemon, which forgets why the server runs read-only.
     waits = now.no_room and way == READ_ONLY and obs.server.in_recovery is True and obs.server.role is not Role.PROMOTED
-    if waits and not obs.memory.read_only:
-        return Decision((remember(read_only=True, postponed_since=None),))
+    if waits and not obs.memory.fitness.read_only:
+        return Decision((health_memory.READ_ONLY_BEGUN | promotion_memory.POSTPONEMENT_ENDED,))
     if (now.failing or waits) and possible.ok and not _called_off(obs):
         return _step_down(obs, now, way, possible)
     return done(NO_ROOM) if waits else None
@@ -190,7 +192,7 @@ def _may_decide(obs: Observation) -> bool:
     there = known and (found is DataDir.PRESENT or (found is DataDir.UNREADABLE and obs.server.postmaster_alive))
     # The leader of a standby cluster may still be a primary, which would keep writing if the lock were released.
     turning = remote.configured(obs) and not _standby_leader(obs)
-    return obs.owner and there and not (obs.pause or obs.memory.bootstrapping or turning)
+    return obs.owner and there and not (obs.pause or obs.memory.bootstrap.bootstrapping or turning)
 
 
 def _standby_leader(obs: Observation) -> bool:
@@ -254,7 +256,7 @@ def _may_lag(obs: Observation, health: Health) -> bool:
 
 def _called_off(obs: Observation) -> bool:
     """Return True if a recent attempt found no member with all WAL. The server is not disturbed again so soon."""
-    at = obs.memory.called_off
+    at = obs.memory.fitness.no_successor_at
     return at is not None and obs.now < at + _second_timeout(obs)
 
 
@@ -273,11 +275,11 @@ def _outlook(obs: Observation, possible: Verdict) -> Outlook:
 
 def _step_down(obs: Observation, health: Health, way: str, possible: Verdict) -> Decision:
     for_seconds = round(obs.now - health.since) if health.since is not None else None
-    text = f"{health.why}: {WAYS[way]}, and {obs.memory.outlook.text}"
+    text = f"{health.why}: {WAYS[way]}, and {obs.memory.fitness.outlook.text}"
     reasons = (Reason("able", text, value=for_seconds, warning=True), *possible.reasons)
     if way == RELEASE:
         # The others go first for ttl, even if this member has just taken a lock that no other member wanted.
-        step = remember(gave_way=obs.wall.timestamp(), stood_back_at=obs.now)
+        step = health_memory.stepped_down(obs.wall.timestamp()) | election_memory.yielded(obs.now)
         return done(
             "released the lock because this member cannot serve", step, ReleaseLock(voluntary=True), reasons=reasons
         )
@@ -305,7 +307,7 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
 
     A start is cancelled. A server that does not stop is killed, because the lock would otherwise be renewed for as long
     as its disk hangs. Return None to let the action continue."""
-    health = obs.memory.health
+    health = obs.memory.fitness.health
     lossy = isinstance(running.procedure, GracefulDemote) and running.procedure.may_lose  # The operator accepts a loss.
     if obs.dynamic.unable_mode != "on" or obs.pause or not (health.failing or _requested_stop_hangs(obs, running)):
         return None
@@ -344,7 +346,7 @@ def _requested_stop_hangs(obs: Observation, running: RunningAction) -> bool:
     """Return True if a shutdown that the operator requested hangs.
 
     The timeout is not doubled for recent leader changes, because the clients are already disconnected."""
-    health = obs.memory.health
+    health = obs.memory.fitness.health
     if running.kind not in (GracefulDemote, RestartServer) or health.since is None or health.healing:
         return False
     return health.ability is not Ability.ABLE and obs.now >= health.since + obs.dynamic.unable_after
@@ -378,18 +380,23 @@ def start_failed(obs: Observation) -> Decision | None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
         return None
-    before = obs.memory.health
+    before = obs.memory.fitness.health
     unable_at = min(obs.now, before.unable_at) if before.no_room and before.unable_at else obs.now
     now = Health(Ability.UNABLE, *_full_disk(obs), obs.server.state_since, unable_at)
-    way = ABANDON if obs.memory.read_only else READ_ONLY  # A read-only start has just failed.
+    way = ABANDON if obs.memory.fitness.read_only else READ_ONLY  # A read-only start has just failed.
     possible = _check_better_member(obs, now, way)
-    ended = remember(recovering=False, start_timeout=None, failed_starts=obs.memory.failed_starts + 1)
+    ended = recovery_memory.start_failed(obs.memory.recovery.failed_starts + 1)
     if possible.ok and (way == ABANDON or not _called_off(obs)):
         reason = Reason("able", f"{now.why}: {WAYS[way]}", warning=True)
         decision = _begin(obs, now, way, (reason, *possible.reasons))
-        return Decision((ended, remember(health=now), *decision.steps), decision.message, decision.reasons)
+        return Decision((ended, health_memory.assessed(now), *decision.steps), decision.message, decision.reasons)
     text = "the disk is full and no other member is better: the server starts read-only, and this member keeps the lock"
-    found = remember(health=now, outlook=_outlook(obs, possible), read_only=True, crash_recovery_done=True)
+    found = (
+        health_memory.READ_ONLY_BEGUN
+        | health_memory.assessed(now)
+        | health_memory.outlook_changed(_outlook(obs, possible))
+        | recovery_memory.CRASH_RECOVERY_TRIED
+    )
     steps = (ended, found, SetRole(Role.DEMOTED))
     return done("failed to start postgres", *steps, reasons=(Reason("able", text, warning=True), *possible.reasons))
 
@@ -412,7 +419,7 @@ def _wait_for_repair(obs: Observation) -> Decision | None:
         f"{health.why}, and no other member has all WAL: the leader lock is kept for {left:.0f} more seconds. Repair "
         "the disk, or accept the loss with patronictl failover"
     )
-    ended = remember(recovering=False, start_timeout=None, failed_starts=obs.memory.failed_starts + 1)
+    ended = recovery_memory.start_failed(obs.memory.recovery.failed_starts + 1)
     reasons = (Reason("able", text, warning=True), *possible.reasons)
     return done("failed to start postgres", ended, SetRole(Role.DEMOTED), reasons=reasons)
 

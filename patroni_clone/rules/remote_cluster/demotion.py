@@ -52,7 +52,7 @@ def publishable(obs: Observation) -> Demotion | None:
         return Demotion() if primary and obs.cluster.status.demotion is not None else None
     if not primary:
         return current(obs)
-    planned = obs.memory.planned_demotion
+    planned = obs.memory.handover.planned_demotion
     return Demotion(server.timeline, server.position, server.timeline_begun, "stopping", planned=planned)
 
 

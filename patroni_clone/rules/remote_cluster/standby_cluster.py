@@ -5,7 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ...domain.model import PgState, Role
-from ..model import Observation, PostBootstrap
+from ..memory import bootstrap_memory
+from ..model import Observation
 from ..replication.following import follow
 from ..reporting import status
 from ..steps import (
@@ -22,7 +23,6 @@ from ..steps import (
     WinInitialize,
     ask,
     done,
-    remember,
 )
 from . import demotion, remote
 
@@ -103,6 +103,6 @@ def create(obs: Observation) -> Decision:
     return done(
         "trying to bootstrap a new standby leader",
         SetState(PgState.CREATING_REPLICA),
-        remember(bootstrapping=True, post_bootstrap=PostBootstrap.RUNNING),
+        bootstrap_memory.STANDBY_LEADER_BEGUN,
         Begin("bootstrap_standby_leader", BootstrapStandbyLeader(remote.member(obs))),
     )

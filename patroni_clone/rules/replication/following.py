@@ -7,7 +7,9 @@ from msgspec.structs import replace
 from ...domain.cluster import Member
 from ...domain.model import RecoveryChange, Role, Upstream
 from ..failover import clean_stop, history, precedence
-from ..model import DEMOTE_CLUSTER, Observation, Rewind, upstream_of
+from ..memory import recovery_memory, rewind_memory
+from ..memory.rewind_memory import Rewind
+from ..model import DEMOTE_CLUSTER, Observation, upstream_of
 from ..remote_cluster import remote
 from ..startup import divergence
 from ..steps import (
@@ -24,7 +26,6 @@ from ..steps import (
     Step,
     ask,
     done,
-    remember,
 )
 from . import cascade
 
@@ -51,7 +52,7 @@ def role_for(obs: Observation, target: Upstream | None) -> Role:
 
 def _member_to_follow(obs: Observation) -> Upstream | None:
     named = cascade.source(obs.cluster, obs.name, obs.tags) or obs.cluster.leader_member
-    vote = obs.memory.vote
+    vote = obs.memory.election.vote
     if vote is not None and obs.now < vote.binding_until and obs.cluster.leader_name != vote.candidate:
         named = None  # The view may still show the former primary.
     source = named or _furthest(obs)
@@ -66,9 +67,9 @@ def _furthest(obs: Observation) -> Member | None:
 
     That standby is normally promoted within moments, so this member turns to it only after `ttl`. It does so at once if
     it lacks commits of a cleanly stopped primary, or if that standby waits for it; see `precedence`."""
-    if not obs.cluster.unlocked or obs.pause or obs.memory.unlocked_since is None or not obs.server.position:
+    if not obs.cluster.unlocked or obs.pause or obs.memory.election.unlocked_since is None or not obs.server.position:
         return None
-    mine, former = obs.server, obs.memory.former
+    mine, former = obs.server, obs.memory.election.last_led_view
     waited = precedence.patience(obs) <= 0 or (clean_stop.lacks_commits(obs) and not mine.replaying)
     newest = max(mine.timeline, history.newest(obs.cluster))  # Any later timeline was begun by a manual promotion.
     sources = []
@@ -137,7 +138,7 @@ def _point_at(
             name,
             *steps,
             divergence.request_check(obs),
-            remember(recovering=True),
+            recovery_memory.START_BEGUN,
             Begin(name, StartStandby(target, role)),
         )
     if change is RecoveryChange.RELOAD:
@@ -156,11 +157,11 @@ def _check_ended_timeline(obs: Observation) -> Decision | None:
     server then refuses it, and there is no other local sign of the problem."""
     leader = obs.cluster.leader_member
     timeline = (obs.server.timeline if obs.owner else leader.timeline if leader else None) or 0
-    if obs.memory.rewind is Rewind.FAILED and obs.server.receiving and obs.server.timeline == timeline:
+    if obs.memory.divergence.rewind is Rewind.FAILED and obs.server.receiving and obs.server.timeline == timeline:
         # It receives WAL of the leader's timeline anyway, for example because only the tail of a record was past the
         # switchpoint.
-        return ask(remember(rewind=Rewind.CHECK)) if obs.answers.divergence is None else None
-    settled = obs.memory.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.SUCCESS)
+        return ask(rewind_memory.CHECK_REQUIRED) if obs.answers.divergence is None else None
+    settled = obs.memory.divergence.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.SUCCESS)
     if not (timeline and settled) or obs.answers.divergence is not None:  # The check has just been made.
         return None
     if not remote.configured(obs):

@@ -55,7 +55,7 @@ def _expected_walsenders(obs: Observation, name: str) -> tuple[int, bool]:
 
 
 def _examine(obs: Observation, name: str, rows: Sequence[WalSender]) -> NameConflict | None:
-    before, member = obs.memory.sync.conflicts.get(name), obs.cluster.member(name)
+    before, member = obs.memory.replication.sync.conflicts.get(name), obs.cluster.member(name)
     expected, by_slot = _expected_walsenders(obs, name)
     suspicious, pids = len(rows) > expected, tuple(sorted(row.pid for row in rows))
     if not suspicious and (by_slot or not rows or before is None or not before.confirmed):
@@ -77,7 +77,7 @@ def _streams(member: Member | None) -> bool:
 
 def confirmed(obs: Observation) -> frozenset[str]:
     """Return the names that must not be used for a synchronous standby."""
-    return frozenset(name for name, conflict in obs.memory.sync.conflicts.items() if conflict.confirmed)
+    return frozenset(name for name, conflict in obs.memory.replication.sync.conflicts.items() if conflict.confirmed)
 
 
 def stand_ins(obs: Observation) -> frozenset[str]:

@@ -126,7 +126,7 @@ def idle(obs: Observation) -> Mapping[str, tuple[int, float]]:
     found = {}
     for name, slot in obs.server.slots.items():
         if slot.type == "physical" and slot.restart_lsn and not slot.active:
-            before = obs.memory.slots_idle.get(name)
+            before = obs.memory.replication.slots_idle.get(name)
             found[name] = before if before and before[0] == slot.restart_lsn else (slot.restart_lsn, obs.now)
     return found
 
@@ -144,7 +144,10 @@ def _slots_to_drop(obs: Observation) -> list[SlotInfo]:
     if room is None or obs.pause or room.free >= (share := room.total // _ROOM_SHARE):
         return []
     since = obs.now - obs.dynamic.timing.ttl * (1 if room.free < share // 2 else 10)
-    members = {*obs.memory.slots_seen, *(slot_name(m.name) for m in obs.cluster.members)} - obs.dynamic.slots.keys()
+    members = {
+        *obs.memory.replication.slots_seen,
+        *(slot_name(m.name) for m in obs.cluster.members),
+    } - obs.dynamic.slots.keys()
     later = members & _failover_only(obs)
     unused = [name for name, (_, at) in idle(obs).items() if name in later or (at <= since and name in members)]
     much = min(share, max(room.free, share // _LITTLE))  # A disk may normally have less than the share free.
@@ -233,7 +236,11 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
     given_up = {slot.name for slot in _slots_to_drop(obs)}
     for name in given_up:
         physical.pop(name, None)
-    retained = obs.memory.slots_seen.keys() - physical.keys() - living - given_up if can_advance(obs) else frozenset()
+    retained = (
+        obs.memory.replication.slots_seen.keys() - physical.keys() - living - given_up
+        if can_advance(obs)
+        else frozenset()
+    )
     expected = set(permanent.physical) if obs.owner else set()
     if expected:
         expected -= {slot_name(m.name) for m in others if cascade.source(obs.cluster, m.name, m.tags)}

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member
 from ...domain.model import PgState, Role
 from ...domain.syncnames import parse_standby_names, standby_name, standby_names
+from ..memory import replication_memory
 from ..model import Observation
 from ..steps import (
     AskPeers,
@@ -32,7 +33,6 @@ from ..steps import (
     WriteSync,
     ask,
     done,
-    remember,
 )
 from . import cascade, name_conflicts, quorum, sync_standbys
 from .quorum import BLOCKING, Move, Published, Required, Wait
@@ -73,8 +73,8 @@ def keep(obs: Observation) -> Decision | tuple[Step, ...]:
         return ask(DeleteSync(obs.cluster.sync.revision)) if left_over else ()
     plan = look(obs)
     steps: list[Step] = []
-    if plan.memory is not obs.memory.sync:
-        steps.append(remember(sync=plan.memory))
+    if plan.memory is not obs.memory.replication.sync:
+        steps.append(replication_memory.sync_changed(plan.memory))
     if plan.log:
         steps.append(plan.log)
     return ask(*steps, plan.step) if plan.step else (*steps, *name_conflicts.warnings(obs))
@@ -89,16 +89,17 @@ def watched(obs: Observation) -> bool:
 def look(obs: Observation) -> Plan:
     """Check the standbys and return the next change. The loop also calls this between cycles."""
     sync, me = obs.cluster.sync, obs.name
-    if obs.now < obs.memory.sync.retry_at:
-        return Plan(obs.memory.sync, waiting=True)
+    if obs.now < obs.memory.replication.sync.retry_at:
+        return Plan(obs.memory.replication.sync, waiting=True)
     if not sync.active or sync.leader != me:
-        return Plan(obs.memory.sync, WriteSync(me, (), 0, sync.revision))
+        return Plan(obs.memory.replication.sync, WriteSync(me, (), 0, sync.revision))
     published = Published(sync_standbys.canonical(obs, sync.voters), sync.quorum)
     required = in_force(obs)
     counting = (published.voters | (required.names if required else frozenset())) - BLOCKING.names
     conflicts = name_conflicts.update(obs)
-    if conflicts != obs.memory.sync.conflicts:
-        obs = replace(obs, memory=replace(obs.memory, sync=replace(obs.memory.sync, conflicts=conflicts)))
+    if conflicts != obs.memory.replication.sync.conflicts:
+        update = replication_memory.sync_changed(replace(obs.memory.replication.sync, conflicts=conflicts))
+        obs = replace(obs, memory=obs.memory.updated(update.values))
     senders = sync_standbys.Senders(obs)
     memory = sync_standbys.update_memory(obs, senders, counting)
     probe = sync_standbys.to_probe(obs, memory, counting)
@@ -292,7 +293,7 @@ def before_promotion(obs: Observation) -> Decision | None:
         return done(POSTPONED) if obs.answers.sync_done else ask(DeleteSync(obs.cluster.sync.revision), ReloadView())
     if obs.answers.sync_done:
         return done(POSTPONED)
-    sync, memory = obs.cluster.sync, obs.memory.sync
+    sync, memory = obs.cluster.sync, obs.memory.replication.sync
     mine = sync.active and sync.leader == obs.name
     if sync.active and not mine and memory.unproven:
         return _prepare_forced_failover(obs)
@@ -316,7 +317,7 @@ def released(obs: Observation) -> Step:
 
     If a later timeline was announced, the previous daemon may have signalled the server to promote. The server is then
     stopped first, because it would otherwise become a primary unnoticed."""
-    told = (obs.cluster.status.announced or 0) > obs.server.timeline and not obs.memory.promoting_timeline
+    told = (obs.cluster.status.announced or 0) > obs.server.timeline and not obs.memory.promotion.promoting_timeline
     return Demote(release=True) if told else ReleaseLock(voluntary=True)
 
 
@@ -324,7 +325,7 @@ def give_back(obs: Observation) -> tuple[Step, ...]:
     """Restore the previous `/sync` before a member that could not be promoted releases the lock.
 
     This is safe only while its server is still the same standby, because a primary may have acknowledged commits."""
-    sync, memory, server = obs.cluster.sync, obs.memory.sync, obs.server
+    sync, memory, server = obs.cluster.sync, obs.memory.replication.sync, obs.server
     former = memory.former
     if former is None or not former.sync.leader or sync.revision is None or sync.revision != memory.proven:
         return ()
@@ -339,12 +340,12 @@ def never_led(obs: Observation) -> tuple[Step, ...]:
 
     It has then acknowledged nothing. The former leader has every commit, and a promotion of this member may never
     succeed. If the server did become a primary, forget the previous `/sync` instead."""
-    sync, memory, control = obs.cluster.sync, obs.memory.sync, obs.server.control
+    sync, memory, control = obs.cluster.sync, obs.memory.replication.sync, obs.server.control
     former = memory.former
     if former is None or control is None or not control.state or obs.answers.sync_done:
         return ()
     if control.state not in _STANDBY:
-        return (remember(sync=replace(memory, former=None)),)
+        return (replication_memory.sync_changed(replace(memory, former=None)),)
     if not former.sync.leader or sync.revision is None or sync.revision != memory.proven:
         return ()
     return (WriteSync(former.sync.leader, former.sync.voters, former.sync.quorum, sync.revision),)
@@ -361,21 +362,23 @@ def _prepare_forced_failover(obs: Observation) -> Decision | None:
 
 def _require(obs: Observation, required: Required) -> Decision | None:
     """Set synchronous_standby_names on the standby. This is the last preparation for a promotion."""
-    text, memory = _setting_for(obs, required), obs.memory.sync
+    text, memory = _setting_for(obs, required), obs.memory.replication.sync
     if obs.server.synchronous_standby_names == (text or ""):
         if text and sync_standbys.unread(obs) and not _waited_for_checkpointer(obs):
             return done(DEAF)
         if not (memory.mark or memory.absent):
             return None
         fresh = replace(memory, mark=None, absent={}, owing={}, silent_since={}, warned=False, asked=None, retry_at=0.0)
-        return ask(remember(sync=fresh))  # The notes on standbys date from an earlier time as the primary.
+        return ask(
+            replication_memory.sync_changed(fresh)
+        )  # The notes on standbys date from an earlier time as the primary.
     if obs.answers.sync_set:
         return done("Postponing promotion because PostgreSQL does not apply synchronous_standby_names")
     return ask(SetSyncNames(text))
 
 
 def _postponed_for(obs: Observation) -> float:
-    return 0.0 if obs.memory.postponed_since is None else obs.now - obs.memory.postponed_since
+    return 0.0 if obs.memory.promotion.postponed_since is None else obs.now - obs.memory.promotion.postponed_since
 
 
 def _waited_for_checkpointer(obs: Observation) -> bool:
@@ -403,7 +406,7 @@ def _taking_over(obs: Observation) -> tuple[Published, Required]:
         return Published(), BLOCKING if strict else Required()  # No standby is certain to receive the first commits.
     if not strict and dynamic.synchronous_mode == "on" and not sync.quorum:
         # Nothing depends on this requirement, so a server that does not apply it is promoted without.
-        names = obs.memory.sync.next_standbys if _postponed_for(obs) < WATCH_SECONDS else frozenset()
+        names = obs.memory.replication.sync.next_standbys if _postponed_for(obs) < WATCH_SECONDS else frozenset()
         return Published(), Required(names, len(names))
     me = next((v for v in (*sync.voters, sync.leader or "") if v.lower() == obs.name.lower()), obs.name)
     former = sync.leader if sync.active and sync.leader != me else None
@@ -446,7 +449,7 @@ def note_checkpointer(obs: Observation) -> tuple[Step, ...]:
     if server.in_recovery is None or server.deaf:
         return ()
     read_by = server.postmaster_start_time if server.synchronous_standby_names else None
-    return () if read_by == obs.memory.names_read_by else (remember(names_read_by=read_by),)
+    return () if read_by == obs.memory.replication.names_read_by else (replication_memory.sync_names_read(read_by),)
 
 
 def must_leave(obs: Observation, view: Cluster) -> bool:

@@ -84,7 +84,7 @@ def canonical(obs: Observation, names: Iterable[str]) -> frozenset[str]:
 
 def update_memory(obs: Observation, senders: Senders, counting: Iterable[str]) -> SyncMemory:
     """Return the memory, updated with this observation. `counting` has the names that are in `/sync` or required."""
-    memory = obs.memory.sync
+    memory = obs.memory.replication.sync
     absent = {n: memory.absent.get(n, obs.now) for n in sorted(counting) if not _present(obs, senders, n)}
     mark, owing = _mark(obs), _owing(obs, senders)
     if mark.flushed is not None and memory.absent.keys() - absent.keys():
@@ -98,7 +98,7 @@ def update_memory(obs: Observation, senders: Senders, counting: Iterable[str]) -
 def _silent_since(obs: Observation, owing: Mapping[str, Owing], absent: Set[str]) -> dict[str, float]:
     """Return since when each silent standby has not replied. It stays silent if its connection ends meanwhile, because
     the primary closes such a connection itself."""
-    silent = {name: since for name, since in obs.memory.sync.silent_since.items() if name in absent}
+    silent = {name: since for name, since in obs.memory.replication.sync.silent_since.items() if name in absent}
     for name, debt in owing.items():
         if debt.unanswered_since is not None or doubtful(debt, obs.now):
             silent[name] = debt.since if debt.unanswered_since is None else debt.unanswered_since
@@ -110,7 +110,7 @@ def _present(obs: Observation, senders: Senders, name: str) -> bool:
 
 
 def _mark(obs: Observation) -> Mark:
-    mark, server = obs.memory.sync.mark, obs.server
+    mark, server = obs.memory.replication.sync.mark, obs.server
     text, incarnation = server.synchronous_standby_names, server.postmaster_start_time or ""
     if mark is None or (mark.text, mark.server) != (text, incarnation):
         bound = mark is not None and mark.server == incarnation and bool(mark.text) and mark.flushed is not None
@@ -124,7 +124,7 @@ def unread(obs: Observation) -> bool:
     """Return True if commits may not wait for a standby yet, because the checkpointer has not read the setting.
 
     Only the change from an empty synchronous_standby_names to a non-empty one needs the checkpointer."""
-    return obs.server.deaf and obs.memory.names_read_by != obs.server.postmaster_start_time
+    return obs.server.deaf and obs.memory.replication.names_read_by != obs.server.postmaster_start_time
 
 
 def _owing(obs: Observation, senders: Senders) -> Mapping[str, Owing]:
@@ -135,7 +135,7 @@ def _owing(obs: Observation, senders: Senders) -> Mapping[str, Owing]:
         lsn, age = sender.lsn, sender.age
         if lsn is None or lsn >= obs.server.flush_lsn:
             continue
-        before = obs.memory.sync.owing.get(member.name)
+        before = obs.memory.replication.sync.owing.get(member.name)
         if before is None or before.lsn != lsn or _replied(before, age, obs.now):
             result[member.name] = Owing(obs.now, lsn, age)
             continue

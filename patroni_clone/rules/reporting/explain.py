@@ -22,7 +22,9 @@ from ...domain.values import format_lsn
 from .. import upgrade
 from ..asking import AnswersNeeded
 from ..failover import candidates, election
-from ..model import Answers, Memory, Observation, Rewind
+from ..memory import LoopMemory, election_memory, health_memory, observed_memory, rewind_memory
+from ..memory.rewind_memory import Rewind
+from ..model import Answers, Observation
 from ..steps import Reason
 
 POLL_SECONDS = 2  # A candidate waits this long for members that do not answer.
@@ -260,7 +262,12 @@ def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Clus
         server=server,
         dynamic=facts.dynamic,
         tags=member.tags,
-        memory=Memory(former=facts.cluster, optime_since=-facts.age, health=_health(answer), rewind=rewind),
+        memory=LoopMemory(
+            election=election_memory.ElectionMemory(last_led_view=facts.cluster),
+            observed=observed_memory.ObservedMemory(optime_since=-facts.age),
+            fitness=health_memory.HealthMemory(health=_health(answer)),
+            divergence=rewind_memory.RewindMemory(rewind),
+        ),
         answers=Answers(peers=_answers(facts, _names(facts), gone=gone), history=_timeline_ends(cluster)),
         watchdog_healthy=not answer.watchdog_failed,
         vitals=Vitals(rooms=answer.rooms),

@@ -11,7 +11,8 @@ from ...domain.health import Trouble
 from ...domain.model import PendingChange, PgState, Role
 from .. import upgrade
 from ..health import assessment
-from ..model import Checkpoint, Observation
+from ..memory.promotion_memory import Checkpoint
+from ..model import Observation
 from ..startup import divergence
 
 _WITH_POSITION = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
@@ -47,16 +48,16 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
     if identity.remarks:
         data["remarks"] = list(identity.remarks)
     # This applies even without the lock, because others still see the earlier key just after it is taken.
-    if server.role in (Role.PRIMARY, Role.PROMOTED) and obs.memory.checkpoint is not Checkpoint.DONE:
+    if server.role in (Role.PRIMARY, Role.PROMOTED) and obs.memory.promotion.checkpoint is not Checkpoint.DONE:
         data["checkpoint_after_promote"] = False
-    if obs.memory.leaving:
+    if obs.memory.handover.shutting_down:
         data["leaving"] = True
     if divergence.departed(obs):
         data["diverged"] = True
     if server.collation_mismatch:
         data["collation_mismatch"] = True
     tags = obs.tags.published()
-    if obs.memory.leaving_sync:
+    if obs.memory.handover.leaving_sync:
         tags = {**tags, "nosync": True, "sync_priority": 0}
     if tags:
         data["tags"] = tags
@@ -84,7 +85,7 @@ def _add_trouble(data: dict[str, Any], obs: Observation) -> None:
     """Add the server's faults and recent crashes, if there are any.
 
     The times refer to this machine's clock. A later daemon of this member reads `crashes` and `gave_way` back."""
-    health, wall = obs.memory.health, obs.wall.timestamp()
+    health, wall = obs.memory.fitness.health, obs.wall.timestamp()
     if health.proof is not None and health.since is not None:
         trouble: dict[str, Any] = {"why": health.why, "since": round(wall - (obs.now - health.since))}
         if not health.unable and health.unable_at is not None:
@@ -93,8 +94,8 @@ def _add_trouble(data: dict[str, Any], obs: Observation) -> None:
                 trouble["late"] = True  # It may only be slow.
         if health.no_room:
             trouble["room"] = True
-        if obs.owner and obs.memory.outlook.text:
-            trouble["outlook"] = obs.memory.outlook.text
+        if obs.owner and obs.memory.fitness.outlook.text:
+            trouble["outlook"] = obs.memory.fitness.outlook.text
         data["unable" if health.unable else "doubtful"] = trouble
     seen = assessment.crashes(obs)
     if seen:

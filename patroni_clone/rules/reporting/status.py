@@ -22,13 +22,13 @@ def slots_seen(obs: Observation) -> Mapping[str, float]:
     ttl = obs.dynamic.member_slots_ttl
     if not ttl:
         return {}
-    known, retained = obs.memory.slots_seen, obs.cluster.status.retain_slots
+    known, retained = obs.memory.replication.slots_seen, obs.cluster.status.retain_slots
     away = obs.now - known.get(slot_name(obs.name), obs.now)
     if away > obs.dynamic.timing.ttl:  # The DCS was unreachable, not the members.
         known = {name: at + away for name, at in known.items()}
     if retained is None:
         found = [slot.name for slot in obs.server.slots.values() if slot.type == "physical"]
-        known = {**dict.fromkeys(found, obs.memory.started_at), **known}
+        known = {**dict.fromkeys(found, obs.memory.observed.started_at), **known}
     elif obs.owner and known:
         retained = None  # This member has written the list itself.
     elif not obs.cluster.unlocked:
@@ -43,7 +43,7 @@ def slots_seen(obs: Observation) -> Mapping[str, float]:
 
 def expired(obs: Observation, seen: Mapping[str, float]) -> list[str]:
     """Return the slots of absent members that are no longer kept. `seen` is the current result of `slots_seen`."""
-    return sorted(obs.memory.slots_seen.keys() - seen.keys() - obs.dynamic.slots.keys())
+    return sorted(obs.memory.replication.slots_seen.keys() - seen.keys() - obs.dynamic.slots.keys())
 
 
 def publishable(obs: Observation) -> Status | None:

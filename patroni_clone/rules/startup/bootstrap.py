@@ -8,7 +8,9 @@ from ...domain.cluster import Member, primary_role, valid_system_identifier
 from ...domain.model import DataDir, PgState, Role, Unfinished
 from .. import upgrade
 from ..failover import clean_stop
-from ..model import Checkpoint, Observation, PostBootstrap, upstream_of
+from ..memory import bootstrap_memory, promotion_memory
+from ..memory.bootstrap_memory import PostBootstrap
+from ..model import Observation, upstream_of
 from ..remote_cluster import remote, standby_cluster
 from ..replication import sync
 from ..steps import (
@@ -33,7 +35,6 @@ from ..steps import (
     WinInitialize,
     ask,
     done,
-    remember,
 )
 
 _IDLE = (PgState.STOPPED, "unknown")
@@ -119,8 +120,8 @@ def create(obs: Observation) -> Decision:
     if _must_clone_remote(obs):
         name, copy = "bootstrap from the remote member", Clone(remote.member(obs), "from the remote member")
         return done(f"trying to {name}", Begin(name, copy))
-    if left_by_us(obs) and obs.memory.orphan:
-        return _remove_orphaned_key(obs, *obs.memory.orphan)
+    if left_by_us(obs) and obs.memory.bootstrap.orphaned_key:
+        return _remove_orphaned_key(obs, *obs.memory.bootstrap.orphaned_key)
     if obs.cluster.initialize is None and not obs.tags.nofailover and obs.options.has_bootstrap_section:
         if lost := _keys_lost(obs):
             return done(_waiting_message(obs), reasons=(lost,))
@@ -133,7 +134,7 @@ def create(obs: Observation) -> Decision:
         return done(
             "trying to bootstrap a new cluster",
             SetState(PgState.INITDB),
-            remember(bootstrapping=True, post_bootstrap=PostBootstrap.NOT_BEGUN),
+            bootstrap_memory.BEGUN,
             Begin("bootstrap", Bootstrap()),
         )
     without = obs.options.can_create_replica_without_leader and not upgrade.only_by_basebackup(obs)
@@ -164,8 +165,12 @@ def _clone(obs: Observation, source: Member, label: str) -> Clone:
 
 def _keys_lost(obs: Observation) -> Reason | None:
     """Return a reason to wait if the DCS has lost the keys of an existing cluster. Members with its data go first."""
-    ttl, since = obs.dynamic.timing.ttl, obs.memory.unlocked_since
-    existed = obs.memory.identified or bool(obs.memory.fellows) or obs.server.unfinished is Unfinished.COPY
+    ttl, since = obs.dynamic.timing.ttl, obs.memory.election.unlocked_since
+    existed = (
+        obs.memory.bootstrap.cluster_seen
+        or bool(obs.memory.election.known_peers)
+        or obs.server.unfinished is Unfinished.COPY
+    )
     if not existed or since is None or obs.now >= since + ttl:
         return None
     text = f"the store has lost the keys of this cluster: creating a new one only if no member leads within {ttl} s"
@@ -178,12 +183,12 @@ def _remove_orphaned_key(obs: Observation, revision: int, since: float) -> Decis
     Its origin is certain only for the first such key that is found beside an unfinished bootstrap. Any other key is
     removed after `ttl`, because its creator may return in a moment or may not have published its state yet."""
     ttl = obs.dynamic.timing.ttl
-    certain = obs.server.unfinished is Unfinished.BOOTSTRAP and not obs.memory.begun_anew
+    certain = obs.server.unfinished is Unfinished.BOOTSTRAP and not obs.memory.bootstrap.orphan_removed
     if not certain and obs.now < since + ttl:
         text = f"the initialize key may be left over from this member: removing it after {ttl} s without a bootstrap"
         return done(_waiting_message(obs), reasons=(Reason("initialize key", text, limit=ttl),))
     text = "this member left the initialize key behind when its bootstrap was interrupted: removing the key"
-    begun = remember(begun_anew=True)
+    begun = bootstrap_memory.ORPHAN_REMOVED
     return done("starting the interrupted bootstrap again", Log(text, "warning"), begun, DropInitialize(revision))
 
 
@@ -222,9 +227,9 @@ def _waiting_message(obs: Observation) -> str:
 
 def finish(obs: Observation) -> Decision:
     """Complete or abandon the bootstrap of the data directory that this member has created."""
-    server, state = obs.server, obs.memory.post_bootstrap
+    server, state = obs.server, obs.memory.bootstrap.post_bootstrap
     if _already_published(obs):
-        return ask(remember(bootstrapping=False, post_bootstrap=PostBootstrap.NOT_BEGUN, identified=True))
+        return ask(bootstrap_memory.CLUSTER_CREATED)
     if _outrun(obs):
         who = obs.cluster.leader_name or "somebody else"
         text = f"{who} already leads with data of this cluster: moving the new data directory aside"
@@ -242,7 +247,7 @@ def finish(obs: Observation) -> Decision:
         return done(
             message,
             SetRole(Role.PRIMARY),
-            remember(post_bootstrap=PostBootstrap.RUNNING),
+            bootstrap_memory.SETUP_BEGUN,
             Begin("post_bootstrap", AfterBootstrap()),
         )
     if obs.answers.watchdog is None and not obs.pause and server.role is not Role.STANDBY_LEADER:
@@ -261,7 +266,7 @@ def finish(obs: Observation) -> Decision:
         return done("could not take the lock of the new cluster, trying again in the next cycle")
     return done(
         "initialized a new cluster",
-        remember(bootstrapping=False, post_bootstrap=PostBootstrap.NOT_BEGUN, checkpoint=Checkpoint.UNKNOWN),
+        bootstrap_memory.ENDED | promotion_memory.CHECKPOINT_NEEDED,
     )
 
 
@@ -283,7 +288,7 @@ def _already_published(obs: Observation) -> bool:
     mine = obs.server.system_identifier
     known = obs.owner or (valid_system_identifier(mine) and obs.cluster.initialize == mine)
     ended = not obs.server.postmaster_alive or obs.answers.watchdog is False
-    return known and ended and obs.memory.post_bootstrap is PostBootstrap.DONE
+    return known and ended and obs.memory.bootstrap.post_bootstrap is PostBootstrap.DONE
 
 
 def _outrun(obs: Observation) -> bool:

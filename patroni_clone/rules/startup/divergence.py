@@ -6,7 +6,9 @@ from ...domain.cluster import primary_role
 from ...domain.model import LocalPosition, RemotePosition, Upstream
 from ...domain.values import format_lsn, parse_int
 from ..failover import history
-from ..model import CRASH_RECOVERY, DivergenceFacts, Observation, Rewind, upstream_of
+from ..memory import recovery_memory, rewind_memory
+from ..memory.rewind_memory import Rewind
+from ..model import CRASH_RECOVERY, DivergenceFacts, Observation, upstream_of
 from ..remote_cluster import demotion, remote
 from ..steps import (
     Begin,
@@ -16,41 +18,37 @@ from ..steps import (
     Reason,
     Reclone,
     RecoverCrash,
-    Remember,
     RewindFrom,
     Step,
+    UpdateMemory,
     ask,
     done,
-    remember,
 )
 
 WAITS = "this server has run on its own, and waits to be reinitialized (patronictl reinit)"
 
 
-def request_check(obs: Observation) -> Remember:
+def request_check(obs: Observation) -> UpdateMemory:
     """Return the step that requests a divergence check at the next opportunity.
 
     A known divergence is never forgotten, because the other members must learn of it even when there is no leader to
     compare with."""
-    state = obs.memory.rewind
-    if state is Rewind.FAILED:
-        return remember(rewind_again=True)
-    return remember(rewind=state if state in (Rewind.NEED, Rewind.FOREIGN) else Rewind.CHECK)
+    return rewind_memory.check_requested(obs.memory.divergence.rewind)
 
 
 def departed(obs: Observation) -> bool:
     """Return True if the data have diverged beyond repair, or are on a timeline that the cluster never had.
 
     Such a timeline comes from a former remote primary or a manual promotion. Its WAL does not count in an election."""
-    if obs.memory.rewind in (Rewind.FAILED, Rewind.FOREIGN):
+    if obs.memory.divergence.rewind in (Rewind.FAILED, Rewind.FOREIGN):
         return True
     unknown = 0 < history.newest(obs.cluster) < obs.server.timeline and not remote.configured(obs)
-    return obs.memory.rewind is Rewind.NEED and unknown
+    return obs.memory.divergence.rewind is Rewind.NEED and unknown
 
 
 def pending(obs: Observation) -> bool:
     """Return True if a rewind is needed and possible, or may turn out to be after a check."""
-    return obs.memory.rewind in (Rewind.CHECK, Rewind.NEED) and (
+    return obs.memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and (
         obs.rewind_support.usable or not obs.rewind_support.known or obs.options.remove_on_diverged_timelines
     )
 
@@ -119,8 +117,8 @@ def _may_pass_switchpoint(facts: DivergenceFacts) -> bool:
 
 def resolve(obs: Observation) -> Decision | None:
     """Return the next step of the divergence check or of the repair, or None to continue following the leader."""
-    state = obs.memory.rewind
-    again = state is Rewind.FAILED and obs.memory.rewind_again  # The flag lasts until there is a result.
+    state = obs.memory.divergence.rewind
+    again = state is Rewind.FAILED and obs.memory.divergence.recheck  # The flag lasts until there is a result.
     if state not in (Rewind.CHECK, Rewind.NEED) and not again:
         return None
     source = compared_with(obs)
@@ -131,7 +129,7 @@ def resolve(obs: Observation) -> Decision | None:
         if remote.configured(obs) and obs.server.receiving and (obs.owner or not began_here(obs)):
             # The upstream server has accepted its position. "streaming" would not prove that, because a walreceiver
             # also shows it just before it is refused.
-            return Decision((remember(rewind=Rewind.NOT_NEED),))
+            return Decision((rewind_memory.CHECK_SKIPPED,))
         if not _can_tell(obs):
             return None
         if facts is None:
@@ -206,7 +204,7 @@ def _checkpoint_warning(facts: DivergenceFacts) -> str:
 
 def _conclude(obs: Observation, found: Rewind, why: str, warning: str = "") -> Decision:
     if found is Rewind.NOT_NEED:
-        steps: tuple[Step, ...] = (remember(rewind=found, rewind_again=False),)
+        steps: tuple[Step, ...] = (rewind_memory.WAL_MATCHES,)
         if warning:
             steps = (Log(warning, "warning"), *steps)
         return Decision(steps, reasons=(Reason("divergence", why),))
@@ -219,9 +217,9 @@ def _conclude(obs: Observation, found: Rewind, why: str, warning: str = "") -> D
             f"this member has diverged and needs pg_rewind, which cannot be used: {obs.rewind_support.reason}. "
             "This member will not follow the leader until it is reinitialized (patronictl reinit)"
         )
-        return Decision((diverged, Log(text, "error"), remember(rewind=Rewind.FAILED, rewind_again=False)))
+        return Decision((diverged, Log(text, "error"), rewind_memory.WAL_UNREPAIRABLE))
     later = (Log("This member does not follow the leader before the end of the pause", "warning"),)
-    steps = (diverged, *(later if _postponed_by_pause(obs) else ()), remember(rewind=Rewind.NEED, rewind_again=False))
+    steps = (diverged, *(later if _postponed_by_pause(obs) else ()), rewind_memory.WAL_DIVERGED)
     return Decision(steps, reasons=(Reason("divergence", why),))
 
 
@@ -234,7 +232,7 @@ def _handle_foreign_wal(obs: Observation, source: Upstream) -> Decision:
         name = "reinitializing due to diverged timelines"
         return done(name, Log(why, "warning"), Begin(name, Reclone(source)))
     text = f"{why}. It is not started before this member is reinitialized (patronictl reinit)"
-    return Decision((Log(text, "error"), remember(rewind=Rewind.FOREIGN)), reasons=(Reason("divergence", why),))
+    return Decision((Log(text, "error"), rewind_memory.WAL_FOREIGN), reasons=(Reason("divergence", why),))
 
 
 def _wait_for_rewind_support(obs: Observation) -> Decision:
@@ -247,7 +245,7 @@ def _postponed_by_pause(obs: Observation) -> bool:
     """Return True if a pause postpones the rewind.
 
     The operator may have promoted the wrong member by hand, and the commits that it lacks may exist only here."""
-    return obs.pause and not obs.memory.rewind_in_pause
+    return obs.pause and not obs.memory.divergence.rewind_in_pause
 
 
 def _repair(obs: Observation, source: Upstream) -> Decision | None:
@@ -259,7 +257,7 @@ def _repair(obs: Observation, source: Upstream) -> Decision | None:
     if obs.rewind_support.usable:
         control, server = obs.server.control, obs.server
         crashed = control is not None and control.state == "in archive recovery"
-        if crashed and not server.postmaster_alive and not obs.memory.crash_recovery_done:
+        if crashed and not server.postmaster_alive and not obs.memory.recovery.crash_recovery_done:
             # Crash recovery adds a record that only a rewind removes, so it must wait until the rewind is possible.
             if obs.answers.divergence is None:
                 return ask(CheckDivergence(source))
@@ -267,8 +265,8 @@ def _repair(obs: Observation, source: Upstream) -> Decision | None:
             if found is Rewind.CHECK:
                 return done(f"waiting for {source.name} before pg_rewind: {why}")
             if found is Rewind.NOT_NEED:
-                return Decision((remember(rewind=Rewind.CHECK),))
-            return done(CRASH_RECOVERY, remember(crash_recovery_done=True), Begin(CRASH_RECOVERY, RecoverCrash()))
+                return Decision((rewind_memory.CHECK_REQUIRED,))
+            return done(CRASH_RECOVERY, recovery_memory.CRASH_RECOVERY_TRIED, Begin(CRASH_RECOVERY, RecoverCrash()))
         name = f"running pg_rewind from {source.name}"
         return done(name, Begin(name, RewindFrom(source)))
     if obs.options.remove_on_diverged_timelines and not remote.configured(obs):

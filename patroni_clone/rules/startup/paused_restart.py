@@ -13,7 +13,8 @@ from ...domain.model import PeerAnswer, Role
 from ...domain.syncnames import standby_name, standby_names
 from ...domain.values import parse_int
 from ..failover import history
-from ..model import Observation, Rewind
+from ..memory.rewind_memory import Rewind
+from ..model import Observation
 
 _PRIMARY_STATES = ("shut down", "shutting down", "in production", "in crash recovery")
 _TIMELINE_LABELS = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
@@ -38,7 +39,7 @@ def reason_for_standby(obs: Observation, answers: Iterable[PeerAnswer]) -> str:
         return "this is a standby cluster"
     if cluster.leader_name not in (None, obs.name):
         return f"{cluster.leader_name} holds the leader lock"
-    if obs.memory.rewind is Rewind.FOREIGN:
+    if obs.memory.divergence.rewind is Rewind.FOREIGN:
         return "its WAL has diverged from the cluster's"
     request = cluster.failover
     if request is not None and request.scheduled_at is None and request.candidate not in (None, obs.name):

@@ -6,7 +6,8 @@ from msgspec.structs import replace
 
 from ...domain.model import ControlData, ServerSnapshot
 from ...domain.values import format_lsn
-from ..model import DivergenceFacts, Rewind
+from ..memory.rewind_memory import Rewind
+from ..model import DivergenceFacts
 from . import divergence
 
 _STANDBY = ("shut down in recovery", "in archive recovery")

@@ -7,7 +7,9 @@ from ..asking import asks
 from ..failover.candidates import check_candidates
 from ..health import step_down
 from ..leading import renewal
-from ..model import CRASH_RECOVERY, Observation, Rewind
+from ..memory import recovery_memory, rewind_memory
+from ..memory.rewind_memory import Rewind
+from ..model import CRASH_RECOVERY, Observation
 from ..remote_cluster import remote
 from ..replication import sync
 from ..replication.following import role_for, whom
@@ -28,7 +30,6 @@ from ..steps import (
     WatchdogOff,
     ask,
     done,
-    remember,
 )
 from . import divergence
 
@@ -43,20 +44,24 @@ _UNCLEAN = ("in production", "shutting down", "in crash recovery")
 def attempt_ended(obs: Observation) -> Decision | None:
     """Evaluate the outcome of an attempt to start the server."""
     if obs.server.postmaster_alive:
-        steps: list[Step] = [remember(recovering=False, crash_recovery_done=False, start_timeout=None, failed_starts=0)]
-        if obs.memory.rewind is Rewind.SUCCESS:
-            steps.append(remember(rewind=Rewind.INITIAL))
+        steps: list[Step] = [recovery_memory.START_SUCCEEDED]
+        if obs.memory.divergence.rewind is Rewind.SUCCESS:
+            steps.append(rewind_memory.RESET)
         if obs.quorum_store and obs.cluster.unlocked:
             # The DCS has just started too, so let its quorum settle before the leader race.
             return done("started as a secondary", *steps)
         return ask(*steps)
-    if obs.memory.rewind is Rewind.NEED and divergence.pending(obs) and divergence.compared_with(obs) is not None:
-        return ask(remember(recovering=False))
+    if (
+        obs.memory.divergence.rewind is Rewind.NEED
+        and divergence.pending(obs)
+        and divergence.compared_with(obs) is not None
+    ):
+        return ask(recovery_memory.START_WITHDRAWN)
     no_room = step_down.start_failed(obs)
     if no_room is not None:
         return no_room
-    failed = obs.memory.failed_starts + 1
-    steps = [remember(recovering=False, start_timeout=None, failed_starts=failed), WatchdogOff()]
+    failed = obs.memory.recovery.failed_starts + 1
+    steps = [recovery_memory.start_failed(failed), WatchdogOff()]
     if obs.owner:
         if obs.server.role in (Role.PRIMARY, Role.PROMOTED, Role.STANDBY_LEADER):
             steps.append(SetRole(Role.DEMOTED))
@@ -78,11 +83,11 @@ def recover(obs: Observation) -> Decision:
     kept_down = step_down.kept_down(obs)
     if kept_down is not None:
         return kept_down
-    if obs.memory.rewind is Rewind.FOREIGN and not obs.owner:
+    if obs.memory.divergence.rewind is Rewind.FOREIGN and not obs.owner:
         request = obs.cluster.failover
         if obs.cluster.unlocked and request and not request.leader and request.candidate == obs.name:
             # The operator wants these data, which may be the only ones left.
-            return ask(remember(rewind=Rewind.INITIAL))
+            return ask(rewind_memory.RESET)
         return done(f"not started: {divergence.WAITS}")
     if obs.owner and obs.answers.renewed is None:
         return ask(renewal(obs))
@@ -111,16 +116,16 @@ def _start(obs: Observation, timeout: float | None, leads: bool, reasons: tuple[
     crashed = obs.server.state is PgState.CRASHED and obs.server.role is Role.PRIMARY
     if timeout and crashed and state in _CRASHED_PRIMARY and not remote.configured(obs):
         name = "starting primary after failure"
-        return done(name, remember(recovering=True), Begin(name, StartPrimary(timeout)), reasons=reasons)
+        return done(name, recovery_memory.START_BEGUN, Begin(name, StartPrimary(timeout)), reasons=reasons)
     recoverable = obs.cluster.unlocked or obs.rewind_support.usable
     # Crash recovery on a snapshot of the leader's disk would write a record of its own and switch to the next segment.
     # This member could then no longer stream, and would seem to have the most WAL if the leader failed.
     copied = divergence.beside_its_leader(obs)
-    if state in _UNCLEAN and not obs.memory.crash_recovery_done and recoverable and not copied:
+    if state in _UNCLEAN and not obs.memory.recovery.crash_recovery_done and recoverable and not copied:
         return done(
             CRASH_RECOVERY,
             WatchdogOff(),
-            remember(crash_recovery_done=True),
+            recovery_memory.CRASH_RECOVERY_TRIED,
             Begin(CRASH_RECOVERY, RecoverCrash()),
         )
     return _start_as_standby(obs, timeout, leads)
@@ -133,9 +138,9 @@ def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> D
         if _retry_pending(obs):
             return done("failed to start postgres")
         message, target = "starting as readonly because i had the session lock", None
-        first: Step = remember(rewind=Rewind.INITIAL)
+        first: Step = rewind_memory.RESET
     else:
-        if obs.memory.rewind is Rewind.INITIAL:
+        if obs.memory.divergence.rewind is Rewind.INITIAL:
             return ask(divergence.request_check(obs))
         diverged = divergence.resolve(obs)
         if diverged is not None:
@@ -143,12 +148,12 @@ def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> D
         if _retry_pending(obs):
             return done("failed to start postgres")
         message, target = _start_message(obs, leads), whom(obs)
-        first = remember(recovering=True)
+        first = recovery_memory.START_BEGUN
     name, control = "restarting after failure", obs.server.control
     return done(
         message,
         first,
-        remember(recovering=True, was_standby=control is not None and control.state in _STANDBY),
+        recovery_memory.standby_start_begun(was_standby=control is not None and control.state in _STANDBY),
         Begin(name, StartStandby(target, role_for(obs, target) if leads else Role.REPLICA, timeout)),
     )
 
@@ -157,7 +162,7 @@ def retry_at(obs: Observation) -> float | None:
     """Return the monotonic time of the next attempt after a failed start, or None if there is no delay.
 
     There is none if the cause of the failure may have been removed; see `Memory.failed_starts`."""
-    failed = obs.memory.failed_starts
+    failed = obs.memory.recovery.failed_starts
     if obs.server.state is not PgState.START_FAILED or not failed:
         return None
     return obs.server.state_since + _retry_delay(obs, failed)

@@ -1,0 +1,25 @@
+"""How the owner of a group defines its transitions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import ParamSpec
+
+from msgspec import Struct
+
+from ..steps import UpdateMemory
+
+_Fields = ParamSpec("_Fields")
+
+
+def assigner(group: Callable[_Fields, Struct]) -> Callable[_Fields, UpdateMemory]:
+    """Return a function that creates the step that assigns some fields of `group`, which it takes as keywords.
+
+    The function has the signature of the group's constructor, so mypy checks the name and the type of each field."""
+
+    def assign(*positional: _Fields.args, **values: _Fields.kwargs) -> UpdateMemory:
+        if positional:
+            raise TypeError("the fields must be named")
+        return UpdateMemory(values)
+
+    return assign

@@ -1,0 +1,63 @@
+"""The memory of starts of the server, and its transitions."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from ..steps import UpdateMemory
+from .assignment import assigner
+
+
+class RecoveryMemory(Struct, frozen=True):
+    """The attempts to start the server in the current outage.
+
+    `started_once` is never cleared, and `was_standby` never returns to None."""
+
+    recovering: bool = False
+    """A recovery, restart or demotion has begun to start the server. The next idle cycle evaluates the outcome."""
+    crash_recovery_done: bool = False
+    """Single-user crash recovery has been tried in this outage, and is not repeated. A running server resets this."""
+    failed_starts: int = 0
+    """The number of consecutive failed starts. It is reset when their cause may have been removed: the configuration
+    has changed, a disk works again or has free space, a restart was requested, or pg_rewind has run."""
+    start_timeout: float | None = None
+    """The timeout in seconds that a restart request gave for the current start. Otherwise `primary_start_timeout`
+    applies."""
+    was_standby: bool | None = None
+    """The server was a standby when it was last started, and has not streamed from a leader since. None means that
+    another daemon started it."""
+    started_once: bool = False
+    """This daemon has seen its server accept connections."""
+    had_disk_fault: bool = False
+    """A disk was full or faulty in the previous cycle."""
+
+
+_assign = assigner(RecoveryMemory)
+
+START_BEGUN = _assign(recovering=True)
+START_AFTER_DEMOTION_BEGUN = _assign(recovering=True, was_standby=False)
+START_WITHDRAWN = _assign(recovering=False)
+START_SUCCEEDED = _assign(recovering=False, crash_recovery_done=False, start_timeout=None, failed_starts=0)
+CRASH_RECOVERY_TRIED = _assign(crash_recovery_done=True)
+OUTAGE_ENDED = _assign(crash_recovery_done=False)
+FAILURES_FORGOTTEN = _assign(failed_starts=0)
+DISK_FAILED = _assign(had_disk_fault=True)
+DISK_RECOVERED = _assign(had_disk_fault=False, failed_starts=0)
+STREAMED = _assign(was_standby=False)
+FIRST_CONNECTION = _assign(started_once=True)
+
+
+def standby_start_begun(*, was_standby: bool) -> UpdateMemory:
+    return _assign(recovering=True, was_standby=was_standby)
+
+
+def restart_begun(timeout: float | None) -> UpdateMemory:
+    return _assign(recovering=True, start_timeout=timeout, failed_starts=0)
+
+
+def start_failed(failures: int) -> UpdateMemory:
+    return _assign(recovering=False, start_timeout=None, failed_starts=failures)
+
+
+def found_running(*, was_standby: bool) -> UpdateMemory:
+    return _assign(was_standby=was_standby)
