@@ -165,10 +165,19 @@ def _store_client() -> Any:
         known = {**function.__globals__, "DcsError": error}
         return FunctionType(function.__code__, known, function.__name__, function.__defaults__, function.__closure__)
 
-    content = {name: borrowed(getattr(SimDcs, name)) for name in ("_call", "_delay", "mend")}
+    base, request = _released("simulate.store").SimDcs, borrowed(SimDcs.request)
+
+    def call(self: Any, operation: Any, budget: float | None = None) -> Any:
+        return request(self, operation, self.patience if budget is None else budget)
+
+    def mend(self: Any) -> None:
+        self.steady = self.packet_loss = 0.0
+        base.mend(self)
+
+    content = {"_call": call, "_delay": borrowed(SimDcs._delay), "mend": mend}
     content |= {"steady": 0.0, "packet_loss": 0.0, "prompt": SimDcs.prompt}
     content["patience"] = property(lambda self: float(self.timing.retry_timeout))
-    return type("ReleasedDcs", (_released("simulate.store").SimDcs,), content)
+    return type("ReleasedDcs", (base,), content)
 
 
 class MixedNode(SimNode):
