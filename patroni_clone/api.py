@@ -6,7 +6,7 @@ import dataclasses
 import json
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -22,7 +22,7 @@ from .rest.forward import Forwarder
 from .rest.handlers import Handlers
 from .rest.http import Encoder, HttpRequest, Reply, Response, error_page
 from .rest.listener import bind, look_up, tls_context, wait_for_name_server
-from .rest.routes import CHECK, ROUTES
+from .rest.routes import CHECK, routes
 from .rest.server import Deferred, HttpServer
 from .rest.settings import RestConfigError, Settings, advertised_url, read_settings
 from .rest.status import LogLoad
@@ -57,13 +57,16 @@ class RestApi:
         on_operation: Callable[[Decision], None] = lambda decision: None,
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
         session_lost: Callable[[], bool] = lambda: False,
+        *,
+        features: Iterable[Endpoint],
     ) -> None:
         """Raises RestConfigError if `restapi.listen` is missing or malformed.
 
         `on_operation` is called, from any thread, when a request for a change has been granted or refused. `remarks`
         returns the problems in the member's own configuration. `session_lost` returns True, without blocking, if
-        PostgreSQL has closed the HA loop's session.
+        PostgreSQL has closed the HA loop's session. `features` are the endpoints that the features add.
         """
+        self._routes = routes(features)
         self._node, self._session_lost = node, session_lost
         self._settings = read_settings(_section(config))
         self._access = Access(self._settings)
@@ -175,7 +178,7 @@ class RestApi:
     def _route(self, request: HttpRequest) -> Response | Deferred:
         method = request.method
         status_only = method in ("HEAD", "OPTIONS")
-        endpoint = ROUTES.get(("GET" if status_only else method, request.segment))
+        endpoint = self._routes.get(("GET" if status_only else method, request.segment))
         if endpoint is None:
             if method not in _READING:
                 return error_page(501, "Server does not support this operation", f"Unsupported method ({method!r})")

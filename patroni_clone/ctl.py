@@ -382,7 +382,7 @@ def restart(
 @click.option("-f", "--format", "output", type=click.Choice(("text", "json")), default="text", help="Output format")
 @pass_session
 def upgrade(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
-    from .cli.upgrade import command
+    from .features.upgrade.cli import command
 
     sys.exit(command.run(session, cluster_name, group, **options))
 

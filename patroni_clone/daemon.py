@@ -26,11 +26,13 @@ from .domain.model import DataDir, Role, StopMode
 from .domain.parameter import Catalogue
 from .domain.upgrading import Upgrade
 from .domain.values import format_version, parse_int
+from .features.upgrade import rest as upgrade_rest
+from .features.upgrade.attachments import UPGRADE
+from .features.upgrade.primary import settled
 from .ha import HaLoop
 from .loop.known_peers import KnownPeers
 from .loop.parts import Parts
 from .loop.recorder import Recorder
-from .loop.upgrade import settled
 from .rest.listener import wait_for_name_server
 from .rest.settings import read_settings
 from .rules.memory.rewind_memory import Rewind
@@ -272,13 +274,13 @@ class _Daemon:
                 view = self._first_view()
 
     def _make_parts(self, view: Cluster) -> None:
+        from .features.upgrade.postgresql import Upgrader, remove_expired, settle, unsettled
         from .postgresql import PgSettings, Postgresql  # only after `check_driver`
         from .postgresql.directory.kept_verdict import NotedVerdict
         from .postgresql.directory.sidecar_notes import Note
         from .postgresql.fitness import Fitness
         from .postgresql.server.commands import SCRIPTS, missing_program
         from .postgresql.server.controldata import read_head
-        from .postgresql.upgrade import Upgrader, settle, unsettled
 
         SCRIPTS.update(self._scripts)
         config = self._config
@@ -299,6 +301,7 @@ class _Daemon:
                 on_change=self._server_changed,
                 on_stream=self._server_streams,
                 place_of=config.place_of_parameter,
+                features=(remove_expired,),
             )
         except (ValueError, OSError) as error:
             raise Fatal(str(error)) from None
@@ -340,6 +343,7 @@ class _Daemon:
         )
         self._loop = HaLoop(
             parts,
+            features=(UPGRADE,),
             on_reload=self._reload,
             on_cycle=self._after_cycle,
             on_decision=self._recorder.decided,
@@ -353,6 +357,7 @@ class _Daemon:
             self._recorder.noted,
             self._remarks,
             self._server.runtime.heartbeat.is_lost,
+            features=upgrade_rest.ENDPOINTS,
         )
 
     def _settled_upgrade(self) -> Upgrade | None:

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 
 from msgspec.structs import replace
@@ -21,9 +21,9 @@ from .domain.node import Answer, NodeStatus, Request
 from .domain.parameter import Catalogue
 from .domain.upgrading import Examination
 from .domain.values import slot_name
-from .loop import standby_upgrade
 from .loop.error_policy import FailedCycles
 from .loop.executor import Executor
+from .loop.feature import Feature
 from .loop.lease_enforcer import MAY_WRITE, LeaseEnforcer
 from .loop.log import DEFECT, logged, logger
 from .loop.long_action import LongAction
@@ -50,7 +50,6 @@ from .rules.replication import slots
 from .rules.reporting import status
 from .rules.reporting.member_key import record
 from .rules.steps import Decision, Demote, Reason, done
-from .rules.upgrade import stored
 
 _CYCLE_MARGIN = 1.2  # the next cycle may need this much longer than the last one to renew the lock
 _VOTE_RETRY_SECONDS = 1.0  # a repeated request for a vote wakes the loop at most this often
@@ -73,6 +72,7 @@ class HaLoop:
         self,
         parts: Parts,
         *,
+        features: Iterable[Feature],
         on_reload: Callable[[bool], None],
         on_cycle: Callable[[], None],
         on_decision: Callable[[Observation, Decision], None] = lambda obs, decision: None,
@@ -83,7 +83,9 @@ class HaLoop:
         again. `on_cycle` is called after each cycle. `on_decision` records the decisions of cycles, and `on_event`,
         from any thread, those made outside them. `on_silence` is called during the shutdown, when the daemon must stop
         answering other members."""
-        self._parts = parts
+        self._parts, self._features = parts, tuple(features)
+        self._rules = tuple(feature.rules for feature in self._features)
+        self._queries = {name: query for feature in self._features for name, query in feature.queries.items()}
         self._on_reload, self._on_cycle = on_reload, on_cycle
         self.on_decision, self.on_event, self.on_silence = on_decision, on_event, on_silence
         self._alarm = parts.runtime.alarm()
@@ -99,10 +101,10 @@ class HaLoop:
         self._enforcer = LeaseEnforcer(self._state)
         self._action = LongAction(parts, self._mutex, self.wake)
         self._scheduler = Scheduler(self._state, self._action, self._alarm)
-        self._executor = Executor(self._state, self._action)
+        self._executor = Executor(self._state, self._action, features=self._features)
         self._failed_cycles = FailedCycles(self._state, self._action, self._executor.carry_out)
         self._observe_failed = False  # the server could not be observed in this cycle
-        self._requests = RequestQueue(self._state, self._action, self.wake)
+        self._requests = RequestQueue(self._state, self._action, self.wake, features=self._features)
         known = parts.verdict.read() if parts.verdict is not None else ""
         verdict = rewind_memory.verdict_loaded(Rewind(known)) if known else rewind_memory.RESET
         self._state.apply(observed_memory.daemon_started(parts.runtime.monotonic()) | verdict)
@@ -161,7 +163,8 @@ class HaLoop:
         return self._parts.server.connections()
 
     def examine_upgrade(self, to: int, bin_dir: str | None) -> Examination:
-        return standby_upgrade.examined(self._state, self._parts.upgrader.examine(to, bin_dir))
+        found: Examination = self._queries["examine_upgrade"](self._state, to, bin_dir)
+        return found
 
     def fresh_cluster(self) -> Cluster:
         return self._parts.dcs.get_cluster()
@@ -366,7 +369,7 @@ class HaLoop:
             obs = self._executor.carry_out(cycle.prepare(obs), replace(obs, memory=state.memory))
             logger.info("Lock owner: %s; I am %s", obs.cluster.leader_name, obs.name)
         for _ in range(20):
-            decision = cycle.decide(obs)
+            decision = cycle.decide(obs, features=self._rules)
             self.on_decision(obs, decision)
             self._report(decision)
             obs = self._executor.carry_out(decision.steps, obs)
@@ -567,9 +570,8 @@ class HaLoop:
         if config is not None and config.valid and config.data and config.revision != self._config_revision:
             self._config_revision = config.revision
             changed = self._parts.config.set_dynamic(config.data)
-        upgrade, last = stored(self._state.view, self._state.memory.upgrade), self._state.last
-        if upgrade is not None and last is not None and self._action.current is None:
-            self._parts.upgrader.heed(upgrade, last.server.system_identifier)
+        for feature in self._features:
+            feature.after_cycle(self._state, self._action)
         local = self._requests.reload_requested
         self._requests.reload_requested = False
         if local:

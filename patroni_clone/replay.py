@@ -19,6 +19,7 @@ except ModuleNotFoundError as missing:
     print(f"error: {missing.name} is not installed. In a checkout: pip install .", file=sys.stderr)
     sys.exit(2)
 
+from .features.upgrade import attachments as upgrade
 from .loop.recorder import ROUTINE
 from .loop.wire import WireError, decode, encode
 from .rules import cycle
@@ -27,6 +28,9 @@ from .rules.reporting.decision_log import account
 from .rules.steps import Decision
 from .system import console
 from .system.arguments import Parser
+
+_RULES = (upgrade.UPGRADE.rules,)
+_TYPES = (upgrade.RECORDED_TYPES,)
 
 
 class Replayed(Struct, frozen=True):
@@ -63,7 +67,7 @@ def replay(path: Path, damaged: Callable[[str], None] | None = None) -> Iterator
                     raise
                 damaged(str(error))
                 continue
-            decision = cycle.decide(obs)
+            decision = cycle.decide(obs, features=_RULES)
             yield Replayed(place, obs, decision, recorded, json.loads(json.dumps(encode(decision))))
 
 
@@ -72,7 +76,11 @@ def _parse_line(place: str, text: str) -> tuple[Observation, Any]:
     try:
         entry = json.loads(text)
         journal = "observation" not in entry and "reasons" in entry
-        obs, recorded = (None, None) if journal else (decode(entry["observation"]), _as_written_now(entry["decision"]))
+        obs, recorded = (
+            (None, None)
+            if journal
+            else (decode(entry["observation"], features=_TYPES), _as_written_now(entry["decision"]))
+        )
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise WireError(f"{place}: not a line of a flight recording ({error})") from error
     if journal:
@@ -85,7 +93,7 @@ def _parse_line(place: str, text: str) -> tuple[Observation, Any]:
 def _as_written_now(decision: Any) -> Any:
     """Encode a recorded decision again, so that former names and unknown fields do not count as differences."""
     try:
-        return json.loads(json.dumps(encode(decode(decision))))
+        return json.loads(json.dumps(encode(decode(decision, features=_TYPES))))
     except WireError:
         return decision
 

@@ -21,10 +21,10 @@ from .api import advertised_url
 from .config import Config, ConfigError
 from .domain.dynamic import Dynamic
 from .domain.model import FailsafePing, Role, StopMode
+from .features.upgrade.postgresql import remove_expired, unsettled
 from .loop.failsafe import FailsafeState
 from .postgresql import PgSettings, Postgresql
 from .postgresql.server import controldata, postmaster
-from .postgresql.upgrade import unsettled
 from .rest.settings import RestConfigError
 from .rest.waiting import WaitingApi
 from .system.peers import daemon_answers
@@ -106,7 +106,7 @@ class Unattended:
             if Dynamic(self._config.dynamic).pause:
                 logger.info("The store has not answered yet. The cluster was paused, so PostgreSQL is left as it is")
                 return
-            server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None)
+            server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None, features=(remove_expired,))
         except (ConfigError, ValueError, OSError) as problem:
             logger.error("PostgreSQL is not supervised until the store answers: %s", problem)
             return

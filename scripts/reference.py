@@ -18,11 +18,14 @@ import click
 from patroni_clone import __main__ as daemon
 from patroni_clone import ctl, replay
 from patroni_clone.config import schema
+from patroni_clone.features.upgrade import rest as upgrade_rest
 from patroni_clone.rest import schemas
 from patroni_clone.rest.endpoint import STATUS, STORE, Endpoint
-from patroni_clone.rest.routes import ENDPOINTS
+from patroni_clone.rest.routes import endpoints
 from patroni_clone.scripts import raft_controller
 from patroni_clone.simulate import __main__ as simulate
+
+ENDPOINTS = endpoints(upgrade_rest.ENDPOINTS)
 
 DIRECTORY = Path(__file__).resolve().parent.parent / "docs" / "reference"
 NOTE = "<!-- Made by scripts/reference. Do not edit: change the program instead. -->"

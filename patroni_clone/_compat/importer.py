@@ -7,11 +7,11 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 
 from .modules import MODULES, PACKAGE
-from .names import NAMES
+from .names import FEATURES, NAMES
 
 TYPE_CHECKING = False  # every command imports this module, and `typing` would slow down `patroni --version`
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
     from types import ModuleType
     from typing import Any
 
@@ -46,8 +46,27 @@ class _FormerAttribute:
         return value
 
 
+class _ReleasedFeatures:
+    """The default of an argument `features`. It imports them on first use, because they import the core."""
+
+    def __init__(self, target: str) -> None:
+        self._target = target
+
+    def __iter__(self) -> Iterator[Any]:
+        yield from _resolve(self._target)
+
+
+def _add_default_features(module: ModuleType) -> None:
+    for qualified, target in FEATURES.get(module.__name__.removeprefix(PACKAGE), {}).items():
+        function: Any = module
+        for name in qualified.split("."):
+            function = getattr(function, name)
+        function = getattr(function, "__wrapped__", function)
+        function.__kwdefaults__ = {**(function.__kwdefaults__ or {}), "features": _ReleasedFeatures(target)}
+
+
 def _add_former_names(module: ModuleType) -> None:
-    former = NAMES[module.__name__.removeprefix(PACKAGE)]
+    former = NAMES.get(module.__name__.removeprefix(PACKAGE), {})
     for qualified, target in former.items():
         class_name, _, name = qualified.rpartition(".")
         if class_name:
@@ -71,6 +90,7 @@ class _ExtendingLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         _add_former_names(module)
+        _add_default_features(module)
 
 
 class _AliasLoader:
@@ -88,7 +108,8 @@ class _Finder:
     def find_spec(name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
         if name in MODULES:
             return ModuleSpec(name, _AliasLoader())  # type: ignore[arg-type]  # a loader needs no base class
-        if not name.startswith(PACKAGE) or name.removeprefix(PACKAGE) not in NAMES:
+        short = name.removeprefix(PACKAGE)
+        if not name.startswith(PACKAGE) or (short not in NAMES and short not in FEATURES):
             return None
         spec = PathFinder.find_spec(name, path)
         if spec is not None and isinstance(spec.loader, SourceFileLoader):

@@ -241,6 +241,8 @@ NAMES: dict[str, dict[str, str]] = {
         "judge": "rest.explain:explain_view",
     },
     "rest.manual": {
+        "UpgradeWish": "features.upgrade.rest:UpgradeRequest",
+        "upgrade_wish": "features.upgrade.rest:parse_request",
         "LOOK_SECONDS": "rest.manual:POLL_SECONDS",
         "PATIENCE_SECONDS": "rest.manual:CANDIDATE_WAIT_SECONDS",
     },
@@ -262,6 +264,15 @@ NAMES: dict[str, dict[str, str]] = {
         "Checkpoint": "rules.memory.promotion_memory:Checkpoint",
     },
     "rules.steps": {
+        "GiveUpUpgrade": "features.upgrade.steps:GiveUpUpgrade",
+        "BeginAnew": "features.upgrade.steps:BeginAnew",
+        "ForgoWayBack": "features.upgrade.steps:ForgoWayBack",
+        "RestoreUpgrade": "features.upgrade.steps:RestoreUpgrade",
+        "TidyUpgrade": "features.upgrade.steps:TidyUpgrade",
+        "UpgradeServer": "features.upgrade.steps:UpgradeServer",
+        "FollowUpgrade": "features.upgrade.steps:FollowUpgrade",
+        "GoBack": "features.upgrade.steps:GoBack",
+        "ComeAlong": "features.upgrade.steps:ComeAlong",
         "Remember": "_compat.memory:Remember",
     },
     "rules.failover.candidates": {
@@ -300,4 +311,56 @@ NAMES: dict[str, dict[str, str]] = {
     # ------------------------------------------------------------------------------------ system and watchdog
     "system.log": {"FILE": "system.log_file:FILE"},
     "system.worker_pool": {"Lane": "system.worker_pool:WorkerPool"},
+    # ------------------------------------------------------------------------------------ features
+    "domain.node": {
+        "StartUpgrade": "features.upgrade.requests:StartUpgrade",
+        "CancelUpgrade": "features.upgrade.requests:CancelUpgrade",
+        "RevertUpgrade": "features.upgrade.requests:RevertUpgrade",
+        "FinishUpgrade": "features.upgrade.requests:FinishUpgrade",
+    },
+    "features.upgrade.rules": {
+        "newest": "rules.data_version:newest",
+        "comparable": "rules.data_version:comparable",
+        "only_by_basebackup": "rules.data_version:only_by_basebackup",
+        "withheld_slots": "rules.data_version:withheld_slots",
+        "FAILED": "rules.data_version:FAILED",
+        "KEPT": "rules.data_version:KEPT",
+        "step": "rules.data_version:published_state",
+    },
+    "features.upgrade.primary": {
+        "tidy": "features.upgrade.finalizing:finalize",
+        "come_along": "features.upgrade.standby:upgrade_replica",
+        "go_back": "features.upgrade.standby:roll_back",
+        "why_not_linked": "features.upgrade.standby:replay_old_wal",
+    },
+    "rest.handlers": {
+        "Handlers.upgrade": "_compat.rest:upgrade",
+        "Handlers.upgrade_key": "_compat.rest:upgrade_key",
+    },
+    "rest.routes": {
+        "ENDPOINTS": "_compat.rest:ENDPOINTS",
+        "ROUTES": "_compat.rest:ROUTES",
+    },
+    "rest.schemas": {
+        "UPGRADE": "features.upgrade.rest:REQUEST_SCHEMA",
+        "EXAMINATION": "features.upgrade.rest:EXAMINATION",
+    },
+    "rest.fields": {
+        "UPGRADE": "features.upgrade.rest:FIELDS",
+    },
 }
+
+FEATURES: dict[str, dict[str, str]] = {
+    "api": {"RestApi.__init__": "features.upgrade.rest:ENDPOINTS"},
+    "ha": {"HaLoop.__init__": "_compat.features:LOOP"},
+    "loop.executor": {"Executor.__init__": "_compat.features:LOOP"},
+    "loop.procedures": {"run": "_compat.features:LOOP"},
+    "loop.requests": {"RequestQueue.__init__": "_compat.features:LOOP"},
+    "loop.wire": {"decode": "_compat.features:TYPES"},
+    "postgresql.facade": {"Postgresql.__init__": "_compat.postgresql_features:CLEANUPS"},
+    "rules.cycle": {"decide": "_compat.features:RULES"},
+}
+"""The released functions that now require the keyword argument `features`, and the default that each gets.
+
+The upgrade was part of the released core. A caller that omits the argument therefore gets the upgrade, including the
+rules that keep outdated data from being promoted. Live code always passes the argument, which mypy checks."""

@@ -170,7 +170,7 @@ class Member(Struct, frozen=True, dict=True):
 
     @property
     def upgrade(self) -> str | None:
-        """What the member is doing about a major upgrade that it has not completed yet; see `rules.upgrade`."""
+        """What the member is doing about a major upgrade that it has not completed yet; see `data_version`."""
         return self._text("upgrade")
 
     @property

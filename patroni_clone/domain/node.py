@@ -132,37 +132,6 @@ class WriteFailover(Request, frozen=True):
     scheduled_at: datetime | None = None
 
 
-class StartUpgrade(Request, frozen=True):
-    """Ask the leader to upgrade to the major version `to`, such as 180000.
-
-    The answer is 202 once the upgrade has begun, or 409 or 412 with the reason. With `keep`, one standby keeps the old
-    data if other standbys remain; with `last`, it does so even if none remain. `way` can require `clone` or `copy`. If
-    no standby has received all WAL of the old server within `timeout` seconds, the old server is started again.
-    """
-
-    to: int
-    bin_dir: str | None = None
-    keep: bool = True
-    last: bool = False
-    timeout: int = 60
-    way: str = ""
-
-
-class CancelUpgrade(Request, frozen=True):
-    """Ask the leader to cancel an upgrade that is not committed yet. The answer is 202, 404 if none is in progress, or
-    409 if it is too late."""
-
-
-class RevertUpgrade(Request, frozen=True):
-    """Ask a member that has kept the old data to roll the upgrade back. The answer is 202 when it is about to become
-    the leader, 404 if it has no old data, or 409."""
-
-
-class FinishUpgrade(Request, frozen=True):
-    """Give up the option of a rollback. The answer is 202, 404 if there is no such option, or 409 after a concurrent
-    change."""
-
-
 class CancelSwitchover(Request, frozen=True):
     """Cancel the scheduled switchover. The answer is 200, 404 if there is none, or 409 after a concurrent change."""
 

@@ -69,7 +69,7 @@ class FailedCycles:
         procedure = s.GracefulDemote(None)
         return self._action.begin(
             "handing over after failures",
-            lambda task: procedures.run(procedure, state, task),
+            lambda task: procedures.run(procedure, state, task, features=()),
             allowed=state.may_start,
             procedure=procedure,
         )

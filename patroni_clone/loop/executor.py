@@ -2,31 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from ..rules.model import Observation
 from ..rules.steps import Step
+from .feature import Feature
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState
-from .steps import bookkeeping, bootstrap, keys, lock, peers, server, upgrade
+from .steps import bookkeeping, bootstrap, keys, lock, peers, server
 from .steps.handlers import Context, OnError, answered
 
 HANDLERS = {
     step: handler
-    for module in (bookkeeping, bootstrap, keys, lock, peers, server, upgrade)
+    for module in (bookkeeping, bootstrap, keys, lock, peers, server)
     for step, handler in module.HANDLERS.items()
 }
 
 
 class Executor:
-    def __init__(self, state: LoopState, action: LongAction) -> None:
-        self._context = Context(state, action)
+    def __init__(self, state: LoopState, action: LongAction, *, features: Iterable[Feature]) -> None:
+        self._context = Context(state, action, features)
+        self._handlers = HANDLERS | {step: one for feature in features for step, one in feature.steps.items()}
 
     def carry_out(self, steps: tuple[Step, ...], obs: Observation) -> Observation:
         """Carry out the steps in order, and return the observation with their answers.
 
         If a step needs the DCS and cannot reach it, the remaining steps are skipped, and the rules decide again."""
         for step in steps:
-            handler = HANDLERS[type(step)]
+            handler = self._handlers[type(step)]
             try:
                 obs = handler.run(self._context, step, obs)
             except Exception as error:

@@ -12,7 +12,7 @@ Only a demotion touches the lock. It releases the lock between the stop of the s
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from ..domain.cluster import primary_role
 from ..domain.model import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
@@ -27,12 +27,9 @@ from ..rules.steps import (
     Bootstrap,
     BootstrapStandbyLeader,
     Clone,
-    ComeAlong,
     CopySlots,
     DemoteCluster,
-    FollowUpgrade,
     GiveWay,
-    GoBack,
     GracefulDemote,
     Procedure,
     Promote,
@@ -43,21 +40,20 @@ from ..rules.steps import (
     StartAfterDemotion,
     StartPrimary,
     StartStandby,
-    UpgradeServer,
 )
 from .demotion import demote_cluster, graceful_demote
+from .feature import Feature
 from .following import follow_current_leader, forget_sync_names, leave_sync, remember_clean_stop, start_after_demotion
 from .handover import RESTART, HandOver, report_promoted
 from .log import logger
-from .standby_upgrade import follow_upgrade
 from .state import LoopState
 from .stepping_down import give_way
-from .upgrade import come_along, go_back, upgrade
 
 
-def run(procedure: Procedure, state: LoopState, task: CriticalTask) -> bool:
+def run(procedure: Procedure, state: LoopState, task: CriticalTask, *, features: Iterable[Feature]) -> bool:
     """Carry out a procedure, and return True if the loop should run a cycle at once."""
-    return _PROCEDURES[type(procedure)](procedure, state, task)
+    known = _PROCEDURES | {kind: work for feature in features for kind, work in feature.procedures.items()}
+    return known[type(procedure)](procedure, state, task)
 
 
 # ------------------------------------------------------------------------------------------ bootstrap
@@ -267,9 +263,5 @@ _PROCEDURES: dict[type[Procedure], Callable[..., bool]] = {
     Promote: _promote,
     GracefulDemote: graceful_demote,
     GiveWay: give_way,
-    UpgradeServer: upgrade,
-    ComeAlong: come_along,
-    GoBack: go_back,
-    FollowUpgrade: follow_upgrade,
     DemoteCluster: demote_cluster,
 }

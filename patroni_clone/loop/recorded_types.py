@@ -1,7 +1,7 @@
 """The registry of the classes that a flight recording may name, and of the names that released versions gave them.
 
 A recording stores the names of classes, fields and enum members. If you rename or move one that a release has recorded,
-add a row to `CORE`, so that old recordings still open whole. A feature passes its own `RecordedTypes` to `register`.
+add a row to `CORE`, so that old recordings still open whole. A feature has its own `RecordedTypes`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ..rules.steps import Decision
 _PACKAGE = __name__.partition(".")[0] + "."
 
 
-class RecordedTypes(Struct, frozen=True):
+class RecordedTypes(Struct, frozen=True, eq=False):
     """A set of recorded classes, with their former names. In a key `Class.name`, the class has its current name."""
 
     roots: tuple[type, ...] = ()
@@ -79,20 +79,12 @@ CORE = RecordedTypes(
     converters={"UpdateMemory.values": with_current_names},
 )
 
-_registered = [CORE]
-
-
-def register(types: RecordedTypes) -> None:
-    """Allow recordings to name the classes of a feature. The entry point calls this before it reads a recording."""
-    if types not in _registered:
-        _registered.append(types)
-        registry.cache_clear()
-
 
 @cache
-def registry() -> Registry:
-    """Return all registered classes. They are collected on first use, because the daemon only writes recordings."""
-    return Registry(*_registered)
+def registry(features: tuple[RecordedTypes, ...]) -> Registry:
+    """Return the classes of the core and of these features. They are collected on first use, because the daemon only
+    writes recordings."""
+    return Registry(CORE, *features)
 
 
 class Registry:

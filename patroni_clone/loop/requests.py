@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import queue
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,7 +18,6 @@ from ..domain.model import Role, ServerSnapshot, StartResult, StopMode, Upstream
 from ..domain.node import Answer, Request, ScheduledRestart
 from ..domain.ports import CriticalTask
 from ..domain.timing import NOTHING_SET
-from ..domain.upgrading import Upgrade, reverse
 from ..domain.values import patched, same_values
 from ..rules import changes
 from ..rules.failover import manual
@@ -27,17 +27,15 @@ from ..rules.model import upstream_of
 from ..rules.remote_cluster import remote
 from ..rules.startup import divergence, paused_restart
 from ..rules.startup.bootstrap import clone_sources
-from ..rules.steps import FollowUpgrade, Procedure, RestartServer, StartStandby, UpgradeServer
-from ..rules.upgrade import IN_PROGRESS
+from ..rules.steps import RestartServer, StartStandby
 from . import following, procedures
+from .feature import Feature
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState
-from .upgrade import begin_rollback
 
 _ROUND_SECONDS = 1.0  # further requests wait for the next cycle, because the lock must be renewed
 _QUICK = 1 / 3  # the share of retry_timeout that a write without retries gets
-_PAUSED = "the cluster is paused, and nobody would lead: patronictl resume first"
 _RESTARTED = {
     StartResult.UP: (200, "restarted successfully"),
     StartResult.STARTING: (503, "postgres is still starting"),
@@ -55,10 +53,17 @@ class _Pending:
             self.future.set_result(Answer(status, body))
 
 
+def _answer_with(handler: Callable[[Request], Answer], pending: _Pending) -> None:
+    answer = handler(pending.request)
+    pending.answer(answer.status, answer.body)
+
+
 class RequestQueue:
     """The queue of requests. Every request gets a response, even when the daemon shuts down."""
 
-    def __init__(self, state: LoopState, action: LongAction, wake: Callable[[], None]) -> None:
+    def __init__(
+        self, state: LoopState, action: LongAction, wake: Callable[[], None], *, features: Iterable[Feature]
+    ) -> None:
         self._state, self._parts, self._action, self._wake = state, state.parts, action, wake
         self._queue: queue.SimpleQueue[_Pending] = queue.SimpleQueue()
         self._reinit: _Pending | None = None
@@ -74,11 +79,11 @@ class RequestQueue:
             node.ChangeConfig: self._change_config,
             node.WriteFailover: self._write_failover,
             node.CancelSwitchover: self._cancel_switchover,
-            node.StartUpgrade: self._start_upgrade,
-            node.CancelUpgrade: self._cancel_upgrade,
-            node.RevertUpgrade: self._revert_upgrade,
-            node.FinishUpgrade: self._finish_upgrade,
         }
+        self._features = features
+        for feature in features:
+            for kind, handler in feature.requests(state, action, wake).items():
+                self._handlers[kind] = partial(_answer_with, handler)
 
     def submit(self, request: Request) -> Future[Answer]:
         """Queue a request and wake the loop. Any thread may call this."""
@@ -146,20 +151,13 @@ class RequestQueue:
         current = self._action.current
         return f"{current.name} already in progress" if current else None
 
-    def _kept_for_rollback(self) -> str:
-        """Return why this member must stay unchanged for the rollback of an upgrade, or an empty string."""
-        key = self._state.view.upgrade
-        if key is None or key.kept_by != self._parts.name:
-            return ""
-        return (
-            f"this member is down to keep the data of PostgreSQL {key.from_version}, the way back from the upgrade. "
-            "`patronictl upgrade --finish` gives that up"
-        )
+    def _reason_to_stay_down(self) -> str:
+        return next(filter(None, (feature.reason_to_stay_down(self._state) for feature in self._features)), "")
 
     def _restart(self, pending: _Pending) -> None:
         request = pending.request
         assert isinstance(request, node.Restart)
-        if kept := self._kept_for_rollback():
+        if kept := self._reason_to_stay_down():
             return pending.answer(503, kept)
         busy = self._busy()
         if self._action.current and isinstance(self._action.current.procedure, StartStandby):
@@ -253,7 +251,7 @@ class RequestQueue:
             return pending.answer(503, "Cluster has no leader, can not reinitialize")
         if cluster.leader_name == self._parts.name and outside is None:
             return pending.answer(503, "I am the leader, can not reinitialize")
-        if kept := self._kept_for_rollback():
+        if kept := self._reason_to_stay_down():
             return pending.answer(503, kept)
         busy = self._busy()
         if busy and request.force and self._reinit is None:
@@ -387,156 +385,6 @@ class RequestQueue:
                 self._wake()
                 return pending.answer(200)
         return pending.answer(503, "failed to write failover key into DCS")
-
-    def _start_upgrade(self, pending: _Pending) -> None:
-        request = pending.request
-        assert isinstance(request, node.StartUpgrade)
-        standby = self._state.dynamic(self._state.view).standby_cluster is not None
-        if not self._state.lease.fresh or not (standby or self._parts.server.observe().primary):
-            return pending.answer(412, "only the leader can begin an upgrade")
-        if self._state.dynamic(self._state.view).pause:
-            return pending.answer(412, "the cluster is paused")
-        if busy := self._busy():
-            return pending.answer(409, busy)
-        if behind := [m.name for m in self._state.view.members if m.upgrade]:
-            text = f"{', '.join(behind)}: the last upgrade is not complete there. A way back ends with --finish"
-            return pending.answer(412, text)
-        before = self._state.view.upgrade
-        if before is not None and (before.holders or before.kept_by) and before.phase in ("follow", "done"):
-            text = f"the data of PostgreSQL {before.from_version} are still kept. That ends with --finish"
-            return pending.answer(412, text)
-        state = self._state
-        procedure: Procedure = FollowUpgrade(request.to, request.bin_dir)
-        if not standby:
-            procedure = UpgradeServer(
-                request.to, request.bin_dir, request.keep, request.last, request.timeout, request.way
-            )
-        begun = self._action.begin(
-            f"upgrade to PostgreSQL {request.to // 10000}",
-            lambda task: procedures.run(procedure, state, task),
-            allowed=state.may_start,
-            procedure=procedure,
-        )
-        return pending.answer(202, "upgrade begun") if begun else pending.answer(503, "the upgrade did not begin")
-
-    def _cancel_upgrade(self, pending: _Pending) -> None:
-        action = self._action.current
-        if action is None or action.kind not in (UpgradeServer, FollowUpgrade):
-            cluster = self._parts.dcs.get_cluster()
-            if cluster.upgrade is not None and cluster.upgrade.phase == "back":
-                return self._cancel_rollback(pending, cluster, cluster.upgrade)
-            return pending.answer(404, "this member is not upgrading")
-        if self._action.cancel():
-            return pending.answer(202, "the upgrade is cancelled: the old server goes on")
-        return pending.answer(409, "the cluster has the new version already")
-
-    def _cancel_rollback(self, pending: _Pending, cluster: Cluster, back: Upgrade) -> None:
-        """Cancel a rollback whose first primary has failed, so that the cluster keeps the new version.
-
-        This is done while holding the lock, so that the failed member cannot become the leader at the same time."""
-        if cluster.leader_name is not None or back.opened:
-            return pending.answer(409, f"the cluster has PostgreSQL {back.to_version} already")
-        first = cluster.member(back.leader)
-        if self._busy() or (first is not None and first.upgrade == IN_PROGRESS):
-            # That member is replacing its data of the version that is to stay, and may have had the most WAL.
-            text = f"{back.leader} is about to lead with PostgreSQL {back.to_version}"
-            return pending.answer(409, f"{text}. Afterwards the cluster can be upgraded again")
-        if self._state.dynamic(cluster).pause:
-            return pending.answer(412, _PAUSED)
-        if self._parts.server.control_data().system_identifier != back.old:
-            return pending.answer(412, f"this member does not have the data of PostgreSQL {back.from_version}")
-        if further := self._member_ahead(cluster, back):
-            return pending.answer(412, f"{further} has received more WAL than this member, and has to be asked")
-        again = replace(
-            reverse(back),
-            leader=self._parts.name,
-            phase="done",
-            reserve="" if back.leader in back.holders else back.leader,
-            why="",
-        )
-        dcs = self._parts.dcs
-        written: Upgrade | None = None
-
-        def write() -> None:
-            nonlocal written
-            if cluster.initialize != back.old:  # the lost member held the lock briefly and left its positions there
-                dcs.reset_for_new_system(back.old, self._parts.server.observe().position)
-            written = dcs.write_upgrade(again)
-
-        if not self._state.lease.run_exclusively(write):  # afterwards the member with the most WAL is elected
-            return pending.answer(409, "another member has just taken the lock")
-        self._wake()
-        if written is None:
-            return pending.answer(409, "/upgrade was changed by somebody else")
-        text = f"the cluster keeps PostgreSQL {again.to_version}"
-        if cluster.initialize == back.new:
-            text += f". What {back.leader} may have written with PostgreSQL {back.to_version} before is not part of it"
-        return pending.answer(202, text)
-
-    def _member_ahead(self, cluster: Cluster, back: Upgrade) -> str:
-        """Return a member that has more WAL of the version that is to stay, or an empty string.
-
-        That member must handle the request, because this one becomes the leader if it fails to release the lock."""
-        others = [m for m in cluster.members if m.name != self._parts.name and not m.tags.nofailover]
-        answers = self._parts.peers.ask(others).values()
-        known = [a for a in answers if not a.error and a.system_identifier == back.old]
-        best = max(known, key=lambda answer: answer.position, default=None)
-        return best.name if best is not None and best.position > self._parts.server.observe().position else ""
-
-    def _revert_upgrade(self, pending: _Pending) -> None:
-        cluster = self._parts.dcs.get_cluster()
-        before = cluster.upgrade
-        if before is None or before.phase not in ("follow", "done", "back"):
-            return pending.answer(404, "there is no upgrade to go back from")
-        if before.phase == "back" and cluster.leader_name is not None:
-            text = f"{cluster.leader_name} leads, and the cluster goes back to PostgreSQL {before.to_version} already"
-            return pending.answer(409, text)
-        if self._state.dynamic(cluster).pause:
-            return pending.answer(412, _PAUSED)
-        back = before  # the member that was asked first may have failed
-        if before.phase != "back":
-            now = round(self._parts.runtime.wall().timestamp(), 1)
-            led = tuple(dict.fromkeys(filter(None, (before.leader, *cluster.leaders, cluster.leader_name))))
-            back = replace(reverse(before), phase="back", reserve="", led=led, stopped=now, opened=0.0, why="requested")
-        if refusal := self._rollback_refusal(cluster, before, back):
-            return pending.answer(*refusal)
-        if self._parts.dcs.write_upgrade(begin_rollback(self._state, back)) is None:
-            return pending.answer(409, "/upgrade was changed by somebody else")
-        self._wake()
-        return pending.answer(202, f"the cluster goes back to PostgreSQL {back.to_version}")
-
-    def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> tuple[int, str] | None:
-        """Return the HTTP status and the reason why this member cannot be the first primary of a rollback, or None."""
-        server, upgrader, name = self._parts.server, self._parts.upgrader, self._parts.name
-        beside = name in before.holders and upgrader.keeps(back.new)
-        if not beside and server.control_data().system_identifier != back.new:
-            return 404, "this member does not have the data from before the upgrade any more"
-        if not beside and before.reserve != name:  # its old data are intact until it gets the new version
-            if cluster.leader_name is not None:
-                text = f"{cluster.leader_name} leads, and this member was not chosen to keep the data from before"
-                return 412, text
-            if name != before.leader and server.observe().position <= before.mark:
-                return 412, "this member has not received all data from before the upgrade, or is down"
-        if lacking := upgrader.lacks(back.to_version):
-            text = f"this member has the data of PostgreSQL {back.to_version}, but not its programs: {lacking}"
-            return 412, f"{text}. Install them again"
-        return None
-
-    def _finish_upgrade(self, pending: _Pending) -> None:
-        found = self._parts.dcs.get_cluster().upgrade
-        if found is not None and found.phase == "back" and found.opened and found.slots:
-            if self._parts.dcs.write_upgrade(replace(found, slots=())) is None:
-                return pending.answer(409, "/upgrade was changed by somebody else")
-            self._wake()
-            return pending.answer(202, "the permanent logical slots will be created again")
-        if found is None or found.phase not in ("follow", "done") or not (found.reserve or found.holders):
-            return pending.answer(404, "no member keeps data from before an upgrade")
-        if self._parts.dcs.write_upgrade(replace(found, reserve="", holders=())) is None:
-            return pending.answer(409, "/upgrade was changed by somebody else")
-        self._wake()
-        if not found.reserve:
-            return pending.answer(202, f"the data of PostgreSQL {found.from_version} are removed")
-        return pending.answer(202, f"{found.reserve} gets PostgreSQL {found.to_version} now")
 
     def _cancel_switchover(self, pending: _Pending) -> None:
         cluster: Cluster = self._parts.dcs.get_cluster()

@@ -8,7 +8,7 @@ similar tags. A file can name only the classes that are registered in `recorded_
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from enum import Enum
 from functools import cache, lru_cache
@@ -20,7 +20,7 @@ from msgspec.structs import astuple, fields
 from ..config.redact import without_secrets
 from ..domain.cluster import ClusterConfig
 from ..domain.dynamic import Dynamic
-from .recorded_types import registry
+from .recorded_types import RecordedTypes, Registry, registry
 
 HIDDEN = "***"
 _SECRET_KEY = re.compile(
@@ -129,44 +129,43 @@ def _encode_mapping(value: Mapping[Any, Any], known: dict[int, Any]) -> Any:
     return {"$m": [[encode(k, known), encode(v, known)] for k, v in value.items()]}
 
 
-def decode(value: Any, unknown: Callable[[str], None] | None = None) -> Any:
+def decode(value: Any, unknown: Callable[[str], None] | None = None, *, features: Iterable[RecordedTypes]) -> Any:
     """Return the value that was passed to `encode`, without its secrets. Raises WireError.
 
     A later version may have recorded fields that this one lacks. They are skipped, and `unknown` is called with the
     name of each."""
     try:
-        return _decode(value, unknown)
+        return _decode(value, registry(tuple(features)), unknown)
     except (KeyError, TypeError, AttributeError, ValueError, RecursionError) as error:
         raise WireError(f"not a recorded value: {error!r}") from error
 
 
-def _decode(value: Any, unknown: Callable[[str], None] | None) -> Any:
+def _decode(value: Any, types: Registry, unknown: Callable[[str], None] | None) -> Any:
     if isinstance(value, list):
-        return [_decode(item, unknown) for item in value]
+        return [_decode(item, types, unknown) for item in value]
     if not isinstance(value, dict):
         return value
     if "$" in value:
-        return _decode_struct(value, unknown)
+        return _decode_struct(value, types, unknown)
     if "$e" in value:
-        return registry().member(value["$e"], value["v"])
+        return types.member(value["$e"], value["v"])
     if "$d" in value:
         return datetime.fromisoformat(value["$d"])
     if "$t" in value:
-        return tuple(_decode(item, unknown) for item in value["$t"])
+        return tuple(_decode(item, types, unknown) for item in value["$t"])
     if "$s" in value:
-        return frozenset(_decode(item, unknown) for item in value["$s"])
+        return frozenset(_decode(item, types, unknown) for item in value["$s"])
     if "$m" in value:
-        return {_decode(k, unknown): _decode(v, unknown) for k, v in value["$m"]}
-    return {k: _decode(v, unknown) for k, v in value.items()}
+        return {_decode(k, types, unknown): _decode(v, types, unknown) for k, v in value["$m"]}
+    return {k: _decode(v, types, unknown) for k, v in value.items()}
 
 
-def _decode_struct(recorded: dict[str, Any], unknown: Callable[[str], None] | None) -> Any:
-    types = registry()
+def _decode_struct(recorded: dict[str, Any], types: Registry, unknown: Callable[[str], None] | None) -> Any:
     kind = types.find(recorded["$"])
     values = {}
     for name, content in recorded.items():
         if types.path(kind, name) is not None:  # checked first, because an unknown field may hold an unknown class
-            values[name] = _decode(content, unknown)
+            values[name] = _decode(content, types, unknown)
         elif name != "$" and unknown is not None:
             unknown(f"{recorded['$']}.{name}")
     return types.build(kind, values)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -38,7 +38,7 @@ from .detach import detach
 from .directory import unfinished
 from .directory.kept_copies import Keeper
 from .follow import Follower
-from .housekeeping import Housekeeper
+from .housekeeping import Cleanup, Housekeeper
 from .lifecycle import archive, stop
 from .lifecycle import crash_recovery as single_user
 from .lifecycle import promote as promotion
@@ -73,6 +73,7 @@ class Postgresql:
     * `on_change` is called after each change of state or role, in the thread that made the change.
     * `on_stream` is called when a disconnected standby is streaming again.
     * `place_of` returns where the user has set a parameter, for messages.
+    * `features` are the features' cleanup functions, which run periodically in the background.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class Postgresql:
         on_change: Callable[[], None],
         on_stream: Callable[[], None] = lambda: None,
         place_of: Callable[[str], str] = lambda _: "",
+        features: Iterable[Cleanup],
     ) -> None:
         """Raises ValueError if the path of the password file exists but is not a regular file."""
         if os.path.exists(settings.pgpass) and not os.path.isfile(settings.pgpass):
@@ -118,7 +120,7 @@ class Postgresql:
         self._provisioner.claim_data_directory()
         self.runtime.unfinished = found = unfinished.find_leftover(settings.data_dir, running=running)
         self.runtime.bootstrapping = found is not None and found.half_made  # this suppresses callbacks
-        self._housekeeper = Housekeeper(self.runtime, self._archive_gap)
+        self._housekeeper = Housekeeper(self.runtime, self._archive_gap, features)
 
     @property
     def settings(self) -> PgSettings:

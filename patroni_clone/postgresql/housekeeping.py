@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable, Iterable
 
-from ..domain.model import PgState
 from ..system.threads import start_thread
 from .directory.kept_copies import Keeper
 from .lifecycle.archive_gap import ArchiveGap
 from .server.runtime import Runtime
-from .upgrade import kept, seed
-from .upgrade.conversion import forget_former
 
 PRUNE_SECONDS = 300.0
+Cleanup = Callable[[Runtime], None]
+"""A feature's function that removes its expired files."""
 
 
 class Housekeeper:
     """Works once immediately and then every `PRUNE_SECONDS`, on its own thread, until it is closed."""
 
-    def __init__(self, runtime: Runtime, archive_gap: ArchiveGap) -> None:
-        self._runtime = runtime
+    def __init__(self, runtime: Runtime, archive_gap: ArchiveGap, features: Iterable[Cleanup]) -> None:
+        self._runtime, self._features = runtime, tuple(features)
         self._archive_gap = archive_gap
         self._closed = threading.Event()
         start_thread("prune", self._run)
@@ -35,9 +35,6 @@ class Housekeeper:
             self._archive_gap.again()
 
     def _remove_expired(self) -> None:
-        settings = self._runtime.settings
-        Keeper(settings).prune()
-        seed.expire(settings.data_dir)
-        kept.expire(settings.data_dir)
-        if self._runtime.state is PgState.RUNNING:
-            forget_former(settings.data_dir)  # a killed daemon may have left these files after an upgrade
+        Keeper(self._runtime.settings).prune()
+        for cleanup in self._features:
+            cleanup(self._runtime)

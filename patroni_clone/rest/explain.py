@@ -13,10 +13,10 @@ from ..domain.health import PLACES
 from ..domain.model import PeerAnswer
 from ..domain.node import Node, NodeStatus
 from ..domain.python310 import UTC
+from ..rules.data_version import comparable
 from ..rules.health.step_down import described
 from ..rules.reporting.explain import Explanation, Facts
 from ..rules.reporting.explain import explain as explained
-from ..rules.upgrade import comparable
 from .http import Reply, error_page, refuse
 
 ACTIONS = ("switchover", "failover")

@@ -24,7 +24,6 @@ REMARKS = "Patroni-Remarks"
 """Response header with remarks on the request, as a JSON list of strings. The body stays what clients expect."""
 HANDOVER = ("leader", "candidate", "member", "scheduled_at")
 REINITIALIZE = ("force", "from_leader")
-UPGRADE = ("action", "to", "bin_dir", "keep", "timeout")
 
 _LONGEST_HEADER = 4000
 _LONGEST_NAME = 100

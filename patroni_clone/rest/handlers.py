@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from ..domain.cluster import Cluster, upgrade_document
+from ..domain.cluster import Cluster
 from ..domain.model import PgState
 from ..domain.node import Node, Reload
 from ..domain.parameter import Catalogue
@@ -49,7 +49,7 @@ class Handlers:
         logs: LogLoad | None,
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
     ) -> None:
-        self._node, self._waiter, self._logs, self._remarks = node, waiter, logs, remarks
+        self.node, self.waiter, self._logs, self._remarks = node, waiter, logs, remarks
         self._facts: Facts | None = None
         self._page = Page()
         self._changed_at = float("-inf")
@@ -60,7 +60,7 @@ class Handlers:
 
     def _current_facts(self) -> Facts:
         """Return the facts for the published status at this moment. They are cached for as long as they are current."""
-        status, now = self._node.status(), time.monotonic()
+        status, now = self.node.status(), time.monotonic()
         facts = self._facts
         if facts is None or not facts.is_current(status, now):
             self._facts = facts = Facts(status, now, self._logs)
@@ -79,13 +79,13 @@ class Handlers:
 
     def _live_facts(self) -> Facts:
         """Query the server, and return the published status with its answer. Only a worker thread may call this."""
-        serial, server = self._node.status().serial, self._node.live_status()
+        serial, server = self.node.status().serial, self.node.live_status()
         if server.postmaster_alive and server.in_recovery is None:
-            self._node.wait_for_change(serial, _EXIT_SECONDS)
-            server = self._node.live_status()
+            self.node.wait_for_change(serial, _EXIT_SECONDS)
+            server = self.node.live_status()
         if server.state is PgState.RUNNING and not server.postmaster_alive:
             server = replace(server, state=PgState.STOPPED)
-        return Facts(replace(self._node.status(), server=server), time.monotonic(), self._logs)
+        return Facts(replace(self.node.status(), server=server), time.monotonic(), self._logs)
 
     def health(self, request: HttpRequest, *, live: bool = False) -> Response:
         """Answer a health check. With `live`, query PostgreSQL first.
@@ -100,7 +100,7 @@ class Handlers:
         return Response(code, facts.body, JSON, (("Age", str(int(time.monotonic() - facts.status.published_at))),))
 
     def liveness(self, request: HttpRequest) -> Response:
-        return BARE[liveness(Facts(self._node.status(), time.monotonic()))]
+        return BARE[liveness(Facts(self.node.status(), time.monotonic()))]
 
     def readiness(self, request: HttpRequest, *, live: bool = False) -> Response:
         self._warn_of_query(request)
@@ -113,7 +113,7 @@ class Handlers:
         return Response(200, metrics(facts).encode(), "text/plain")
 
     def failsafe_members(self, request: HttpRequest) -> Response:
-        view = self._node.status().cluster  # Even an old view is used, because this key matters when the DCS is down.
+        view = self.node.status().cluster  # Even an old view is used, because this key matters when the DCS is down.
         if view is None or view.failsafe is None:
             return error_page(502)
         return json_response(200, dict(view.failsafe))
@@ -124,45 +124,45 @@ class Handlers:
     # ---------------------------------------------------------------- read from PostgreSQL or the DCS
 
     def patroni(self, request: HttpRequest) -> Response:
-        server = self._node.live_status()
-        status = self._node.status()
+        server = self.node.live_status()
+        status = self.node.status()
         if server.state is PgState.RUNNING and server.in_recovery is None:
             # PostgreSQL may refuse connections only briefly, and the HA loop notices when that changes.
-            status = self._node.wait_for_change(status.serial, 1.0)
-            server = self._node.live_status()
+            status = self.node.wait_for_change(status.serial, 1.0)
+            server = self.node.live_status()
         facts = Facts(replace(status, server=server), time.monotonic(), self._logs)
         return json_response(200, facts.document())
 
-    def _view(self, request: HttpRequest, *, fresh: bool = False) -> Cluster:
+    def view(self, request: HttpRequest, *, fresh: bool = False) -> Cluster:
         """Return the cluster state for a response. With `fresh`, read the DCS even if the cached view is valid."""
-        status = self._node.status()
+        status = self.node.status()
         if request.query.get("view") == "last":
             if status.cluster is None:
                 refuse(503, f"{status.name} has not seen the cluster yet")
             return status.cluster
         fresh = fresh or status.cluster_at < self._changed_at
-        return (None if fresh else status.view(time.monotonic())) or self._node.fresh_cluster()
+        return (None if fresh else status.view(time.monotonic())) or self.node.fresh_cluster()
 
     def cluster(self, request: HttpRequest) -> Response:
-        cluster = self._view(request, fresh=True)
-        scope = self._node.status().scope
-        return json_response(200, cluster_document(cluster, manual.dynamic_of(cluster, self._node), scope))
+        cluster = self.view(request, fresh=True)
+        scope = self.node.status().scope
+        return json_response(200, cluster_document(cluster, manual.dynamic_of(cluster, self.node), scope))
 
     def explain(self, request: HttpRequest) -> Response:
-        return json_response(200, explain(request.query, self._node).document())
+        return json_response(200, explain(request.query, self.node).document())
 
     def history(self, request: HttpRequest) -> Response:
-        cluster = self._view(request)
+        cluster = self.view(request)
         return json_response(200, [list(row) for row in cluster.history.rows] if cluster.history else [])
 
     def parameters(self, request: HttpRequest) -> Response:
-        return json_response(200, [to_builtins(parameter) for parameter in self._node.parameters().values()])
+        return json_response(200, [to_builtins(parameter) for parameter in self.node.parameters().values()])
 
     def remarks(self, request: HttpRequest) -> Response:
-        return json_response(200, list(self._remarks(self._node.parameters())))
+        return json_response(200, list(self._remarks(self.node.parameters())))
 
     def config(self, request: HttpRequest) -> Response:
-        cluster = self._view(request)
+        cluster = self.view(request)
         if cluster.config is None or not cluster.config.valid:
             return error_page(502)
         return json_response(200, dict(cluster.config.data))
@@ -170,14 +170,14 @@ class Handlers:
     # ---------------------------------------------------------------- changes
 
     def change_config(self, request: HttpRequest) -> Response:
-        newer = self._node.status().cluster_at < self._changed_at
-        config = self._node.fresh_cluster().config if newer else None
-        answer = manual.change_config(request, self._waiter, config.data if config and config.valid else None)
+        newer = self.node.status().cluster_at < self._changed_at
+        config = self.node.fresh_cluster().config if newer else None
+        answer = manual.change_config(request, self.waiter, config.data if config and config.valid else None)
         self._changed_at = time.monotonic()
         return answer
 
     def reload(self, request: HttpRequest) -> Response:
-        self._node.submit(Reload())
+        self.node.submit(Reload())
         return text(202, "reload scheduled")
 
     def meant_for_another(self, request: HttpRequest, *, member: bool) -> Response | None:
@@ -187,54 +187,40 @@ class Handlers:
         configuration file was copied. Without this check, the wrong server could be restarted or reinitialized, or the
         wrong cluster paused.
         """
-        headers, status = request.headers, self._node.status()
+        headers, status = request.headers, self.node.status()
         named = {"scope": headers.get(CLUSTER), "member": headers.get(ADDRESSEE) if member else None}
         return misdirected({k: unquote(v) for k, v in named.items() if v}, status.name, status.scope)
 
     def restart(self, request: HttpRequest) -> Response:
-        return manual.restart(request, self._node, self._waiter)
+        return manual.restart(request, self.node, self.waiter)
 
     def cancel_restart(self, request: HttpRequest) -> Response:
-        return manual.cancel_restart(self._waiter)
+        return manual.cancel_restart(self.waiter)
 
     def reinitialize(self, request: HttpRequest) -> Response:
-        return fields.report_ignored(request, fields.REINITIALIZE, lambda: manual.reinitialize(request, self._waiter))
-
-    def upgrade(self, request: HttpRequest) -> Response:
-        return fields.report_ignored(request, fields.UPGRADE, lambda: self._upgrade(request))
-
-    def _upgrade(self, request: HttpRequest) -> Response:
-        wish = manual.upgrade_wish(request)
-        if wish.action == "check":
-            return json_response(200, to_builtins(self._node.examine_upgrade(wish.major, wish.bin_dir)))
-        answer = self._waiter.ask(wish.request)
-        return text(202, str(answer.body or "accepted")) if answer.status < 300 else manual.translate(answer, {})
-
-    def upgrade_key(self, request: HttpRequest) -> Response:
-        upgrade = self._view(request).upgrade
-        return error_page(404) if upgrade is None else json_response(200, upgrade_document(upgrade))
+        return fields.report_ignored(request, fields.REINITIALIZE, lambda: manual.reinitialize(request, self.waiter))
 
     def hand_over(self, request: HttpRequest) -> Response:
-        return fields.report_ignored(request, fields.HANDOVER, manual.Handover(request, self._node, self._waiter).run)
+        return fields.report_ignored(request, fields.HANDOVER, manual.Handover(request, self.node, self.waiter).run)
 
     def cancel_switchover(self, request: HttpRequest) -> Response:
-        return manual.cancel_switchover(self._waiter)
+        return manual.cancel_switchover(self.waiter)
 
     def failsafe(self, request: HttpRequest) -> Response:
         content = json_object(request, required=True)
-        status = self._node.status()
+        status = self.node.status()
         if not status.dynamic.failsafe_mode:
             return error_page(502, "failsafe mode is not enabled")
         if refusal := misdirected(content, status.name, status.scope):
             return refusal
-        answer = self._node.accept_failsafe(failsafe_ping(content, request.headers.get("ttl")))
+        answer = self.node.accept_failsafe(failsafe_ping(content, request.headers.get("ttl")))
         if answer.error is not None:
             return text(500, answer.error)
         return text(200, "Accepted", *((("lsn", str(answer.position)),) if answer.position else ()))
 
     def vote(self, request: HttpRequest) -> Response:
         content = json_object(request, required=True)
-        status, candidate = self._node.status(), content.get("candidate")
+        status, candidate = self.node.status(), content.get("candidate")
         if not candidate or not isinstance(candidate, str):
             refuse(400, "candidate must be the name of a member")
         if refusal := misdirected(content, status.name, status.scope):
@@ -242,10 +228,10 @@ class Handlers:
         if status.dynamic.synchronous_mode == "off":
             return text(409, "synchronous_mode is off on this member")
         until = time.monotonic() + _VOTE_SECONDS
-        while (answer := self._node.request_vote(candidate)) is None:
+        while (answer := self.node.request_vote(candidate)) is None:
             if time.monotonic() >= until:
                 return text(503, "This member has not detached from the former primary")
-            status = self._node.wait_for_change(status.serial, until - time.monotonic())
+            status = self.node.wait_for_change(status.serial, until - time.monotonic())
         xlog = {"received_location": answer.position, "timeline_begun": answer.begun}
         return json_response(
             200, {"xlog": xlog, "timeline": answer.timeline, "database_system_identifier": answer.system_identifier}

@@ -1,4 +1,4 @@
-"""Operations that an administrator requests: configuration changes, restart, reinitialize, upgrade and switchover.
+"""Operations that an administrator requests: configuration changes, restart, reinitialize and switchover.
 
 This module validates each request, passes it to the HA loop, and turns the loop's answer into a response. The HA loop
 makes all decisions. The messages are Patroni's, because programs search for them.
@@ -14,7 +14,6 @@ from concurrent.futures import Future
 from datetime import datetime
 from typing import Any
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from ..config.finding import abridged
@@ -28,16 +27,12 @@ from ..domain.node import (
     Answer,
     CancelRestart,
     CancelSwitchover,
-    CancelUpgrade,
     ChangeConfig,
-    FinishUpgrade,
     Node,
     Reinitialize,
     Request,
     Restart,
-    RevertUpgrade,
     ScheduleRestart,
-    StartUpgrade,
     WriteFailover,
 )
 from ..domain.python310 import UTC
@@ -235,59 +230,6 @@ def reinitialize(request: HttpRequest, waiter: Waiter) -> Response:
     force, from_leader = is_true(content.get("force")), is_true(content.get("from_leader"))
     logger.info("received reinitialize request with force=%s from_leader=%s", force, from_leader)
     return translate(waiter.ask(Reinitialize(force, from_leader)), {200: "reinitialize started"})
-
-
-# ------------------------------------------------------------------------------------------------ major upgrade
-
-
-class UpgradeWish(Struct, frozen=True):
-    """The parsed body of POST /upgrade."""
-
-    action: str
-    major: int = 0
-    """The target version in the form of `server_version_num`, such as 180000 for 18."""
-    bin_dir: str | None = None
-    keep: bool = True
-    last: bool = False
-    timeout: int = 60
-    way: str = ""
-
-    @property
-    def request(self) -> Request:
-        """The corresponding request for the HA loop."""
-        ending = {"cancel": CancelUpgrade, "back": RevertUpgrade, "finish": FinishUpgrade}
-        if self.action in ending:
-            return ending[self.action]()
-        return StartUpgrade(self.major, self.bin_dir, self.keep, self.last, self.timeout, self.way)
-
-
-def upgrade_wish(request: HttpRequest) -> UpgradeWish:
-    """Parse the body of POST /upgrade. Raises a Reply if it is invalid."""
-    content = json_object(request, required=True)
-    action = content.get("action")
-    if action in ("cancel", "back", "finish"):
-        if others := [name for name in fields.UPGRADE[1:] if name in content]:
-            refuse(400, f"The action {action} does not take {', '.join(others)}")
-        return UpgradeWish(str(action))
-    check_fields(content, fields.UPGRADE)
-    if action not in ("check", "start"):
-        refuse(400, "action should be check, start, cancel, back or finish")
-    bin_dir = content.get("bin_dir")
-    if bin_dir is not None and not (isinstance(bin_dir, str) and bin_dir.startswith("/")):
-        refuse(400, "bin_dir should be an absolute path")
-    to = parse_int(content.get("to")) if content.get("to") is not None else None
-    if action == "check" and bin_dir and "to" not in content:
-        to = 0  # The programs in `bin_dir` determine the version.
-    elif to is None or not 10 <= to < 1000:
-        refuse(400, "to should be a major version of PostgreSQL, such as 18")
-    timeout = parse_int(content.get("timeout", 60), "s")
-    if timeout is None or timeout < 1:
-        refuse(400, "timeout should be a number of seconds")
-    keep = content.get("keep", True)
-    if not isinstance(keep, bool) and keep not in ("replica", "clone", "copy"):
-        refuse(400, "keep should be true, false, replica, clone or copy")
-    way = keep if keep in ("clone", "copy") else ""
-    return UpgradeWish(str(action), to * 10000, bin_dir, bool(keep), keep == "replica", timeout, way)
 
 
 # ------------------------------------------------------------------------------------------------ switchover, failover

@@ -5,7 +5,7 @@ This table routes the requests, and /openapi.json is generated from it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache
 
 from . import schemas as s
@@ -36,13 +36,7 @@ _HANDOVER = {
 }
 
 
-@cache
-def _openapi_response() -> Response:
-    """Build the OpenAPI document on first use, because it takes 0.8 MB of memory."""
-    return json_response(200, description(ENDPOINTS))
-
-
-ENDPOINTS: tuple[Endpoint, ...] = (
+_FOR_CLIENTS: tuple[Endpoint, ...] = (
     *_checks("Is this the primary that holds the lock?", "/", "/primary", "/master", "/read-write"),
     *_checks("Does this node hold the lock, also in a standby cluster?", "/leader"),
     *_checks("Is this the leader of a standby cluster?", "/standby-leader", "/standby_leader"),
@@ -147,19 +141,9 @@ ENDPOINTS: tuple[Endpoint, ...] = (
         guarded=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
         answers={200: text("started"), 503: text("not started, with the reason")},
     ),
-    Endpoint(
-        "POST", "/upgrade", Handlers.upgrade, "Another major version of PostgreSQL: check, begin, end", OPERATION,
-        guarded=True, commands=True, forwarded=True, body=Body(s.UPGRADE),
-        answers={
-            200: Answer("the findings", s.EXAMINATION), 202: text("begun"), 400: text("the request is invalid"),
-            404: text("there is nothing to end"), 409: text("another operation is in progress, or it is too late"),
-            412: text("this is not the leader, or the cluster is not ready"), 503: text("not begun"),
-        },
-    ),
-    Endpoint(
-        "GET", "/upgrade", Handlers.upgrade_key, "The present or last upgrade to another major version", STORE,
-        recalled=True, answers={200: Answer("the key", s.OBJECT), 404: text("there was none")},
-    ),
+)  # fmt: skip
+
+_FOR_MEMBERS: tuple[Endpoint, ...] = (
     Endpoint(
         "GET", "/failsafe", Handlers.failsafe_members, "The members that must agree in failsafe mode",
         answers={200: Answer("name and api_url of each", s.OBJECT), 502: text("failsafe mode is off")},
@@ -196,13 +180,28 @@ ENDPOINTS: tuple[Endpoint, ...] = (
         "GET", "/ui", Handlers.page, "The web page",
         answers={200: Answer("the page", s.TEXT, "text/html"), 404: text("no such file")},
     ),
-    Endpoint(
-        "GET", "/openapi.json", lambda _handlers, _request: _openapi_response(), "This description",
-        answers={200: Answer("OpenAPI 3.1", s.OBJECT)},
-    ),
 )  # fmt: skip
 
-ROUTES: Mapping[tuple[str, str], Endpoint] = {(e.method, e.segment): e for e in ENDPOINTS}
 
-CHECK = ROUTES["GET", ""]
+def endpoints(features: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+    """Return the whole table, including the endpoints of the features."""
+
+    @cache
+    def document() -> Response:  # built on first use, because it takes 0.8 MB of memory
+        return json_response(200, description(table))
+
+    answers = {200: Answer("OpenAPI 3.1", s.OBJECT)}
+    openapi = Endpoint(
+        "GET", "/openapi.json", lambda _handlers, _request: document(), "This description", answers=answers
+    )
+    table: tuple[Endpoint, ...] = (*_FOR_CLIENTS, *features, *_FOR_MEMBERS, openapi)
+    return table
+
+
+def routes(features: Iterable[Endpoint]) -> Mapping[tuple[str, str], Endpoint]:
+    """Return the endpoints by method and first path segment."""
+    return {(e.method, e.segment): e for e in endpoints(features)}
+
+
+CHECK = routes(())["GET", ""]
 """The endpoint for any other GET, HEAD or OPTIONS request, because health checks match on a part of the path."""

@@ -9,14 +9,14 @@ from .endpoint import Schema
 
 TEXT: Schema = {"type": "string"}
 OBJECT: Schema = {"type": "object"}
-_INTEGER: Schema = {"type": "integer"}
+INTEGER: Schema = {"type": "integer"}
 _FLAG: Schema = {"const": True}
 _FLEXIBLE: Schema = {"type": ["boolean", "string", "integer", "null"]}
 _NAME: Schema = {"type": ["string", "null"], "examples": ["n1"]}
 _MOMENT: Schema = {"type": ["string", "null"], "examples": ["2030-01-01T10:00:00+00:00"]}
 
 
-def _object(properties: Mapping[str, Schema], *required: str) -> Schema:
+def object_of(properties: Mapping[str, Schema], *required: str) -> Schema:
     return {"type": "object", "properties": dict(properties), **({"required": list(required)} if required else {})}
 
 
@@ -31,13 +31,13 @@ PARAMETERS: Mapping[str, tuple[Schema, str]] = {
     "candidate": (TEXT, "the candidate"),
 }
 
-STATUS = _object(
+STATUS = object_of(
     {
         "state": {"enum": [*map(str, PgState), "unknown"]},
         "postmaster_start_time": {"type": ["string", "null"]},
         "role": {"enum": [str(role) for role in Role]},
-        "server_version": _INTEGER,
-        "installed_version": _INTEGER,
+        "server_version": INTEGER,
+        "installed_version": INTEGER,
         "xlog": OBJECT,
         "sync_standby": _FLAG,
         "quorum_standby": _FLAG,
@@ -47,16 +47,17 @@ STATUS = _object(
         "pause": _FLAG,
         "cluster_unlocked": _FLAG,
         "failsafe_mode_is_active": _FLAG,
-        "dcs_last_seen": _INTEGER,
+        "dcs_last_seen": INTEGER,
         "tags": OBJECT,
         "database_system_identifier": TEXT,
         "pending_restart": _FLAG,
         "pending_restart_reason": OBJECT,
-        "patroni": _object({"version": TEXT, "scope": TEXT, "name": TEXT, "release": TEXT}, "version", "scope", "name"),
+        "patroni": object_of({"version": TEXT, "scope": TEXT, "name": TEXT, "release": TEXT}, "version", "scope",
+            "name"),
         "scheduled_restart": OBJECT,
         "watchdog_failed": _FLAG,
-        "logger_queue_size": _INTEGER,
-        "logger_records_lost": _INTEGER,
+        "logger_queue_size": INTEGER,
+        "logger_records_lost": INTEGER,
         "progress": OBJECT,
         "stale": _FLAG,
     },
@@ -64,7 +65,7 @@ STATUS = _object(
 )  # fmt: skip
 
 _LAG: Schema = {"anyOf": [{"type": "integer", "minimum": 0}, {"const": "unknown"}]}
-_MEMBER = _object(
+_MEMBER = object_of(
     {
         "name": TEXT,
         "role": {"enum": ["leader", "standby_leader", "sync_standby", "quorum_standby", "replica"]},
@@ -72,7 +73,7 @@ _MEMBER = _object(
         "api_url": {"type": ["string", "null"]},
         "host": TEXT,
         "port": {"type": ["integer", "string"]},
-        "timeline": _INTEGER,
+        "timeline": INTEGER,
         "pending_restart": {"type": "boolean"},
         "pending_restart_reason": OBJECT,
         "scheduled_restart": OBJECT,
@@ -82,11 +83,11 @@ _MEMBER = _object(
     },
     "name", "role", "state", "api_url",
 )  # fmt: skip
-CLUSTER = _object(
+CLUSTER = object_of(
     {
         "members": {"type": "array", "items": _MEMBER},
         "pause": _FLAG,
-        "scheduled_switchover": _object({"at": TEXT, "from": TEXT, "to": TEXT}, "at"),
+        "scheduled_switchover": object_of({"at": TEXT, "from": TEXT, "to": TEXT}, "at"),
         "scope": TEXT,
     },
     "members", "scope",
@@ -98,10 +99,10 @@ CATALOGUE: Schema = {"type": "array", "items": {"type": "array", "minItems": 7, 
 CONFIG: Schema = {"type": "object", "minProperties": 1, "examples": [{"ttl": 30}, {"pause": None}]}
 _HANDOVER = {"leader": _NAME, "candidate": _NAME, "member": _NAME, "scheduled_at": _MOMENT}
 _CLOSED: Schema = {"additionalProperties": False}
-SWITCHOVER = _object({**_HANDOVER, "leader": {"type": "string", "examples": ["n0"]}}, "leader")
-FAILOVER = _object({**_HANDOVER, "candidate": {"type": "string", "examples": ["n1"]}}, "candidate")
+SWITCHOVER = object_of({**_HANDOVER, "leader": {"type": "string", "examples": ["n0"]}}, "leader")
+FAILOVER = object_of({**_HANDOVER, "candidate": {"type": "string", "examples": ["n1"]}}, "candidate")
 RESTART: Schema = {
-    **_object(
+    **object_of(
         {
             "schedule": {"type": "string", "examples": ["2030-01-01T10:00:00+00:00"]},
             "role": {"enum": ["primary", "standby_leader", "replica"]},
@@ -112,49 +113,8 @@ RESTART: Schema = {
     ),
     **_CLOSED,
 }
-REINITIALIZE = _object({"force": _FLEXIBLE, "from_leader": _FLEXIBLE})
-_FINDING = _object(
-    {
-        "check": TEXT,
-        "level": {"enum": ["error", "accept", "warning"]},
-        "text": TEXT,
-        "fix": TEXT,
-        "member": TEXT,
-        "objects": {"type": "array", "items": TEXT},
-    }
-)
-EXAMINATION = _object(
-    {
-        "findings": {"type": "array", "items": _FINDING},
-        "installed": _INTEGER,
-        "relations": _INTEGER,
-        "databases": _INTEGER,
-        "collation": TEXT,
-        "clones": {"type": "boolean"},
-        "size": _INTEGER,
-        "member": TEXT,
-        "layout": {"type": "object", "additionalProperties": TEXT},
-        "collations": {"type": "object", "additionalProperties": TEXT},
-        "subscriptions": {"type": "array", "items": TEXT},
-    },
-    "findings",
-)
-_UPGRADE: dict[str, Schema] = {
-    "action": {"enum": ["check", "start"]},
-    "to": {"type": "integer", "minimum": 10, "maximum": 999, "examples": [18]},
-    "bin_dir": {"type": ["string", "null"], "pattern": "^/"},
-    "keep": {"enum": [True, False, "replica", "clone", "copy"]},
-    "timeout": {"type": "integer", "minimum": 1, "examples": [60]},
-}
-_OF_PROGRAMS: dict[str, Schema] = {"action": {"enum": ["check"]}, "bin_dir": {"type": "string", "pattern": "^/"}}
-UPGRADE = {
-    "anyOf": [
-        _object(_UPGRADE, "action", "to"),
-        _object(_OF_PROGRAMS, "action", "bin_dir"),
-        _object({"action": {"enum": ["cancel", "back", "finish"]}}, "action"),
-    ]
-}
-FAILSAFE = _object(
+REINITIALIZE = object_of({"force": _FLEXIBLE, "from_leader": _FLEXIBLE})
+FAILSAFE = object_of(
     {
         "name": {"type": "string", "minLength": 1},
         "conn_url": TEXT,
@@ -165,7 +125,7 @@ FAILSAFE = _object(
     },
     "name",
 )
-VOTE = _object(
+VOTE = object_of(
     {
         "candidate": {"type": "string", "minLength": 1, "description": "the holder of the leader lock"},
         "member": {"type": "string", "description": "who is asked"},

@@ -6,11 +6,14 @@ a `Decision`, or None if it does not apply. The first row that returns a decisio
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+
+from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain.cluster import valid_system_identifier
 from ..domain.model import DataDir, PgState, Role
-from . import in_progress, leading, upgrade, upkeep
+from . import in_progress, leading, upkeep
 from .asking import asks
 from .failover import clean_stop, election, failsafe, manual, quorum_barrier, unlisted_primary
 from .failover.candidates import requested
@@ -50,14 +53,27 @@ from .steps import (
 _REPLY_SECONDS = 2.0  # A standby that receives WAL reports each flush to its walsender.
 
 
+class FeatureRules(Struct, frozen=True):
+    """What a feature adds to the decision table."""
+
+    row: Callable[[Observation], Decision | None]
+    """It is evaluated at the position of `_feature_rows` in `ROWS`."""
+    correct: Callable[[Observation], Observation] = lambda obs: obs
+    """Returns the observation that all rows see, for a feature that knows some DCS keys to be stale."""
+
+
 @asks
-def decide(obs: Observation) -> Decision:
+def decide(obs: Observation, *, features: Iterable[FeatureRules]) -> Decision:
     """Return the decision of the first row that applies."""
-    obs = upgrade.remembered(obs)
-    for row in ROWS:
-        decision = row(obs)
-        if decision is not None:
-            return unlisted_primary.apply_veto(obs, decision)
+    attached = []
+    for feature in features:
+        obs = feature.correct(obs)
+        attached.append(feature.row)
+    for entry in ROWS:
+        for row in attached if entry is _feature_rows else (entry,):
+            decision = row(obs)
+            if decision is not None:
+                return unlisted_primary.apply_veto(obs, decision)
     raise AssertionError("the last row always decides")
 
 
@@ -334,11 +350,16 @@ def _leader_known(obs: Observation) -> Decision | None:
     return decision
 
 
+def _feature_rows(obs: Observation) -> Decision | None:
+    """Mark the position of the features' rows. They precede every row that starts or promotes a server."""
+    return None
+
+
 ROWS = (
     quorum_barrier.vote,
     _store_unavailable,
     _action_in_progress,
-    upgrade.decide,
+    _feature_rows,
     _unable,
     _starting,
     _bootstrapping,

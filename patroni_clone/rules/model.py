@@ -29,17 +29,7 @@ from ..domain.model import (
 from ..domain.node import ScheduledRestart
 from ..domain.tags import Tags
 from .memory import LoopMemory
-from .steps import (
-    CopySlots,
-    DemoteCluster,
-    GiveWay,
-    Procedure,
-    Promote,
-    RecoverCrash,
-    RestartServer,
-    StartPrimary,
-    UpgradeServer,
-)
+from .steps import CopySlots, DemoteCluster, GiveWay, Procedure, Promote, RecoverCrash, RestartServer, StartPrimary
 
 COPY_SLOTS = "copy_logical_slots"
 CRASH_RECOVERY = "doing crash recovery in a single user mode"
@@ -81,7 +71,7 @@ class RunningAction(Struct, frozen=True):
     @property
     def starts_primary(self) -> bool:
         """True if the action starts or restarts a server in its current role; see `Observation.primary_starts`."""
-        return self.kind in (RestartServer, StartPrimary, UpgradeServer)
+        return self.kind in (RestartServer, StartPrimary) or self.kind.restarts_primary
 
     @property
     def is_cluster_demotion(self) -> bool:

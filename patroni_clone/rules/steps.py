@@ -8,13 +8,12 @@ cycle. "Sets `x`" below means that the step stores its result in `Answers.x`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, ClassVar
 
 from msgspec import Struct
 
 from ..domain.cluster import Member, Status
 from ..domain.model import HistoryLine, PgState, Role, Upstream
-from ..domain.upgrading import Upgrade
 
 # --------------------------------------------------------------------------------------------- reasons
 
@@ -334,32 +333,6 @@ class Note(Step, frozen=True):
     reasons: tuple[Reason, ...]
 
 
-class GiveUpUpgrade(Step, frozen=True):
-    """Mark the upgrade in `/upgrade` as abandoned, unless the key has changed since it was read. Sets
-    `upgrade_settled`."""
-
-    why: str
-
-
-class BeginAnew(Step, frozen=True):
-    """Write the system identifier and the timeline of the upgraded cluster to the DCS. Sets `upgrade_settled`."""
-
-
-class ForgoWayBack(Step, frozen=True):
-    """Record that no member keeps the data from before the upgrade any more. Sets `upgrade_settled`."""
-
-
-class RestoreUpgrade(Step, frozen=True):
-    """Create `/upgrade` again after the DCS has lost it. Sets `upgrade_settled`."""
-
-    upgrade: Upgrade
-
-
-class TidyUpgrade(Step, frozen=True):
-    """Begin the part of an upgrade that can wait until clients are served again, unless it is already running. Sets
-    `upgrade_settled`."""
-
-
 class Fence(Step, frozen=True):
     """Kill the hung server that the current long action waits for, and make that action end."""
 
@@ -381,7 +354,16 @@ class Fatal(Step, frozen=True):
 
 
 class Procedure(Struct, frozen=True):
-    """The work of a long action, which the loop runs on a separate thread."""
+    """The work of a long action, which the loop runs on a separate thread.
+
+    The class variables describe a feature's procedure to the core, which does not know its type."""
+
+    restarts_primary: ClassVar[bool] = False
+    """The action stops the primary and starts it again while this member keeps the leader lock."""
+    needs_disk_to_cancel: ClassVar[bool] = False
+    """A cancelled action cannot end while the disk hangs."""
+    replaces_outdated_data: ClassVar[bool] = False
+    """The action replaces data that the cluster no longer uses, so the data directory may be missing meanwhile."""
 
 
 class Bootstrap(Procedure, frozen=True):
@@ -490,40 +472,6 @@ class StartAfterDemotion(Procedure, frozen=True):
     server."""
 
     alone: bool = False
-
-
-class UpgradeServer(Procedure, frozen=True):
-    """Upgrade the leader to another major version.
-
-    * `to`: the version, such as 180000 for 18.
-    * `keep`: a standby keeps the old data for a rollback. With `last`, it does so even if it is the only standby.
-    * `timeout`: the seconds that a standby may take to receive the old server's last WAL.
-    * `way`: `clone` or `copy`, if the operator requires that mode.
-    """
-
-    to: int
-    bin_dir: str | None = None
-    keep: bool = True
-    last: bool = False
-    timeout: int = 60
-    way: str = ""
-
-
-class FollowUpgrade(Procedure, frozen=True):
-    """Upgrade the leader of a standby cluster to the version that the primary cluster now has; see `UpgradeServer`."""
-
-    to: int
-    bin_dir: str | None = None
-
-
-class GoBack(Procedure, frozen=True):
-    """Begin a rollback by switching to the data from before the upgrade, which are stored beside the current data."""
-
-
-class ComeAlong(Procedure, frozen=True):
-    """Bring this standby to the leader's major version."""
-
-    leader: Upstream
 
 
 class RestartServer(Procedure, frozen=True):

@@ -8,16 +8,8 @@ from functools import partial
 from typing import Any
 
 from ..domain.cluster import FAILOVER, LEADER, SYNC, UPGRADE, parse_upgrade
-from ..domain.node import (
-    CancelUpgrade,
-    ChangeConfig,
-    FinishUpgrade,
-    Reinitialize,
-    Restart,
-    RevertUpgrade,
-    StartUpgrade,
-    WriteFailover,
-)
+from ..domain.node import ChangeConfig, Reinitialize, Restart, WriteFailover
+from ..features.upgrade.requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade
 from .data import FIRST, RECORD
 from .disks import Kind
 from .kernel import EPOCH

@@ -9,17 +9,16 @@ from __future__ import annotations
 from ..domain.cluster import LEADER, STATUS, SYNC, UPGRADE, Cluster, parse_status, parse_upgrade
 from ..domain.dynamic import Dynamic
 from ..domain.model import Role
+from ..features.upgrade.steps import ComeAlong, GoBack
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import Observation
 from ..rules.steps import (
     AbortStart,
     AfterBootstrap,
     Begin,
-    ComeAlong,
     Decision,
     Demote,
     GiveWay,
-    GoBack,
     GracefulDemote,
     Promote,
     RecoverCrash,

@@ -14,10 +14,11 @@ from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState
 from ..domain.tags import Tags
 from ..domain.timing import Timing, adjusted
 from ..domain.upgrading import Examination, unexamined
+from ..features.upgrade.attachments import UPGRADE
+from ..features.upgrade.primary import settled
 from ..ha import HaLoop
 from ..loop.known_peers import KnownPeers
 from ..loop.parts import Parts
-from ..loop.upgrade import settled
 from ..rules.reporting.member_key import Identity
 from .disks import SimDisk
 from .kernel import Host, SimRuntime
@@ -287,6 +288,7 @@ class SimNode:
 
         loop = HaLoop(
             parts,
+            features=(UPGRADE,),
             on_reload=reload,
             on_cycle=self._cycle_ended,
             on_decision=partial(self.world.decided, self),

@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any
 
 from ..domain.cluster import LEADER, SYNC
-from ..domain.node import ChangeConfig, Reinitialize, Request, Restart, StartUpgrade, WriteFailover
+from ..domain.node import ChangeConfig, Reinitialize, Request, Restart, WriteFailover
 from ..domain.tags import Tags
 from ..domain.values import compact_json
+from ..features.upgrade.requests import StartUpgrade
 from .batch import MODES, TIMERS
 from .history import captured
 from .kernel import EPOCH

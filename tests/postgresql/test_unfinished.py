@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.domain.model import DataDir, Role, StartResult, Unfinished
+from patroni_clone.features.upgrade.postgresql.target import version_in
 from patroni_clone.postgresql.directory import unfinished
-from patroni_clone.postgresql.upgrade.target import version_in
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, member_config, primary
 
 

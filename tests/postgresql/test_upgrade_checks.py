@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.upgrading import Examination
-from patroni_clone.postgresql.upgrade import Upgrader
-from patroni_clone.postgresql.upgrade.facts import _PER_DATABASE
+from patroni_clone.features.upgrade.postgresql import Upgrader
+from patroni_clone.features.upgrade.postgresql.facts import _PER_DATABASE
 from tests.support.postgres import Member, bin_dir, connect, member_config, primary, short_directory, wheel_bin
 from tests.support.versions import BINARIES
 

@@ -17,15 +17,15 @@ from patroni_clone.domain.model import Role, ShutdownLsns, StartResult
 from patroni_clone.domain.upgrade_port import UpgradeError
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.domain.values import parse_lsn
+from patroni_clone.features.upgrade.postgresql import Upgrader, kept, seed, settle
+from patroni_clone.features.upgrade.postgresql.carry_over import Places, carry_over
+from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError, forget_former
+from patroni_clone.features.upgrade.postgresql.empty_server import initdb_options
+from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.directory.sidecar_notes import Note, noted_place
 from patroni_clone.postgresql.server.commands import Commands
 from patroni_clone.postgresql.server.controldata import read_control_data, read_head, run_tool
-from patroni_clone.postgresql.upgrade import Upgrader, kept, seed, settle
-from patroni_clone.postgresql.upgrade.carry_over import Places, carry_over
-from patroni_clone.postgresql.upgrade.conversion import Conversion, ConversionError, forget_former
-from patroni_clone.postgresql.upgrade.empty_server import initdb_options
-from patroni_clone.postgresql.upgrade.target import Target
 from tests.support.postgres import (
     NO_SLOTS,
     Member,

@@ -10,12 +10,12 @@ import psutil
 import pytest
 
 from patroni_clone.domain.model import Role, StartResult
+from patroni_clone.features.upgrade.postgresql import Upgrader
+from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
+from patroni_clone.features.upgrade.postgresql.empty_server import initdb_options
+from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.server.commands import Commands
 from patroni_clone.postgresql.server.postmaster import read_pid_file
-from patroni_clone.postgresql.upgrade import Upgrader
-from patroni_clone.postgresql.upgrade.conversion import Conversion, ConversionError
-from patroni_clone.postgresql.upgrade.empty_server import initdb_options
-from patroni_clone.postgresql.upgrade.target import Target
 from tests.support.postgres import (
     NO_SLOTS,
     Member,

@@ -13,10 +13,13 @@ from schemathesis.specs.openapi import checks as openapi_checks
 
 from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer, ChangeConfig, Request
+from patroni_clone.features.upgrade import rest as upgrade_rest
 from patroni_clone.rest import manual
 from patroni_clone.rest.endpoint import Endpoint
-from patroni_clone.rest.routes import ENDPOINTS
+from patroni_clone.rest.routes import endpoints
 from tests.support.api import GivenNode, call, node_status, running, view
+
+ENDPOINTS = endpoints(upgrade_rest.ENDPOINTS)
 
 CONFORMANCE = [
     openapi_checks.status_code_conformance,

@@ -48,10 +48,10 @@ def test_a_leader_whose_cycles_fail_is_stopped_before_its_lock_can_be_taken(monk
     )  # the fence alone is to do it
     decide = cycle.decide
 
-    def broken(obs: Any) -> Any:
+    def broken(obs: Any, **more: Any) -> Any:
         if obs.name == leader:
             raise ValueError("a defect")
-        return decide(obs)
+        return decide(obs, **more)
 
     monkeypatch.setattr(cycle, "decide", broken)
     until = world.kernel.now + 120.0
@@ -156,10 +156,10 @@ def test_a_stop_that_fails_is_tried_again_until_the_server_is_down(monkeypatch: 
     monkeypatch.setattr(world.nodes[leader].watchdog, "_on_deadline", lambda deadline: None)
     decide, stop, refused = cycle.decide, server.stop, []
 
-    def broken(obs: Any) -> Any:
+    def broken(obs: Any, **more: Any) -> Any:
         if obs.name == leader:
             raise ValueError("a defect")
-        return decide(obs)
+        return decide(obs, **more)
 
     def stuck(*arguments: Any, **more: Any) -> bool:
         if len(refused) < 2:

@@ -79,8 +79,8 @@ def test_a_leader_whose_cycles_fail_for_long_hands_over_without_a_loss(monkeypat
     world = settled()
     node, decide = leader(world), cycle.decide
 
-    def broken(obs: Any) -> Any:
-        return fails() if obs.name == node.name else decide(obs)
+    def broken(obs: Any, **more: Any) -> Any:
+        return fails() if obs.name == node.name else decide(obs, **more)
 
     monkeypatch.setattr(cycle, "decide", broken)
     silent, last = 0.0, 0

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from patroni_clone.domain.cluster import INITIALIZE
-from patroni_clone.domain.node import CancelUpgrade, RevertUpgrade, StartUpgrade, WriteFailover
+from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.upgrading import Upgrade
+from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, StartUpgrade
 from patroni_clone.simulate.upgrades import SimUpgrader, converted
 from patroni_clone.simulate.world import World
 

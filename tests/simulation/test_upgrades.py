@@ -7,18 +7,10 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.cluster import LEADER, UPGRADE, parse_upgrade
-from patroni_clone.domain.node import (
-    Answer,
-    CancelUpgrade,
-    ChangeConfig,
-    FinishUpgrade,
-    Request,
-    RevertUpgrade,
-    StartUpgrade,
-    WriteFailover,
-)
+from patroni_clone.domain.node import Answer, ChangeConfig, Request, WriteFailover
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.loop import upgrade as loop_upgrade
+from patroni_clone.features.upgrade import primary as loop_upgrade
+from patroni_clone.features.upgrade.requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade
 from patroni_clone.simulate.invariants import Violation
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.server import SimServer

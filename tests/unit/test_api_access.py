@@ -24,10 +24,11 @@ from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.key import Key
 from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import Answer, ChangeConfig
+from patroni_clone.features.upgrade.rest import ENDPOINTS
 from patroni_clone.rest.access import Access
 from patroni_clone.rest.http import HttpRequest
 from patroni_clone.rest.listener import bind
-from patroni_clone.rest.routes import ROUTES
+from patroni_clone.rest.routes import routes
 from patroni_clone.rest.settings import read_settings
 from patroni_clone.system.httpclient import ApiClient, ApiUnreachable
 from patroni_clone.system.tls import trusting
@@ -581,7 +582,7 @@ def test_an_open_api_runs_no_programs_of_a_directory_that_a_stranger_names() -> 
     assert refusal(FAR, action="check", bin_dir="/tmp").status == 403
     assert refusal(FAR, action="check", to=18) is None
     assert refusal("127.0.0.1", action="check", bin_dir="/tmp") is None
-    assert ROUTES["POST", "upgrade"].commands
+    assert routes(ENDPOINTS)["POST", "upgrade"].commands
 
 
 def test_a_page_of_a_stranger_gets_no_shell_through_the_browser_of_this_machine(node: GivenNode) -> None:

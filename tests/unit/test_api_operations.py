@@ -18,7 +18,8 @@ from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CleanStop, Cluster, ClusterConfig, Failover, History, Leader, Status, SyncState
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import PeerAnswer, Role
-from patroni_clone.domain.node import Answer, ChangeConfig, Request, Restart, StartUpgrade, WriteFailover
+from patroni_clone.domain.node import Answer, ChangeConfig, Request, Restart, WriteFailover
+from patroni_clone.features.upgrade.requests import StartUpgrade
 from patroni_clone.rest import manual
 from patroni_clone.rules.steps import Decision
 from tests.support.api import MB, GivenNode, Parsed, call, member, node_status, running, view

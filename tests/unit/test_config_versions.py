@@ -9,8 +9,8 @@ import pytest
 from patroni_clone.config import Config, ConfigError, versions
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
-from patroni_clone.postgresql.upgrade import settle
-from patroni_clone.postgresql.upgrade.conversion import Conversion, ConversionError
+from patroni_clone.features.upgrade.postgresql import settle
+from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError
 from tests.unit.test_config import load, postgresql, write
 
 

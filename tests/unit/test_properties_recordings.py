@@ -12,6 +12,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
+from patroni_clone.features.upgrade.attachments import RECORDED_TYPES
 from patroni_clone.loop.recorded_types import registry
 from patroni_clone.loop.wire import WireError, decode, encode
 from patroni_clone.replay import replay
@@ -34,7 +35,7 @@ VALUES = st.recursive(
     max_leaves=8,
 )
 ANY_JSON = st.recursive(
-    st.none() | st.booleans() | st.integers() | TEXTS | st.sampled_from(sorted(registry().types)),
+    st.none() | st.booleans() | st.integers() | TEXTS | st.sampled_from(sorted(registry((RECORDED_TYPES,)).types)),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(KEYS, inner, max_size=4),
     max_leaves=8,
 )

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec import Struct
 
+from patroni_clone.features.upgrade.attachments import RECORDED_TYPES
 from patroni_clone.loop.recorded_types import RecordedTypes, Registry, registry
 from patroni_clone.loop.wire import WireError, decode
 
@@ -23,11 +24,11 @@ def test_every_name_that_a_release_can_record_is_known(commit: str) -> None:
     """If this fails after a rename, add a row to the tables in `loop/recorded_types.py`."""
     lost = []
     for class_name, names in json.loads((RELEASED / f"recorded-names-{commit}.json").read_text()).items():
-        kind = registry().find(class_name)
+        kind = registry((RECORDED_TYPES,)).find(class_name)
         if issubclass(kind, Enum):
-            assert len({registry().member(class_name, name) for name in names}) == len(names)
+            assert len({registry((RECORDED_TYPES,)).member(class_name, name) for name in names}) == len(names)
         else:
-            lost += [f"{class_name}.{name}" for name in names if registry().path(kind, name) is None]
+            lost += [f"{class_name}.{name}" for name in names if registry((RECORDED_TYPES,)).path(kind, name) is None]
     assert lost == []
 
 

@@ -21,27 +21,20 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules import cycle, upgrade
-from patroni_clone.rules.model import Answers, Observation, RunningAction
-from patroni_clone.rules.replication import following, slots
-from patroni_clone.rules.startup import bootstrap
-from patroni_clone.rules.steps import (
-    Acquire,
-    Begin,
+from patroni_clone.features.upgrade.steps import (
     BeginAnew,
-    Clone,
     ComeAlong,
-    Demote,
     ForgoWayBack,
     GiveUpUpgrade,
     GoBack,
-    Log,
-    ReleaseLock,
-    ReloadView,
     RestoreUpgrade,
     TidyUpgrade,
-    UpdateMemory,
 )
+from patroni_clone.rules import cycle, data_version
+from patroni_clone.rules.model import Answers, Observation, RunningAction
+from patroni_clone.rules.replication import following, slots
+from patroni_clone.rules.startup import bootstrap
+from patroni_clone.rules.steps import Acquire, Begin, Clone, Demote, Log, ReleaseLock, ReloadView, UpdateMemory
 from tests.support.rules import PRIMARY, STANDBY, cluster, member, memory_with, observation
 
 OLD, NEW = PRIMARY.system_identifier, "7999999999999999999"
@@ -139,11 +132,13 @@ def test_two_replicas_that_notice_the_upgrade_together_do_not_begin_together() -
 
 def test_what_a_member_shows_of_its_way_to_the_new_version() -> None:
     obs = seen("follow", STANDBY, "n2")
-    assert upgrade.step(obs) == "waiting"
+    assert data_version.published_state(obs) == "waiting"
     copying = RunningAction("upgrade", 0.0, ComeAlong(Upstream("n2", {})))
-    assert upgrade.step(replace(obs, action=copying, server=ServerSnapshot())) == "in progress", "its data are gone"
+    assert data_version.published_state(replace(obs, action=copying, server=ServerSnapshot())) == "in progress", (
+        "its data are gone"
+    )
     failed = replace(obs, memory=memory_with(obs.memory, outdated_since=obs.now + 30))
-    assert upgrade.step(failed).startswith("failed"), "nobody waits for it"
+    assert data_version.published_state(failed).startswith("failed"), "nobody waits for it"
 
 
 def test_the_way_back_is_not_given_up_because_its_data_are_away() -> None:
@@ -186,9 +181,9 @@ def test_positions_of_another_cluster_are_compared_with_nobodys() -> None:
     answers = {
         name: PeerAnswer(name, None, True, 100, 3, system_identifier=of) for name, of in (("n2", "1"), ("n3", "2"))
     }
-    assert upgrade.comparable(answers, key)["n2"].error == "it has data from before the upgrade"
-    assert upgrade.comparable(answers, key)["n3"] is answers["n3"]
-    assert upgrade.comparable(answers, None) == answers
+    assert data_version.comparable(answers, key)["n2"].error == "it has data from before the upgrade"
+    assert data_version.comparable(answers, key)["n3"] is answers["n3"]
+    assert data_version.comparable(answers, None) == answers
 
 
 def test_the_member_that_keeps_the_old_data_stays_down() -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.postgresql.upgrade import seed
-from patroni_clone.postgresql.upgrade.carry_over import Places, carry_over, expect
+from patroni_clone.features.upgrade.postgresql import seed
+from patroni_clone.features.upgrade.postgresql.carry_over import Places, carry_over, expect
 
 
 @pytest.fixture

@@ -8,13 +8,13 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from patroni_clone.cli.upgrade import plan, rolling
-from patroni_clone.cli.upgrade.look import View
-from patroni_clone.cli.upgrade.major import Wish, combined, reached
-from patroni_clone.cli.upgrade.run import _ended, _expect_no_pause, _holders, _news
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.upgrading import Examination, Finding, Upgrade, read_examination, unexamined
-from patroni_clone.postgresql.upgrade.target import sibling
+from patroni_clone.features.upgrade.cli import plan, rolling
+from patroni_clone.features.upgrade.cli.look import View
+from patroni_clone.features.upgrade.cli.major import Wish, combined, reached
+from patroni_clone.features.upgrade.cli.run import _ended, _expect_no_pause, _holders, _news
+from patroni_clone.features.upgrade.postgresql.target import sibling
 from tests.support.rules import member
 from tests.unit.test_upgrade_plan import server, view
 

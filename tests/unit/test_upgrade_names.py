@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from patroni_clone.features.upgrade.postgresql import kept
+from patroni_clone.features.upgrade.postgresql.conversion import FORMER, KEPT, Conversion, forget_former
+from patroni_clone.features.upgrade.postgresql.empty_server import EmptyServer, EmptyServerError
+from patroni_clone.features.upgrade.postgresql.target import Target
 from patroni_clone.postgresql.directory.sidecar_notes import Note, upgrading
 from patroni_clone.postgresql.server.commands import Commands
-from patroni_clone.postgresql.upgrade import kept
-from patroni_clone.postgresql.upgrade.conversion import FORMER, KEPT, Conversion, forget_former
-from patroni_clone.postgresql.upgrade.empty_server import EmptyServer, EmptyServerError
-from patroni_clone.postgresql.upgrade.target import Target
 
 
 def made(data_dir: Path, version: int, control: str = "pg_control") -> Path:

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.cli.upgrade import plan
-from patroni_clone.cli.upgrade.look import Server, View, read_server
-from patroni_clone.cli.upgrade.plan import Wanted
 from patroni_clone.domain.cluster import Failover, Member
 from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.features.upgrade.cli import plan
+from patroni_clone.features.upgrade.cli.look import Server, View, read_server
+from patroni_clone.features.upgrade.cli.plan import Wanted
 
 NOON = datetime(2026, 12, 20, 12, tzinfo=UTC)
 OLD, NEW = 150018, 150019

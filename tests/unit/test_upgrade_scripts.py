@@ -8,8 +8,8 @@ import pytest
 
 from patroni_clone.domain.upgrade_port import UpgradeError
 from patroni_clone.domain.upgrading import Upgrade
+from patroni_clone.features.upgrade.postgresql import Upgrader
 from patroni_clone.postgresql.server.runtime import Runtime
-from patroni_clone.postgresql.upgrade import Upgrader
 from tests.support.postgres import member_config, settings_of
 
 KEY = Upgrade("a", "15", "18", "n1", "follow", old="1", new="2", stopped=5.0)

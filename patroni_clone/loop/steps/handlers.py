@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Literal, TypeVar
 
 from msgspec import Struct
@@ -12,6 +12,7 @@ from ...dcs import DcsError
 from ...rules.failover import failsafe
 from ...rules.model import Observation
 from ...rules.steps import Step, UpdateMemory
+from ..feature import Feature
 from ..log import logger
 from ..long_action import LongAction
 from ..state import LoopState
@@ -20,8 +21,8 @@ from ..state import LoopState
 class Context:
     """The parts of the loop that a handler uses."""
 
-    def __init__(self, state: LoopState, action: LongAction) -> None:
-        self.state, self.parts, self.action = state, state.parts, action
+    def __init__(self, state: LoopState, action: LongAction, features: Iterable[Feature]) -> None:
+        self.state, self.parts, self.action, self.features = state, state.parts, action, features
 
     def apply(self, obs: Observation, update: UpdateMemory) -> Observation:
         """Change the memory, and return `obs` with the new memory."""

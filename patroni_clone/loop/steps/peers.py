@@ -10,9 +10,9 @@ from ...domain.cluster import Status
 from ...domain.model import Consent, FailsafePing, PeerAnswer
 from ...rules import model as m
 from ...rules import steps as s
+from ...rules.data_version import comparable, newest
 from ...rules.memory import election_memory
 from ...rules.memory.election_memory import Vote
-from ...rules.upgrade import comparable, newest
 from ..log import logger
 from .handlers import AS_OUTAGE, Context, Handlers, answered, assume
 

@@ -28,7 +28,6 @@ _ALLOWED: dict[type[s.Procedure], Callable[[LoopState], bool]] = {
     s.Promote: LoopState.may_promote,
     s.StartPrimary: LoopState.may_start,
     s.RestartServer: LoopState.may_start,
-    s.UpgradeServer: LoopState.may_start,
     s.GracefulDemote: LoopState.may_start,  # if cancelled, it starts the primary again
     s.GiveWay: LoopState.may_start,
 }
@@ -189,10 +188,10 @@ def _fence(loop: Context, step: s.Fence, obs: m.Observation) -> m.Observation:
 @HANDLERS.add(s.Begin)
 def _begin(loop: Context, step: s.Begin, obs: m.Observation) -> m.Observation:
     state, procedure = loop.state, step.procedure
-    allowed = _ALLOWED.get(type(procedure), lambda _: True)
+    allowed = _ALLOWED.get(type(procedure), LoopState.may_start if procedure.restarts_primary else lambda _: True)
     loop.action.begin(
         step.name,
-        lambda task: procedures.run(procedure, state, task),
+        lambda task: procedures.run(procedure, state, task, features=loop.features),
         allowed=lambda: allowed(state),
         procedure=procedure,
     )

@@ -52,7 +52,6 @@ from ..steps import (
     StartPrimary,
     StartStandby,
     Step,
-    UpgradeServer,
     ask,
     done,
 )
@@ -334,8 +333,8 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
 
 def _is_stuck(health: Health, running: RunningAction, way: str) -> bool:
     """Return True if cancelling would not end the action, because its thread waits for a hung server or disk."""
-    if running.kind is UpgradeServer and way in (FENCE, ABANDON):
-        return True  # Undoing the upgrade needs that disk too.
+    if running.kind.needs_disk_to_cancel and way in (FENCE, ABANDON):
+        return True
     if way == FENCE:
         stepping_down = isinstance(running.procedure, GiveWay) and running.procedure.way == CLEAN
         return stepping_down or running.kind in (GracefulDemote, RestartServer, DemoteCluster)

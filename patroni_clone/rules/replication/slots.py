@@ -14,10 +14,10 @@ from ...domain.dynamic import kind_of_slot
 from ...domain.model import PgState, Role, SlotInfo, SlotPlan
 from ...domain.tags import Tags
 from ...domain.values import slot_name
+from ..data_version import withheld_slots
 from ..model import COPY_SLOTS, Observation, upstream_of
 from ..remote_cluster import remote
 from ..steps import Begin, CopySlots, Decision, done
-from ..upgrade import withheld_slots
 from . import cascade
 
 _NAME = re.compile(r"[a-z0-9_]{1,63}")

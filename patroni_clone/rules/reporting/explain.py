@@ -19,7 +19,7 @@ from ...domain.dynamic import Dynamic
 from ...domain.health import Ability, Health, Proof, Trouble, Vitals
 from ...domain.model import DataDir, HistoryLine, PeerAnswer, PgState, Role, ServerSnapshot
 from ...domain.values import format_lsn
-from .. import upgrade
+from .. import data_version
 from ..asking import AnswersNeeded
 from ..failover import candidates, election
 from ..memory import LoopMemory, election_memory, health_memory, observed_memory, rewind_memory
@@ -388,7 +388,7 @@ def _refusal(facts: Facts) -> tuple[Reason, ...]:
 
 
 def _pending_upgrade(member: Member) -> str:
-    if member.upgrade == upgrade.KEPT:
+    if member.upgrade == data_version.KEPT:
         return f"`patronictl upgrade --finish`, or `--back`: {member.name} keeps the data from before the upgrade"
     return f"the new version on {member.name} ({member.upgrade})"
 

@@ -9,7 +9,7 @@ from msgspec import Struct
 from ... import __version__
 from ...domain.health import Trouble
 from ...domain.model import PendingChange, PgState, Role
-from .. import upgrade
+from .. import data_version
 from ..health import assessment
 from ..memory.promotion_memory import Checkpoint
 from ..model import Observation
@@ -66,7 +66,7 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["pending_restart_reason"] = pending_restart(server.pending_restart)
     if server.outdated:
         data["server_version"], data["installed_version"] = server.server_version, server.installed_version
-    if outdated := upgrade.step(obs):
+    if outdated := data_version.published_state(obs):
         data["upgrade"] = outdated
     if obs.scheduled_restart:
         data["scheduled_restart"] = obs.scheduled_restart.published(with_start_time=True)

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Member, primary_role, valid_system_identifier
 from ...domain.model import DataDir, PgState, Role, Unfinished
-from .. import upgrade
+from .. import data_version
 from ..failover import clean_stop
 from ..memory import bootstrap_memory, promotion_memory
 from ..memory.bootstrap_memory import PostBootstrap
@@ -137,7 +137,7 @@ def create(obs: Observation) -> Decision:
             bootstrap_memory.BEGUN,
             Begin("bootstrap", Bootstrap()),
         )
-    without = obs.options.can_create_replica_without_leader and not upgrade.only_by_basebackup(obs)
+    without = obs.options.can_create_replica_without_leader and not data_version.only_by_basebackup(obs)
     if without and obs.cluster.initialize != "":
         if _listed_in_sync(obs):
             text = (
@@ -160,7 +160,7 @@ def _must_clone_remote(obs: Observation) -> bool:
 
 
 def _clone(obs: Observation, source: Member, label: str) -> Clone:
-    return Clone(remote.clone_source(obs, upstream_of(source)), label, upgrade.only_by_basebackup(obs))
+    return Clone(remote.clone_source(obs, upstream_of(source)), label, data_version.only_by_basebackup(obs))
 
 
 def _keys_lost(obs: Observation) -> Reason | None:

@@ -1,0 +1,7 @@
+"""The features that were built into the released core, in the forms that `names.FEATURES` refers to."""
+
+from ..features.upgrade.attachments import RECORDED_TYPES, UPGRADE
+
+LOOP = (UPGRADE,)
+RULES = (UPGRADE.rules,)
+TYPES = (RECORDED_TYPES,)

@@ -1,0 +1,118 @@
+"""Parses the options of `patronictl upgrade`. An invalid option ends the command with exit code 2."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+import click
+
+from ....cli.selection import parse_schedule
+from ....cli.session import Session
+from ....domain.values import format_version, parse_amount
+from ....rules.failover.manual import version_number
+from . import major, rolling
+from . import run as major_upgrade
+from .plan import LeaderStep, Wanted
+
+
+def run(
+    session: Session,
+    name: str | None,
+    group: int | None,
+    *,
+    to: str | None,
+    pending: bool,
+    everybody: bool,
+    since: str | None,
+    leader: LeaderStep,
+    parallel: int,
+    max_lag: str,
+    timeout: str | None,
+    dry_run: bool,
+    force: bool,
+    output: str,
+    bin_dir: str | None,
+    accept: str | None,
+    keep: str,
+    cancel: bool,
+    back: bool,
+    finish: bool,
+) -> int:
+    """Run the command. Return 0 if it is done or there was nothing to do, and otherwise 1. Raises UsageError."""
+    if cancel + back + finish > (to is None and bin_dir is None and not dry_run):
+        raise click.UsageError("--cancel, --back and --finish go alone: each ends an upgrade that has begun")
+    if cancel:
+        return major_upgrade.cancel(session, name, group)
+    if finish:
+        return major_upgrade.finish(session, name, group, force=force)
+    if back:
+        return major_upgrade.back(session, name, group, major.Wish(0, as_json=output == "json"), force=force)
+    if to.isdecimal() if to is not None else bin_dir is not None:
+        if pending or everybody or since or leader != "switchover" or parallel != 1:
+            raise click.UsageError(
+                "--pending, --all, --since, --leader and --parallel go without another major version"
+            )
+        accepted = frozenset(filter(None, (accept or "").replace(" ", "").split(",")))
+        seconds = None if timeout is None else _parse_timeout(timeout)
+        wish = major.Wish(_parse_major(to), _check_absolute(bin_dir), accepted, output == "json", keep, seconds)
+        if dry_run:
+            return major.rehearse(session, name, group, wish)
+        return major_upgrade.upgrade(session, name, group, wish, force=force)
+    if bin_dir or accept or keep != "auto":
+        raise click.UsageError("--bin-dir, --accept and --keep are for another major version: --to 18, for example")
+    options = rolling.Options(
+        to=None if to is None else _parse_version(to),
+        wanted=Wanted(pending, None if since is None else _parse_time(since)),
+        everybody=everybody,
+        leader=leader,
+        parallel=parallel,
+        max_lag=_parse_amount(max_lag, "B", "--max-lag", "a size such as 16MB"),
+        timeout=_parse_timeout(timeout or "300"),
+        dry_run=dry_run,
+        force=force,
+        as_json=output == "json",
+    )
+    return rolling.run(session, name, group, options)
+
+
+def _parse_version(text: str) -> int:
+    number = version_number(text) if text.isascii() and len(text) < 20 else None
+    if number is not None and format_version(number) == text:
+        return number
+    raise click.BadParameter(f"{text!r} is no version of PostgreSQL such as 16.4", param_hint="--to")
+
+
+def _parse_major(text: str | None) -> int:
+    """Parse a major version. Without one, return 0, which means the version of the programs in `--bin-dir`."""
+    if text is None:
+        return 0
+    if len(text) > 20 or not 10 <= int(text) < 1000:
+        raise click.BadParameter(f"{text} is no major version of PostgreSQL such as 18", param_hint="--to")
+    return int(text) * 10000
+
+
+def _check_absolute(path: str | None) -> str | None:
+    if path is not None and not path.startswith("/"):
+        raise click.BadParameter(f"{path!r} is no absolute path", param_hint="--bin-dir")
+    return path
+
+
+def _parse_time(text: str) -> datetime:
+    try:
+        moment = parse_schedule(text)
+    except click.ClickException as error:
+        raise click.BadParameter(
+            error.message.replace("scheduled timestamp", "the time"), param_hint="--since"
+        ) from error
+    return moment or datetime.now().astimezone()
+
+
+def _parse_timeout(text: str) -> int:
+    return _parse_amount(text, "s", "--timeout", "a time such as 300 or 5min")
+
+
+def _parse_amount(text: str, unit: str, option: str, example: str) -> int:
+    number = parse_amount(text, unit)
+    if number is None or number < 0 or (unit == "s" and number == 0):
+        raise click.BadParameter(f"{text!r} is not {example}", param_hint=option)
+    return number

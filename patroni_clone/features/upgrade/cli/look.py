@@ -1,0 +1,163 @@
+"""Takes a snapshot of the DCS and the members. The command keeps no state of its own, and decides from snapshots."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from msgspec import Struct
+
+from ....cli.members import dynamic
+from ....cli.session import ApiError, Store
+from ....domain.cluster import Failover, Member
+from ....domain.dynamic import Dynamic
+from ....domain.python310 import from_iso
+from ....domain.tags import Tags
+from ....domain.upgrading import Upgrade
+from ....domain.values import parse_int, slot_name
+from ....system.worker_pool import map_in_parallel
+
+ASK_SECONDS = 5.0
+
+
+class Server(Struct, frozen=True):
+    """A member and its server, as its REST API describes them."""
+
+    member: Member
+    problem: str = ""
+    """Why the member's REST API did not respond. If this is set, nothing else is known."""
+    state: str = "unknown"
+    running: int = 0
+    """The version of the running server, like `server_version_num`, or 0 if it is unknown."""
+    installed: int = 0
+    """The version of the installed programs, or 0 if it is unknown."""
+    started: datetime | None = None
+    primary: bool = False
+    streaming: bool = False
+    timeline: int = 0
+    position: int = 0
+    """The WAL position in bytes: written on a primary, replayed on a standby."""
+    pending: bool = False
+    """A parameter change needs a restart."""
+
+    @property
+    def name(self) -> str:
+        return self.member.name
+
+    @property
+    def tags(self) -> Tags:
+        return self.member.tags
+
+    @property
+    def outdated(self) -> bool:
+        return 0 < self.running != self.installed > 0
+
+
+class View(Struct, frozen=True):
+    """A snapshot of the cluster. `servers` has an entry for every member in the DCS."""
+
+    name: str
+    leader: str | None
+    servers: tuple[Server, ...]
+    settings: Dynamic
+    synchronous: tuple[str, ...] = ()
+    """The standbys in `/sync`, in lower case. Empty unless a synchronous mode is in effect."""
+    request: Failover | None = None
+    """The switchover or failover that is scheduled or in progress."""
+    upgrade: Upgrade | None = None
+    """The current or the last major upgrade."""
+    retained: tuple[str, ...] = ()
+    """The slots that the primary retains for present and recently seen members."""
+
+    def absent(self, known: Collection[str] = ()) -> list[str]:
+        """Return the members whose keys have expired: those in `known`, and those that still have a slot or a vote."""
+        names = {slot_name(name): name for name in (*self.retained, *self.synchronous, *known)}
+        present = {slot_name(server.name) for server in self.servers}
+        return sorted(name for slot, name in names.items() if slot not in present)
+
+    @property
+    def reserve(self) -> str:
+        """The member that is stopped to keep the data for a rollback, or an empty string."""
+        return self.upgrade.kept_by if self.upgrade else ""
+
+    @property
+    def handover(self) -> str:
+        """A clause that describes `request`, or an empty string if there is none."""
+        if self.request is None:
+            return ""
+        what, at = "switchover" if self.request.leader else "failover", self.request.scheduled_at
+        return f"a {what} is scheduled for {at}" if at else f"a {what} is in progress"
+
+    def server(self, name: str | None) -> Server | None:
+        return next((s for s in self.servers if s.name == name), None)
+
+    @property
+    def replicas(self) -> tuple[Server, ...]:
+        return tuple(s for s in self.servers if s.name != self.leader)
+
+    def listed(self, server: Server) -> bool:
+        """Return True if the server is a synchronous standby."""
+        return server.name.lower() in self.synchronous
+
+    def lag(self, server: Server) -> int:
+        """Return how many bytes of the leader's WAL the server has not replayed."""
+        leader = self.server(self.leader)
+        return max(0, leader.position - server.position) if leader else 0
+
+
+def look(store: Store) -> View:
+    """Read the DCS, and then query all members in parallel. Raises ClickException if the DCS is unreachable."""
+    cluster = store.read()
+    servers = tuple(map_in_parallel(lambda member: _query_member(store, member), cluster.members))
+    settings = dynamic(cluster)
+    active = settings.synchronous_mode != "off" and cluster.sync.active
+    voters = tuple(v.lower() for v in cluster.sync.voters if v != cluster.leader_name) if active else ()
+    request = None if cluster.failover is None or cluster.failover.empty else cluster.failover
+    retained = cluster.status.retain_slots or ()
+    return View(store.name, cluster.leader_name, servers, settings, voters, request, cluster.upgrade, retained)
+
+
+def _query_member(store: Store, member: Member) -> Server:
+    try:
+        document = store.session.request(member, "GET", "/patroni", seconds=ASK_SECONDS).json()
+    except ApiError as error:
+        return Server(member, problem=str(error))
+    if not isinstance(document, dict) or "state" not in document:
+        return Server(member, problem=f"{member.api_url} gave no status document")
+    return read_server(member, document)
+
+
+def read_server(member: Member, document: Mapping[str, Any]) -> Server:
+    """Parse the status document of a member, which may run Patroni."""
+    positions = document.get("xlog")
+    positions = positions if isinstance(positions, Mapping) else {}
+    primary = "location" in positions
+    return Server(
+        member,
+        state=str(document["state"]),
+        running=_number(document.get("server_version")),
+        installed=_number(document.get("installed_version")),
+        started=_parse_time(document.get("postmaster_start_time")),
+        primary=primary,
+        streaming=document.get("replication_state") == "streaming",
+        timeline=_number(document.get("timeline")),
+        position=_number(positions.get("location" if primary else "replayed_location")),
+        pending=document.get("pending_restart") is True,
+    )
+
+
+def _number(value: object) -> int:
+    return (parse_int(value) or 0) if value is not None else 0
+
+
+def _parse_time(value: object) -> datetime | None:
+    try:
+        moment = from_iso(str(value))
+    except ValueError:
+        return None
+    return moment if moment.tzinfo else None
+
+
+def names(servers: Sequence[Server]) -> str:
+    return ", ".join(server.name for server in servers)

@@ -1,0 +1,230 @@
+"""Checks whether a cluster is ready for a major upgrade.
+
+Each member checks itself, and this module combines the results.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import click
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ....cli.session import ApiError, Session, Store
+from ....domain.upgrading import Examination, Finding, differences, read_examination, unexamined
+from ....domain.values import format_major, slot_name
+from ....system.worker_pool import map_in_parallel
+from . import plan
+from .look import Server, View, look
+
+CHECK_SECONDS = 1800.0
+"""The timeout of a member's check. It is long because pg_upgrade examines every table."""
+_LABELS = {"error": "ERROR", "accept": "ACCEPT?", "warning": "WARNING"}
+
+
+class Wish(Struct, frozen=True):
+    """The command-line options of a major upgrade."""
+
+    major: int
+    """The target version, such as 180000 for 18. 0 means the version of the programs in `bin_dir`."""
+    bin_dir: str | None = None
+    accepted: frozenset[str] = frozenset()
+    """The names of the checks whose findings the user accepts."""
+    as_json: bool = False
+    keep: str = "auto"
+    """How the old data is kept: `clone`, `replica`, `copy` or `none`. `auto` chooses the first that is possible."""
+    timeout: int | None = None
+    """The seconds in which a standby must receive all WAL of the old server. None means the leader's default."""
+
+
+class Report(Struct, frozen=True):
+    """The findings of all members, and the amount of work for pg_upgrade."""
+
+    before: int
+    findings: tuple[Finding, ...]
+    relations: int = 0
+    databases: int = 0
+    installed: int = 0
+    """The major version of the new programs, like `major` in the options, or 0 if no member has them."""
+
+    def in_the_way(self, accepted: frozenset[str]) -> tuple[list[str], list[str]]:
+        """Return the checks that found errors, and the checks whose findings must still be accepted."""
+        errors = sorted({f.check for f in self.findings if f.level == "error"})
+        return errors, sorted({f.check for f in self.findings if f.level == "accept"} - accepted)
+
+
+def rehearse(session: Session, name: str | None, group: int | None, wish: Wish) -> int:
+    """Run the checks and print the results. Return 0 if the cluster can be upgraded or already has the version."""
+    store = session.own_store(name, group)
+    if reached(look(store), wish):
+        return 0
+    view, report = check(store, wish)
+    return show(view, report, wish)
+
+
+def reached(view: View, wish: Wish) -> bool:
+    """Return True, and print a message, if the leader already runs this version.
+
+    Raises ClickException if the cluster does not exist.
+    """
+    if not view.servers:
+        raise click.ClickException(f"There is no cluster {view.name} in the store, or it has no members")
+    leader, to = view.server(view.leader), format_major(wish.major)
+    if leader is None or not wish.major or leader.running // 10000 != wish.major // 10000:
+        return False
+    text = f"{view.name} runs PostgreSQL {to} already"
+    if behind := [s.name for s in view.servers if s.member.upgrade and s.name != view.reserve]:
+        text += f", and {', '.join(behind)} will get it"
+    if kept := plan.way_back(view):
+        text += f". {kept}"
+    if wish.as_json:
+        click.echo(json.dumps({"from": to, "to": to, "ok": True, "relations": 0, "findings": []}))
+    click.echo(text, err=wish.as_json)
+    return True
+
+
+def check(store: Store, wish: Wish) -> tuple[View, Report]:
+    """Make every member check itself, and combine the results."""
+    view = look(store)
+    click.echo(f"Checking {', '.join(s.name for s in view.servers)}: this takes some seconds", err=True)
+    examined = map_in_parallel(lambda server: _examine(store, server, wish), view.servers)
+    return view, combined(view, examined, wish)
+
+
+def show(view: View, report: Report, wish: Wish, *, quiet: bool = False) -> int:
+    """Print the findings, and return the exit code. With `quiet`, JSON is printed only if the upgrade cannot start."""
+    errors, to_accept = report.in_the_way(wish.accepted)
+    if wish.as_json and not (quiet and not errors and not to_accept):
+        document = {
+            "from": format_major(report.before),
+            "to": format_major(wish.major or report.installed),
+            "ok": not errors and not to_accept,
+            "relations": report.relations,
+            "findings": [_as_builtins(f) for f in report.findings],
+        }
+        click.echo(json.dumps(document))
+    elif not wish.as_json:
+        _print(view, report, wish)
+    return 1 if errors or to_accept else 0
+
+
+def _examine(store: Store, server: Server, wish: Wish) -> Examination:
+    """Return the result of a member's check. A member that cannot check itself yields a finding."""
+    to = {"to": wish.major // 10000} if wish.major else {}
+    body = {"action": "check", "bin_dir": wish.bin_dir, **to}
+    try:
+        answer = store.session.request(server.member, "POST", "/upgrade", body, CHECK_SECONDS)
+    except ApiError as error:
+        return unexamined(server.name, str(error))
+    return read_examination(server.name, answer.status, answer.text)
+
+
+def combined(view: View, examined: Sequence[Examination], wish: Wish) -> Report:
+    """Merge the findings of all members with those that only a comparison reveals. Duplicates are listed once."""
+    found = [
+        *_cluster_findings(view, wish),
+        *_rollback_findings(view, examined, wish),
+        *(finding for one in examined for finding in one.findings),
+    ]
+    found += differences(examined)
+    merged: dict[tuple[str, str, str], Finding] = {}
+    for finding in found:
+        known = merged.get((finding.check, finding.level, finding.text))
+        member = ", ".join(filter(None, (known.member if known else "", finding.member)))
+        merged[finding.check, finding.level, finding.text] = replace(finding, member=member)
+    order = list(_LABELS)
+    largest = max(examined, key=lambda one: one.relations, default=Examination())
+    leader = view.server(view.leader)
+    before = leader.running if leader else max((s.running for s in view.servers), default=0)
+    findings = tuple(sorted(merged.values(), key=lambda f: order.index(f.level)))
+    installed = max((one.installed for one in examined), default=0) // 10000 * 10000
+    return Report(before, findings, largest.relations, largest.databases, installed)
+
+
+def _cluster_findings(view: View, wish: Wish) -> Iterator[Finding]:
+    if reason := plan.permanent_obstacle(view) or plan.way_back(view):
+        yield Finding("state", "error", reason)
+    for reason in plan.unready(view, [view.reserve]):
+        yield Finding("state", "error", reason, f"See: patronictl explain {view.name}")
+    for name in view.absent():
+        fix = "Start it first, because it may be unable to run the new version. After a day it needs a new base backup"
+        yield Finding("members", "warning", "is down, so it was not checked", fix, name)
+    if slots := _external_slots(view):
+        text = f"the permanent slots {', '.join(slots)} are for others, such as a standby cluster: it follows no longer"
+        yield Finding("standby", "accept", text, "Upgrade standby clusters within a day, too. Others begin again")
+
+
+def _external_slots(view: View) -> list[str]:
+    """Return the permanent physical slots that do not belong to members."""
+    members = {slot_name(server.name) for server in view.servers}
+    there = "standby" if view.settings.standby_cluster is None else "primary"
+    return [
+        name
+        for name, value in view.settings.slots.items()
+        if name not in members
+        and isinstance(value, Mapping)
+        and not (value.keys() & {"plugin", "database"} or value.get("type") == "logical")
+        and value.get("cluster_type") != there
+    ]
+
+
+def _rollback_findings(view: View, examined: Sequence[Examination], wish: Wish) -> Iterator[Finding]:
+    """Report what it costs to keep the old data, or that it is impossible. The leader chooses in the same order."""
+    clones = bool(examined) and all(found.clones for found in examined)
+    if view.settings.standby_cluster is not None or wish.keep == "none" or (clones and wish.keep in ("auto", "clone")):
+        return
+    if wish.keep == "clone":
+        without = [s.name for s, found in zip(view.servers, examined, strict=False) if not found.clones]
+        text = f"{', '.join(without)} cannot keep clones: that takes xfs or btrfs, free space, and no tablespaces"
+        yield Finding("keep", "error", text, "Let a replica keep the old data: --keep replica, or --keep copy")
+        return
+    able = [s.name for s in view.replicas if not s.tags.nofailover]
+    room = {s.name: found.size for s, found in zip(view.servers, examined, strict=False) if s.name in able}
+    largest = max(room.values(), default=0)
+    strict = view.settings.synchronous_mode != "off" and view.settings.synchronous_mode_strict
+    if strict and len(able) < 2:  # Commits would have to wait for the copy.
+        largest = 0
+    if largest and (wish.keep == "copy" or (wish.keep == "auto" and len(able) < 2)):
+        text = f"a replica copies its {largest >> 20} MB to keep the old data, and cannot take over meanwhile"
+        yield Finding("keep", "warning", text, "Without a way back there is no copy: --keep none")
+    elif wish.keep == "copy":
+        text = "no replica can be spared to copy its data, or has room for them once more, and no tablespaces"
+        yield Finding("keep", "error", text, "Make room there, or go without a way back: --keep none")
+    elif len(able) == 1 and wish.keep == "replica":
+        text = f"{able[0]} stays down with the old data until `--finish`, and no other member can take over"
+        yield Finding("keep", "error" if strict else "warning", text + (" or confirm commits" if strict else ""))
+    elif len(able) < 2:
+        text = "no replica can be spared to keep the old data: there is no way back once the new version runs"
+        fix = "Take a backup before" + (", or let the only replica keep them: --keep replica" if able else "")
+        yield Finding("keep", "accept", text, fix)
+
+
+def _print(view: View, report: Report, wish: Wish) -> None:
+    for finding in report.findings:
+        accepted = finding.level == "accept" and finding.check in wish.accepted
+        label = "accepted" if accepted else _LABELS[finding.level]
+        where = f" {finding.member}:" if finding.member else ""
+        click.echo(f"{label:<8} {finding.check}:{where} {finding.text}")
+        if finding.fix and not accepted:
+            click.echo(f"{'':<8} {finding.fix}")
+    if unknown := set(wish.accepted) - {finding.check for finding in report.findings}:
+        click.echo(f"--accept: there is no finding called {', '.join(sorted(unknown))}")
+    errors, to_accept = report.in_the_way(wish.accepted)
+    to = wish.major or report.installed
+    upgrade = f"{view.name} from PostgreSQL {format_major(report.before)} to {format_major(to) if to else wish.bin_dir}"
+    if errors:
+        click.echo(f"Not ready to upgrade {upgrade}. To repair: {', '.join(errors)}")
+    elif to_accept:
+        click.echo(f"Ready to upgrade {upgrade}, if you accept the findings: --accept {','.join(to_accept)}")
+    else:
+        click.echo(f"Ready to upgrade {upgrade}")
+    if report.databases:
+        click.echo(f"pg_upgrade has to convert {report.relations} tables and indexes in {report.databases} databases")
+
+
+def _as_builtins(finding: Finding) -> dict[str, Any]:
+    document = {name: getattr(finding, name) for name in ("check", "member", "level", "text", "fix")}
+    return {**document, "objects": list(finding.objects)} if finding.objects else document

@@ -1,0 +1,223 @@
+"""The decisions of a rolling restart, as pure functions: which members restart, in which order, and which at once."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from datetime import datetime, timedelta
+from typing import Literal
+
+from msgspec import Struct
+
+from ....domain.values import format_version
+from .look import Server, View, names
+
+LeaderStep = Literal["switchover", "restart", "skip"]
+
+
+class Wanted(Struct, frozen=True):
+    """Selects the members to restart in addition to those that do not run the installed version."""
+
+    pending: bool = False
+    """Restart the members with a parameter change that needs a restart."""
+    since: datetime | None = None
+    """Restart the members whose server was started before this time."""
+
+    def needs(self, server: Server) -> bool:
+        """Return True if the member still has to be restarted."""
+        old = self.since is not None and (server.started is None or server.started < self.since)
+        return server.outdated or (self.pending and server.pending) or old
+
+
+class Step(Struct, frozen=True):
+    """One row of the plan."""
+
+    server: Server
+    text: str = ""
+    """The action for the member, or why there is none. Empty if the member needs no action."""
+    number: int = 0
+    """The position in the sequence of actions, or 0 if there is no action."""
+    successor: str = ""
+    """The member to switch over to first, or an empty string."""
+
+
+def just_after_the_newest(view: View) -> datetime | None:
+    """Return a time just after the latest server start.
+
+    It depends only on the members' clocks, not on this machine's.
+    """
+    newest = max((s.started for s in view.servers if s.started), default=None)
+    return newest and newest.replace(microsecond=0) + timedelta(seconds=1)
+
+
+# ---------------------------------------------------------------- preconditions
+
+
+def refusal(view: View, to: int | None) -> str:
+    """Return why the installed versions forbid the restart, or an empty string. `to` is the requested version."""
+    known = [s for s in view.servers if s.installed]
+    shown = ", ".join(f"{s.name} {format_version(s.installed) if s.installed else '?'}" for s in view.servers)
+    other = [s for s in known if s.running and _major(s.running) != _major(s.installed)]
+    if other:
+        return (
+            f"{names(other)}: the programs in postgresql.bin_dir are of another major version than the data "
+            f"(installed: {shown}). Correct bin_dir, then reload the member"
+        )
+    if to is not None and any(s.installed != to for s in view.servers):
+        return f"PostgreSQL {format_version(to)} is not installed on all members: {shown}"
+    if len({s.installed for s in known}) > 1:
+        return f"The members have different versions installed: {shown}. Install the same one on all of them"
+    older = [s for s in known if s.installed < s.running]
+    if older and to is None:
+        version = format_version(older[0].installed)
+        return (
+            f"{names(older)}: the installed version {version} is older than the running one. To go back: --to {version}"
+        )
+    return ""
+
+
+def _major(version: int) -> int:
+    return version // 10000 if version >= 100000 else version // 100
+
+
+def permanent_obstacle(view: View) -> str:
+    """Return what prevents a run until the operator acts, or an empty string."""
+    if view.settings.pause:
+        return f"The cluster is paused. End that with: patronictl resume {view.name}"
+    if view.request is not None and view.request.scheduled_at is not None:
+        return f"In this cluster {view.handover}. Cancel it with: patronictl flush {view.name} switchover"
+    return way_back(view) if view.reserve else ""
+
+
+def way_back(view: View) -> str:
+    """Return a message that names the members that keep data for a rollback and how to end that, or an empty string."""
+    key = view.upgrade
+    if key is None or key.phase not in ("follow", "done") or not (key.reserve or key.holders):
+        return ""
+    who = f"{key.reserve} is down, and has" if key.reserve else f"{', '.join(key.holders)} still have"
+    text = f"{who} the data of PostgreSQL {key.from_version}, the way back from the upgrade"
+    return f"{text}. End that first: patronictl upgrade --finish, or --back"
+
+
+def unready(view: View, busy: Collection[str] = ()) -> list[str]:
+    """Return a clause for each reason why the next restart must wait.
+
+    The `busy` members, which are being restarted, and the standbys that cascade from them are ignored.
+    """
+    leader = view.server(view.leader)
+    found = [view.handover] if view.handover else []
+    if leader is None:
+        return [*found, "there is no leader"]
+    for server in view.servers:
+        if server.name in busy or any(name in busy for name in upstreams(view, server)):
+            continue
+        reason = trouble(view, server)
+        if reason:
+            found.append(f"{server.name} {reason}")
+    return found
+
+
+def trouble(view: View, server: Server) -> str:
+    """Return a clause such as `does not stream` if a member is unhealthy, and otherwise an empty string."""
+    if server.problem:
+        return f"does not answer ({server.problem})"
+    if server.state != "running":
+        return f"is in the state {server.state!r}"
+    if server.name == view.leader:
+        standby = view.settings.standby_cluster is not None
+        return "" if server.primary or standby else "leads, but takes no writes yet"
+    if not server.streaming and not server.tags.nostream:
+        return "does not stream"
+    leader = view.server(view.leader)
+    if leader and server.timeline != leader.timeline:
+        return f"is on timeline {server.timeline}, the leader on {leader.timeline}"
+    return ""
+
+
+# ---------------------------------------------------------------- order
+
+
+def upstreams(view: View, server: Server) -> list[str]:
+    """Return the members through which a server receives its WAL, from the nearest up to the leader."""
+    found: list[str] = []
+    while server.name != view.leader:
+        source = view.server(server.tags.replicatefrom)
+        if source is None or source.name in (*found, server.name) or len(found) > len(view.servers):
+            source = view.server(view.leader)
+        if source is None or source.name in found:
+            break
+        found.append(source.name)
+        server = source
+    return found
+
+
+def order(view: View) -> list[Server]:
+    """Return the members in the order of their restarts.
+
+    A cascading standby comes before its upstream, and the leader comes last. Otherwise the member whose failure costs
+    least comes first.
+    """
+
+    def key(server: Server) -> tuple[bool, int, bool, bool, str]:
+        followers = [upstreams(view, other) for other in view.replicas]
+        depth = max((chain.index(server.name) + 1 for chain in followers if server.name in chain), default=0)
+        return server.name == view.leader, depth, not server.tags.nofailover, view.listed(server), server.name
+
+    return sorted(view.servers, key=key)
+
+
+def may_begin(view: View, server: Server, busy: Collection[str], synchronous: int) -> bool:
+    """Return True if a standby may restart while the `busy` ones do. `synchronous` is the initial size of `/sync`."""
+    if any(name in busy for name in upstreams(view, server)):
+        return False
+    if any(server.name in upstreams(view, other) for other in view.servers if other.name in busy):
+        return False
+    if view.listed(server):
+        if len(view.synchronous) < synchronous:
+            return False
+        if any(view.listed(other) for other in view.servers if other.name in busy):
+            return False
+    able = [s for s in view.replicas if not s.tags.nofailover]
+    left = [s for s in able if s.name != server.name and s.name not in busy and s.streaming]
+    return bool(left) or len(able) < 2
+
+
+def successors(view: View) -> list[Server]:
+    """Return the switchover candidates, the best first."""
+    found = [s for s in view.replicas if not s.tags.nofailover and not trouble(view, s) and s.streaming]
+    if view.synchronous:
+        found = [s for s in found if view.listed(s)]
+    return sorted(found, key=lambda s: (-s.tags.failover_priority, view.lag(s), s.name))
+
+
+def steps(view: View, wanted: Wanted, leader: LeaderStep) -> list[Step]:
+    """Return the plan in the order of execution. Members that need no action appear in their usual position."""
+    found, number = [], 0
+    for server in order(view):
+        if not wanted.needs(server):
+            step = Step(server)
+        elif server.name != view.leader or leader == "restart":
+            step = Step(server, "restart", number + 1)
+        elif leader == "skip":
+            step = Step(server, "skipped")
+        elif able := successors(view):
+            step = Step(server, f"switchover to {able[0].name}", number + 1, able[0].name)
+        else:
+            step = Step(server, "no member can take over")
+        number = step.number or number
+        found.append(step)
+    return found
+
+
+def warnings(view: View, planned: Sequence[Step]) -> list[str]:
+    """Return what the operator should know before confirming the plan."""
+    found = []
+    able = [s for s in view.replicas if not s.tags.nosync]
+    strict = view.settings.synchronous_mode != "off" and view.settings.synchronous_mode_strict
+    if strict and len(able) == 1 and any(s.number and s.server.name == able[0].name for s in planned):
+        found.append(f"Writes wait while {able[0].name} restarts: it is the only synchronous standby, in strict mode")
+    if any(s.server.name == view.leader and s.number and not s.successor for s in planned):
+        found.append(f"Nobody can write while {view.leader} restarts")
+    unknown = [s.server for s in planned if not s.server.installed and not s.text]
+    if unknown:
+        found.append(f"{names(unknown)}: the installed version is not known. Only --all restarts such members")
+    return found

@@ -1,0 +1,414 @@
+"""Performs a rolling restart.
+
+The remaining work is recomputed every second, so the command can be repeated at any point.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from typing import Any
+
+import click
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ....cli import table
+from ....cli.session import ApiError, Session, Store, StoreUnreachable
+from ....domain.values import format_version
+from ....system.threads import start_thread
+from . import plan
+from .look import Server, View, look, names
+
+BEGIN_SECONDS = 60.0
+"""How long to wait for the cluster to become ready, because an earlier run may have just ended."""
+LOOK_SECONDS = 1.0
+STEADY_SECONDS = 2.0
+"""How long a restarted member must stay healthy, because some servers start and fail a moment later."""
+RETRY_SECONDS = 3.0
+
+_DONE_ALREADY = "restart conditions are not satisfied"
+_STILL_STARTING = "postgres is still starting"
+_IN_PROGRESS = ("already in progress", "status unknown", "the HA loop has not answered")
+
+
+class Options(Struct, frozen=True):
+    """The command-line options of a rolling restart."""
+
+    to: int | None = None
+    """The version that must be installed on all members."""
+    wanted: plan.Wanted = plan.Wanted()
+    everybody: bool = False
+    leader: plan.LeaderStep = "switchover"
+    parallel: int = 1
+    max_lag: int = 16 << 20
+    """The replay lag, in bytes, that a restarted standby may have."""
+    timeout: float = 300.0
+    """The timeout for each member, in seconds."""
+    dry_run: bool = False
+    force: bool = False
+    as_json: bool = False
+
+
+class NotDone(Exception):
+    """The run has ended before all members were restarted."""
+
+
+def run(session: Session, name: str | None, group: int | None, options: Options) -> int:
+    """Show the plan, carry it out, and return the exit code."""
+    report = Report(options.as_json)
+    try:
+        _run(session.own_store(name, group), options, report)
+    except NotDone as error:
+        report.failed = report.failed or {"member": None, "text": str(error)}
+        report.end()
+        click.echo(f"Error: {error}", err=True)
+        return 1
+    report.end()
+    return 0
+
+
+def _run(store: Store, options: Options, report: Report) -> None:
+    view = _wait_until_ready(store, options)
+    if not view.servers:
+        raise NotDone(f"Cluster {store.name} has no members. Check the name of the cluster")
+    if problem := plan.refusal(view, options.to):
+        raise NotDone(problem)
+    if options.everybody:
+        options = replace(options, wanted=replace(options.wanted, since=plan.just_after_the_newest(view)))
+    steps = plan.steps(view, options.wanted, options.leader)
+    report.plan(view, steps)
+    for warning in plan.warnings(view, steps):
+        report.tell(warning)
+    if options.dry_run:
+        if missing := plan.unready(view):
+            raise NotDone(f"It could not begin now: {'; '.join(missing)}")
+        return
+    left = [s for s in view.servers if options.wanted.needs(s)]
+    if left and options.leader != "skip" and not any(step.number for step in steps):
+        raise NotDone(no_successor(left[0]))
+    if any(step.number for step in steps):
+        if not options.force and not click.confirm("Go on?", err=options.as_json):
+            raise NotDone("Nothing was done")
+        with _interruptible() as interrupted:
+            view, left = Rolling(store, options, report, len(view.synchronous), interrupted).carry_out()
+    report.tell(summary(view, left))
+
+
+def no_successor(leader: Server) -> str:
+    """Return the message that explains why the leader is not restarted, and what the operator can do."""
+    return (
+        f"{leader.name} still leads with {format_version(leader.running)}, as no member can take over. "
+        "With --leader restart it is restarted itself: nobody can write meanwhile"
+    )
+
+
+def summary(view: View, left: Sequence[Server]) -> str:
+    """Return the last line, which lists the running versions. `left` holds the members that were not restarted."""
+    others = [s for s in view.servers if s not in left]
+    shown = " and ".join(format_version(v) for v in sorted({s.running for s in others if s.running}))
+    skipped = [f"{s.name} ({format_version(s.running)})" for s in left] + [f"{name} (down)" for name in view.absent()]
+    if not skipped:
+        return f"All members run {shown}"
+    rest = ", ".join(skipped)
+    return f"{names(others)} run {shown}. Not restarted: {rest}" if others else f"Not restarted: {rest}"
+
+
+def _wait_until_ready(store: Store, options: Options) -> View:
+    """Wait until a restart may begin, and return the snapshot. Raises NotDone on a timeout or a permanent obstacle."""
+    end = time.monotonic() + BEGIN_SECONDS
+    announced = False
+    while True:
+        view = look(store)
+        if obstacle := plan.permanent_obstacle(view):
+            raise NotDone(obstacle)
+        missing = plan.unready(view)
+        if not missing or options.dry_run:
+            return view
+        if time.monotonic() > end:
+            raise NotDone(f"Nothing was done, because {'; '.join(missing)}. See: patronictl explain {view.name}")
+        if not announced:
+            announced = True
+            click.echo(f"Waiting up to {BEGIN_SECONDS:.0f} seconds: {'; '.join(missing)}", err=True)
+        time.sleep(LOOK_SECONDS)
+
+
+# ---------------------------------------------------------------- execution
+
+
+class _Restart:
+    """A member that is being restarted, and the request that restarts it."""
+
+    def __init__(self, server: Server, ask: Callable[[], tuple[int, str]], successor: str = "") -> None:
+        self.name, self.before, self.successor = server.name, server, successor
+        self.began = time.monotonic()
+        self.well_since: float | None = None
+        self.answer: tuple[int, str] | None = None
+        self._ask, self._retry_at = ask, float("inf")
+        self._send()
+
+    def _send(self) -> None:
+        self.answer, self._retry_at = None, float("inf")
+        start_thread(f"restart of {self.name}", self._work)
+
+    def _work(self) -> None:
+        try:
+            self.answer = self._ask()
+        except ApiError as error:
+            self.answer = (0, str(error))
+
+    def failure(self, server: Server | None) -> str:
+        """Return the member's refusal, or an empty string while the restart may still succeed.
+
+        Resends a lost request.
+        """
+        if self.answer is None:
+            return ""
+        status, text = self.answer
+        if status == 200 or text in (_DONE_ALREADY, _STILL_STARTING):
+            return ""
+        if status and not any(known in text for known in _IN_PROGRESS):
+            return f"{text} (status {status})"
+        restarted = server is not None and server.started not in (None, self.before.started)
+        if self._retry_at == float("inf") and not restarted and not self.successor:
+            self._retry_at = time.monotonic() + RETRY_SECONDS
+        elif time.monotonic() > self._retry_at and not restarted:
+            self._send()
+        return ""
+
+
+class Rolling:
+    """The state of a rolling restart in progress."""
+
+    def __init__(
+        self, store: Store, options: Options, report: Report, synchronous: int, interrupted: threading.Event
+    ) -> None:
+        self._store, self._options, self._report, self._interrupted = store, options, report, interrupted
+        self._synchronous = synchronous
+        self._busy: dict[str, _Restart] = {}
+        self._done: set[str] = set()
+        self._handed_over = False
+        self._failure = ""
+        self._waiting_since = time.monotonic()
+
+    def carry_out(self) -> tuple[View, list[Server]]:
+        """Restart all members that need it. Return the final snapshot and the skipped members. Raises NotDone."""
+        announced = False
+        while True:
+            try:
+                view = look(self._store)
+            except StoreUnreachable as error:
+                self._wait_for([f"the store gives no answer: {error.message}"])
+            else:
+                self._check_restarts(view)
+                stopped = self._failure or self._interrupted.is_set()
+                if not stopped and not self._begin(view):
+                    return view, self._left(view)
+            if (self._failure or self._interrupted.is_set()) and not self._busy:
+                raise NotDone(f"{self._failure or 'Interrupted'}. {self._resume_advice()}")
+            if self._interrupted.is_set() and not announced:
+                announced = True
+                click.echo(f"No other restart begins. Waiting for {', '.join(self._busy)}", err=True)
+            time.sleep(LOOK_SECONDS)
+
+    def _left(self, view: View) -> list[Server]:
+        """Return the members that still have to be restarted, in order."""
+        return [s for s in plan.order(view) if s.name not in self._done and self._options.wanted.needs(s)]
+
+    def _resume_advice(self) -> str:
+        if not self._options.everybody:
+            return "Nothing more was begun: repeat the command to go on"
+        since = self._options.wanted.since
+        return f"Nothing more was begun. To go on, repeat the command with --since '{since}' in place of --all"
+
+    # Restarts in progress
+
+    def _check_restarts(self, view: View) -> None:
+        """Check whether each restart in progress has finished or failed."""
+        now = time.monotonic()
+        for name, restart in list(self._busy.items()):
+            server = view.server(name)
+            trouble = self._trouble(view, server, restart)
+            if not trouble and server:
+                restart.well_since = restart.well_since or now
+                if now - restart.well_since >= STEADY_SECONDS:
+                    self._mark_finished(view, server, restart)
+                continue
+            restart.well_since = None
+            refused = restart.failure(server)
+            if not refused and now - restart.began < self._options.timeout:
+                continue
+            del self._busy[name]
+            late = f"not done within {self._options.timeout:.0f} seconds"
+            text = f"{refused or late}; it {trouble}"
+            self._report.tell(f"{_time_of_day()} {name}: {text}")
+            self._report.failed = {"member": name, "text": text}
+            self._failure = f"{name} was not restarted successfully"
+            self._waiting_since = now
+
+    def _trouble(self, view: View, server: Server | None, restart: _Restart) -> str:
+        """Return a clause that describes why a member's restart is not complete, or an empty string."""
+        if server is None:
+            return "has no key in the store"
+        if trouble := plan.trouble(view, server):
+            return trouble
+        if restart.successor and server.name == view.leader:
+            return "still leads"
+        if server.started == restart.before.started and self._options.wanted.needs(server):
+            return f"still runs {format_version(server.running)}, started {server.started}"
+        if server.outdated:
+            return f"runs {format_version(server.running)}, but {format_version(server.installed)} is installed"
+        if server.name != view.leader and view.lag(server) > self._options.max_lag:
+            return f"has {view.lag(server) >> 20} MB to replay"
+        return ""
+
+    def _mark_finished(self, view: View, server: Server, restart: _Restart) -> None:
+        del self._busy[server.name]
+        self._done.add(server.name)
+        self._report.done.append(server.name)
+        self._waiting_since = time.monotonic()
+        version = format_version(server.running)
+        if restart.successor:
+            text = f"handed over to {view.leader}, now {version}, streaming"
+        elif server.name == view.leader:
+            text = f"{version}, the leader ({self._waiting_since - restart.began:.0f} s)"
+        else:
+            way = "streaming" if server.streaming else "running"
+            behind = view.lag(server) >> 20
+            text = f"{version}, {way}, {behind} MB behind ({self._waiting_since - restart.began:.0f} s)"
+        self._report.tell(f"{_time_of_day()} {server.name}: {text}")
+
+    # The next restarts
+
+    def _begin(self, view: View) -> bool:
+        """Start the restarts that are allowed now. Return False if nothing is left to do."""
+        left = [s for s in self._left(view) if s.name not in self._busy]
+        if self._options.leader == "skip":
+            left = [s for s in left if s.name != view.leader]
+        if not left:
+            return bool(self._busy)
+        missing = plan.unready(view, self._busy)
+        if missing:
+            self._wait_for(missing)
+            return True
+        replicas = [s for s in left if s.name != view.leader]
+        for server in replicas:
+            if len(self._busy) >= self._options.parallel:
+                return True
+            if plan.may_begin(view, server, self._busy, self._synchronous):
+                self._busy[server.name] = _Restart(server, self._restart_request(server))
+        if not self._busy:
+            if len(view.synchronous) < self._synchronous:
+                self._wait_for([f"/sync names {len(view.synchronous)} standbys instead of {self._synchronous}"])
+            elif not replicas:
+                self._begin_leader(view, left[0])
+        return True
+
+    def _wait_for(self, missing: Sequence[str]) -> None:
+        """Note that no restart can begin now, and give up if that has lasted too long."""
+        if not self._busy and time.monotonic() - self._waiting_since > self._options.timeout:
+            self._failure = f"The next restart could not begin, because {'; '.join(missing)}"
+
+    def _begin_leader(self, view: View, leader: Server) -> None:
+        if self._options.leader == "restart":
+            self._busy[leader.name] = _Restart(leader, self._restart_request(leader))
+            return
+        if self._handed_over:
+            self._failure = f"{leader.name} has become the leader meanwhile, and one switchover was done already"
+            return
+        waiting = self._left(view)
+        able = [s for s in plan.successors(view) if s not in waiting]
+        if not able:
+            raise NotDone(no_successor(leader))
+        self._handed_over = True
+        self._busy[leader.name] = _Restart(leader, self._switchover_request(leader, able[0]), able[0].name)
+
+    # -- requests
+
+    def _restart_request(self, server: Server) -> Callable[[], tuple[int, str]]:
+        body: dict[str, Any] = {}  # A condition makes a repeated request harmless.
+        if server.installed > server.running:
+            body = {"postgres_version": format_version(server.installed)}
+        elif server.pending:
+            body = {"restart_pending": True}
+        return lambda: self._request(server, "/restart", body)
+
+    def _switchover_request(self, leader: Server, successor: Server) -> Callable[[], tuple[int, str]]:
+        return lambda: self._request(leader, "/switchover", {"leader": leader.name, "candidate": successor.name})
+
+    def _request(self, server: Server, path: str, body: dict[str, Any]) -> tuple[int, str]:
+        answer = self._store.session.request(server.member, "POST", path, body, self._options.timeout)
+        return answer.status, answer.text
+
+
+# ---------------------------------------------------------------- output
+
+
+class Report:
+    """The output of the command: human-readable lines, or one JSON document at the end."""
+
+    def __init__(self, as_json: bool) -> None:
+        self._as_json = as_json
+        self._document: dict[str, Any] = {"to": None, "plan": []}
+        self.done: list[str] = []
+        self.failed: dict[str, Any] | None = None
+
+    def plan(self, view: View, steps: Sequence[plan.Step]) -> None:
+        versions = sorted({s.installed or s.running for s in view.servers if s.installed or s.running})
+        to = format_version(versions[-1]) if versions else None
+        rows = [_row(view, step) for step in steps]
+        planned = [{key.lower(): value or None for key, value in row.items() if key != "Role"} for row in rows]
+        self._document = {"to": to, "plan": planned}
+        if not self._as_json:
+            click.echo(table.draw(list(rows[0]), rows, title=f"{view.name}: PostgreSQL {to or '?'}"))
+
+    def tell(self, text: str) -> None:
+        """Print a line about the progress."""
+        click.echo(text, err=self._as_json)
+        sys.stdout.flush()
+
+    def end(self) -> None:
+        if self._as_json:
+            click.echo(json.dumps({**self._document, "done": self.done, "failed": self.failed}))
+
+
+def _row(view: View, step: plan.Step) -> dict[str, str]:
+    server = step.server
+    role = "Leader" if server.name == view.leader else "Replica"
+    if server.name == view.leader and view.settings.standby_cluster is not None:
+        role = "Standby Leader"
+    elif view.listed(server):
+        role = "Quorum Standby" if view.settings.synchronous_mode == "quorum" else "Sync Standby"
+    shown = f"{step.number} {step.text}" if step.number else step.text
+    running, installed = (format_version(v) if v else "?" for v in (server.running, server.installed))
+    return {"Member": server.name, "Role": role, "Running": running, "Installed": installed, "Step": shown}
+
+
+def _time_of_day() -> str:
+    return datetime.now().strftime("%H:%M:%S")
+
+
+@contextmanager
+def _interruptible() -> Iterator[threading.Event]:
+    """Yield an event that the first Ctrl-C sets. The second Ctrl-C ends the command."""
+    interrupted = threading.Event()
+    if threading.current_thread() is not threading.main_thread():
+        yield interrupted
+        return
+
+    def handle(*_: object) -> None:
+        if interrupted.is_set():
+            raise KeyboardInterrupt
+        interrupted.set()
+
+    before = signal.signal(signal.SIGINT, handle)
+    try:
+        yield interrupted
+    finally:
+        signal.signal(signal.SIGINT, before)

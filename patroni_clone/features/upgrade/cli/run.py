@@ -1,0 +1,386 @@
+"""Starts, cancels, rolls back or finishes a major upgrade, and shows its progress. The daemons do the actual work."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+
+import click
+from msgspec.structs import replace
+
+from ....cli.selection import confirm
+from ....cli.session import ApiError, Session, Store
+from ....domain.dynamic import kind_of_slot
+from ....domain.upgrading import Upgrade
+from ....domain.values import format_major
+from ....rules.data_version import FAILED
+from . import major, plan
+from .look import View, look
+from .major import Wish
+
+LOOK_SECONDS = 1.0
+SILENT_SECONDS = 120.0
+"""How long the DCS may be unreachable while the command follows an upgrade."""
+_KEEP = {"auto": True, "none": False}
+"""The REST API's values for these two choices of `--keep`. The other choices are sent unchanged."""
+_PHASES = {
+    "prepare": "checks, and prepares an empty cluster of {to}. Writes go on",
+    "stop": "writes end here. {leader} stops PostgreSQL {before}",
+    "convert": "runs pg_upgrade",
+    "follow": "leads with PostgreSQL {to}",
+    "done": "has complete statistics",
+    "back": "goes back to PostgreSQL {to}",
+}
+
+
+_OF_STANDBY_CLUSTERS = {
+    "prepare": "gets PostgreSQL {to} from the primary cluster",
+    "follow": "follows the primary cluster with PostgreSQL {to}",
+    "done": "follows the primary cluster with PostgreSQL {to}",
+}
+
+
+def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *, force: bool) -> int:
+    """Start the upgrade unless it is in progress, and follow it to its end. Return 0 if all members are upgraded."""
+    store = session.own_store(name, group)
+    present = store.read().upgrade
+    if present is not None and _is_requested(present, wish):
+        return _watch(store, present.id, wish)
+    if major.reached(look(store), wish):
+        return 0
+    view, report = major.check(store, wish)
+    if not wish.major and report.installed:
+        wish = replace(wish, major=report.installed)
+        if present is not None and _is_requested(present, wish):
+            return _watch(store, present.id, wish)
+    if code := major.show(view, report, wish, quiet=wish.as_json):
+        return code
+    to = format_major(wish.major)
+    question = f"Upgrade {view.name} from {format_major(report.before)} to {to}?"
+    if view.settings.standby_cluster is None:
+        size = f"{report.relations} tables and indexes in {report.databases} databases"
+        question += f" No writes while {view.leader} converts {size}"
+    if not force and not click.confirm(question):
+        return 1
+    begun = datetime.now().astimezone()
+    body = {
+        "action": "start",
+        "to": wish.major // 10000,
+        "bin_dir": wish.bin_dir,
+        "keep": _KEEP.get(wish.keep, wish.keep),
+    }
+    body |= {} if wish.timeout is None else {"timeout": wish.timeout}  # An older daemon does not know this field.
+    _send(store, view, view.leader, body)
+    former = present.id if present is not None else ""
+    while True:  # The leader writes the key in its next cycle.
+        key = store.read().upgrade
+        if key is not None and key.id != former:
+            return _watch(store, key.id, wish)
+        if (datetime.now().astimezone() - begun).total_seconds() > SILENT_SECONDS:
+            raise click.ClickException(f"{view.leader} did not begin: see its log")
+        time.sleep(LOOK_SECONDS)
+
+
+def _is_requested(present: Upgrade, wish: Wish) -> bool:
+    """Return True if `present` is the requested upgrade. Raises ClickException if another one is in progress."""
+    if present.phase == "given up":
+        return False
+    if present.to_version == format_major(wish.major) or (not wish.major and present.bin_dir == wish.bin_dir):
+        return True
+    if present.pending or present.phase == "follow":
+        raise click.ClickException(f"An upgrade to PostgreSQL {present.to_version} is in progress")
+    return False
+
+
+def cancel(session: Session, name: str | None, group: int | None) -> int:
+    """Cancel an upgrade that is not committed yet, or a rollback whose first leader is lost."""
+    store = session.own_store(name, group)
+    present, view = store.read().upgrade, look(store)
+    lost = present is not None and present.phase == "back" and view.leader is None
+    if present is None or not (present.pending or lost):
+        raise click.ClickException("No upgrade is in progress that could be cancelled. To go back after it: --back")
+    if lost:
+        _expect_no_pause(view)
+    # To cancel a failed rollback, prefer the member with the most WAL of the new version.
+    there = sorted((s for s in view.servers if s.member.upgrade and not s.problem), key=lambda s: -s.position)
+    able = [s.name for s in there] if lost else [present.leader]
+    click.echo(_send_to_any(store, view, able or [present.leader], {"action": "cancel"}))
+    return 0
+
+
+def back(session: Session, name: str | None, group: int | None, wish: Wish, *, force: bool) -> int:
+    """Roll back to the data that a member has kept from before the upgrade.
+
+    If the command is repeated, it shows the progress. If the first member was lost before it became the leader, it
+    chooses another one.
+    """
+    store = session.own_store(name, group)
+    present, view = store.read().upgrade, look(store)
+    begun = present is not None and present.phase == "back"
+    if not begun or view.leader is None:
+        _expect_no_pause(view)
+    if present is not None and begun and _rollback_in_progress(view, present):
+        return _watch(store, present.id, wish)
+    able = _holders(view, present) if present is not None and present.committed else []
+    if present is not None and begun and view.leader is None and not able:
+        raise click.ClickException(
+            f"{present.leader} gives no answer, and no other member has the data of PostgreSQL {present.to_version}. "
+            f"Start its daemon, or let the cluster keep PostgreSQL {present.from_version}: --cancel"
+        )
+    if present is None or not able:
+        raise click.ClickException("No member has kept the data from before an upgrade, so there is no way back")
+    since = "the upgrade" if begun else _format_time(present.opened or present.stopped)
+    click.echo(f"Everything written since {since} will be lost", err=True)
+    if begun and present.opened:
+        text = f"Also what {present.leader} has written with PostgreSQL {present.to_version}, since"
+        click.echo(f"{text} {_format_time(present.opened)}", err=True)
+    if _may_have_logical_slots(view):
+        click.echo("All logical replication slots will be dropped, and their consumers must start over", err=True)
+    if present.subscriptions:
+        click.echo(f"The subscriptions {', '.join(present.subscriptions)} will not receive it again", err=True)
+    old = present.to_version if begun else present.from_version
+    if not force and (typed := click.prompt(f"Type {view.name} to go back to PostgreSQL {old}")) != view.name:
+        raise click.ClickException(f"Nothing was done: {typed!r} is not the name of the cluster, {view.name}")
+    # A member may have been cloned again since, so several are tried.
+    click.echo(_send_to_any(store, view, able, {"action": "back"}), err=wish.as_json)
+    return _watch(store, present.id, wish, [*view.absent(), *(server.name for server in view.servers)])
+
+
+def _may_have_logical_slots(view: View) -> bool:
+    section = view.settings.data.get("postgresql")
+    parameters = section.get("parameters") if isinstance(section, Mapping) else None
+    logical = isinstance(parameters, Mapping) and str(parameters.get("wal_level")).lower() == "logical"
+    return logical or any(isinstance(s, Mapping) and kind_of_slot(s) == "logical" for s in view.settings.slots.values())
+
+
+def _expect_no_pause(view: View) -> None:
+    """Raise ClickException if the cluster is paused, because no member would then become the new leader."""
+    if view.settings.pause:
+        raise click.ClickException(
+            f"The cluster is paused, and nobody would lead. Nothing was done. First: patronictl resume {view.name}"
+        )
+
+
+def _format_time(seconds: float) -> str:
+    return f"{datetime.fromtimestamp(seconds):%Y-%m-%d %H:%M:%S}"
+
+
+def _rollback_in_progress(view: View, key: Upgrade) -> bool:
+    """Return True if the rollback is progressing: its first leader is up, or the other members are following a
+    leader."""
+    first = view.server(key.leader)
+    if view.leader is None:
+        return first is not None and not first.problem
+    return any(s.member.upgrade for s in view.servers)
+
+
+def _holders(view: View, key: Upgrade) -> list[str]:
+    """Return the members that have the data from before the upgrade, the best first.
+
+    These are the members that keep the old data and, if the new leader is lost, those that are not upgraded yet. The
+    former leader comes first, because it has the most WAL. A `nofailover` member comes last.
+    """
+    if key.phase == "back" and view.leader is not None:
+        return []
+    there = [s for s in view.servers if not s.problem]
+    beside = sorted((s.name for s in there if s.name in key.holders), key=lambda name: name != key.leader)
+    if key.phase != "back" and not beside and key.reserve:
+        kept = view.server(key.reserve)
+        if view.leader is not None or (kept is not None and not kept.problem):
+            return [key.reserve]
+    # In the phase `back`, the members with the new version count as outdated.
+    old = [s for s in there if bool(s.member.upgrade) != (key.phase == "back")] if view.leader is None else []
+    names = [*beside, *(s.name for s in sorted(old, key=lambda s: -s.position) if s.name not in beside)]
+    barred = {s.name for s in there if s.tags.nofailover}
+    return sorted(names, key=lambda name: name in barred)
+
+
+def finish(session: Session, name: str | None, group: int | None, *, force: bool) -> int:
+    """Give up the possibility of a rollback."""
+    store = session.own_store(name, group)
+    view = look(store)
+    if view.upgrade is not None and plan.way_back(view):
+        old = f"PostgreSQL {view.upgrade.from_version}"
+        confirm(f"Remove the data of {old}? {view.name} cannot go back to it then", "Nothing was done", force)
+    elif view.upgrade is not None and view.upgrade.phase == "back" and view.upgrade.slots:
+        slots = ", ".join(view.upgrade.slots)
+        question = f"Have the consumers of the slots {slots} been reset? Otherwise they will skip commits"
+        confirm(question, "Nothing was done", force)
+    click.echo(_send(store, view, view.leader, {"action": "finish"}))
+    return 0
+
+
+def _send_to_any(store: Store, view: View, names: Sequence[str], body: Mapping[str, object]) -> str:
+    """Send a request to each member in turn until one accepts it.
+
+    Raises ClickException with all refusals if none does.
+    """
+    refused = []
+    for name in names:
+        try:
+            return _send(store, view, name, body)
+        except click.ClickException as error:
+            refused.append(error.message)
+    raise click.ClickException("; ".join(refused))
+
+
+def _send(store: Store, view: View, name: str | None, body: Mapping[str, object]) -> str:
+    """Send a request to a member, and return its response. Raises ClickException unless the member accepts it."""
+    server = view.server(name)
+    if server is None:
+        raise click.ClickException(
+            f"{name} is not running, and only this member can do it: start its daemon" if name else "There is no leader"
+        )
+    try:
+        answer = store.session.request(server.member, "POST", "/upgrade", body)
+    except ApiError as error:
+        raise click.ClickException(str(error)) from None
+    if answer.status not in (200, 202):
+        raise click.ClickException(f"{name}: {answer.text or answer.status}")
+    return f"{name}: {answer.text}"
+
+
+# ---------------------------------------------------------------- output
+
+
+def _watch(store: Store, known: str, wish: Wish, members: Collection[str] = ()) -> int:
+    """Show the upgrade with the ID `known` until it ends. Ctrl-C stops only the display.
+
+    `members` names the members that the caller has already seen.
+    """
+    printed: set[str] = set()
+    seen = set(members)
+    heard = time.monotonic()
+    try:
+        while True:
+            try:
+                view, key = look(store), store.read().upgrade
+            except click.ClickException:
+                if time.monotonic() - heard > SILENT_SECONDS:
+                    raise
+                time.sleep(LOOK_SECONDS)
+                continue
+            heard = time.monotonic()
+            if key is None or key.id != known:
+                raise click.ClickException("Another upgrade has begun meanwhile. Repeat the command to see it")
+            seen.update(server.name for server in view.servers)
+            for line in _news(view, key):
+                if line not in printed:
+                    printed.add(line)
+                    click.echo(f"{datetime.now():%H:%M:%S} {line}", err=wish.as_json)
+            if key.phase == "given up" and not (view.settings.pause and view.leader is None):
+                return _ended(view, key, wish, seen)
+            if key.phase in ("done", "back") and not _left(view, key):
+                return _ended(view, key, wish, seen)
+            time.sleep(LOOK_SECONDS)
+    except KeyboardInterrupt:
+        click.echo("The members go on. Repeat the command to see how far they are; --cancel ends the upgrade", err=True)
+        return 1
+
+
+def _news(view: View, key: Upgrade) -> list[str]:
+    """Return lines that describe the current state of the upgrade."""
+    if view.settings.pause and view.leader is None:
+        return [f"Nobody leads, and in pause nobody will. To go on: patronictl resume {view.name}"]
+    if key.phase == "given up":
+        return []
+    words = {"to": key.to_version, "before": key.from_version, "leader": key.leader}
+    standby = view.settings.standby_cluster is not None
+    phase = _OF_STANDBY_CLUSTERS.get(key.phase, _PHASES[key.phase]) if standby else _PHASES[key.phase]
+    lines = [f"{key.leader}: {phase.format(**words)}"]
+    first = view.server(key.leader)
+    if key.phase == "follow" and not standby and not (first and first.primary and _runs_target(first.running, key)):
+        state = first.state if first else "down"
+        failed = f"PostgreSQL {key.to_version} is not running ({state}). See the log of this member"
+        lines = [f"{key.leader}: {failed}"] if "failed" in state or state in ("crashed", "down") else []
+    if key.phase == "done" and key.why:
+        lines = [f"{key.leader}: {key.why}"]
+    if (
+        key.phase == "back"
+        and (leader := view.server(view.leader))
+        and leader.primary
+        and _runs_target(leader.running, key)
+    ):
+        lines = [f"{leader.name}: leads with PostgreSQL {key.to_version} again"]
+    elif key.phase == "back" and not _rollback_in_progress(view, key):
+        text = f"No member leads: {key.leader} has the data of {key.to_version}, and gives no answer"
+        return [f"{text}. If it is lost: repeat --back for another member that has them, or --cancel"]
+    if key.phase != "back" and key.committed and view.leader is None and all(s.member.upgrade for s in view.servers):
+        return [f"No member leads: only {key.leader} has {key.to_version}. If it is lost for good: --back"]
+    if key.committed:
+        lines += [
+            f"{server.name}: {key.to_version}, streaming"
+            for server in view.replicas
+            if server.streaming and _runs_target(server.running, key)
+        ]
+        lines += [
+            f"{server.name}: could not get PostgreSQL {key.to_version}, and tries again. See the log of this member"
+            for server in view.replicas
+            if server.member.upgrade == FAILED
+        ]
+    return lines
+
+
+def _runs_target(running: int, key: Upgrade) -> bool:
+    return running // 10000 == int(key.to_version)
+
+
+def _left(view: View, key: Upgrade) -> list[str]:
+    """Return the members that do not run the target version yet, and the reasons why the cluster is not ready."""
+    left = [s.name for s in view.servers if s.name != key.reserve and not _runs_target(s.running, key)]
+    busy = [key.reserve] if key.reserve else []
+    return left + plan.unready(view, busy)
+
+
+def _ended(view: View, key: Upgrade, wish: Wish, seen: Collection[str] = ()) -> int:
+    """Print the summary, and return the exit code. `seen` names the members that were in the DCS during the command."""
+    changed = key.phase != "given up"
+    pause = round(key.opened - key.stopped, 1) if key.opened else None
+    down = view.absent([*key.members, *seen])
+    dropped = key.slots if key.phase == "back" else ()
+    if wish.as_json:
+        content = {"from": key.from_version, "to": key.to_version, "ok": changed, "why": key.why}
+        kept = {"seconds_without_writes": pause, "way_back": key.reserve or ", ".join(key.holders) or None}
+        click.echo(json.dumps({**content, **kept, "down": down, "dropped_slots": dropped}))
+    elif not changed:
+        click.echo(f"Error: {view.name} still has PostgreSQL {key.from_version}: {key.why}", err=True)
+    elif key.phase == "back":
+        running = ", ".join(server.name for server in view.servers)
+        click.echo(f"{view.name} runs PostgreSQL {key.to_version} again, on {running}")
+        _print_after_rollback(key)
+    else:
+        served = view.settings.standby_cluster is None
+        click.echo(
+            f"{view.name} runs PostgreSQL {key.to_version}"
+            + (f". Nobody could write for {pause or '?'} s" if served else "")
+        )
+        if key.holders:
+            click.echo(
+                f"The data of {key.from_version} are kept on {', '.join(key.holders)}, and need more and more room. "
+                "To go back: --back. When nobody needs that any more: --finish"
+            )
+        if key.reserve:
+            click.echo(
+                f"{key.reserve} is down and keeps the data of {key.from_version}. To go back: --back. "
+                "When nobody needs that any more: --finish"
+            )
+        click.echo(f"Backups from before restore PostgreSQL {key.from_version} only. Make one now")
+    for name in down if changed and not wish.as_json else ():
+        click.echo(f"{name} is down, and may still have PostgreSQL {key.from_version}. It follows when it is started")
+    return 0 if changed else 1
+
+
+def _print_after_rollback(key: Upgrade) -> None:
+    if key.slots:
+        click.echo(
+            f"The logical slots {', '.join(key.slots)} were dropped, because their consumers would have skipped "
+            "commits. Set each consumer up again with a new copy of its data. It can create its slot, or `--finish` "
+            "lets the daemon create the permanent ones"
+        )
+    if key.subscriptions:
+        click.echo(
+            f"The subscriptions {', '.join(key.subscriptions)} miss the changes that PostgreSQL {key.from_version} has "
+            "applied, because their publishers do not send them again. Copy their tables again"
+        )

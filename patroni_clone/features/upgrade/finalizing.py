@@ -1,0 +1,96 @@
+"""The tasks of an upgrade that can wait until clients are served again."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ...dcs import DcsError
+from ...domain.model import PgState, Role
+from ...domain.upgrade_port import UpgradeError
+from ...domain.upgrading import Upgrade
+from ...loop.log import logger
+from ...loop.state import LoopState
+
+_SCRIPT_SECONDS = 30.0
+"""The delay between attempts of a script that prepares the archive or resumes the connection poolers."""
+
+
+def finalize(state: LoopState) -> None:
+    """Do the tasks that can wait until clients are served again. The leader runs this on a thread of its own."""
+    upgrader, dcs = state.parts.upgrader, state.parts.dcs
+    try:
+        found = dcs.get_cluster().upgrade
+        if found is None or not (found.unannounced or found.committed):
+            return
+        if found.phase == "back" and not found.opened:
+            found = dcs.write_upgrade(replace(found, opened=round(state.parts.runtime.wall().timestamp(), 1))) or found
+            upgrader.forget_old()  # else its data of the new version would be in the way of the next upgrade
+            _resume(state, found)  # the upgrade may have got stuck before that
+        if found.phase != "follow" and not found.unannounced:
+            _prepare_archive(state, found)
+            return
+        serves = state.dynamic(state.view).standby_cluster is None  # a standby cluster has no outage or ANALYZE
+        if serves:
+            _resume(state, found)
+        if found.unannounced:
+            dcs.write_upgrade(replace(found, opened=round(state.parts.runtime.wall().timestamp(), 1)))
+            return
+        if serves and not found.opened:
+            found = _record_outage(state, found)
+        _prepare_archive(state, found, once=True)
+        upgrader.forget_old()
+        if missing := upgrader.analyze() if serves else "":
+            if state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
+                return  # the next primary repeats all of this
+            logger.warning("After the upgrade %s", missing)
+        elif serves:
+            logger.info("The statistics for the planner are complete")
+        found = dcs.get_cluster().upgrade
+        done = found is not None and found.phase == "follow" and replace(found, phase="done", why=missing)
+        if done and dcs.write_upgrade(done):
+            logger.info("The upgrade to %s is complete on this member", done.to_version)
+    except (UpgradeError, DcsError) as error:
+        logger.warning("The upgrade stays in the phase `follow` for now: %s", error)
+
+
+def _record_outage(state: LoopState, key: Upgrade) -> Upgrade:
+    """Record the end of the outage, which is the first acknowledged commit. In the synchronous modes that waits for
+    the first upgraded standby. Raises DcsError."""
+    if not state.parts.upgrader.await_commit():
+        return key
+    now = round(state.parts.runtime.wall().timestamp(), 1)
+    logger.info("Upgraded to %s: the write outage lasted %.1f s", key.to_version, now - key.stopped)
+    found = state.parts.dcs.get_cluster().upgrade
+    if found is None or (found.id, found.phase) != (key.id, "follow"):
+        return key
+    return state.parts.dcs.write_upgrade(replace(found, opened=now)) or key
+
+
+def _resume(state: LoopState, found: Upgrade) -> None:
+    """Run the user's script that resumes the connection poolers. If it fails, repeat it in the background, because
+    clients wait for it but the statistics must not. Raises UpgradeError."""
+
+    def again() -> None:
+        done = False
+        while not done:
+            state.parts.runtime.sleep(_SCRIPT_SECONDS)
+            now = state.view.upgrade
+            if (now and now.id != found.id) or state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
+                return  # the next upgrade pauses them again
+            try:
+                done = state.parts.upgrader.announce(found, "after")
+            except UpgradeError as error:
+                logger.error("%s", error)
+
+    if not state.parts.upgrader.announce(found, "after"):
+        state.parts.runtime.spawn("after", again)
+
+
+def _prepare_archive(state: LoopState, found: Upgrade, *, once: bool = False) -> None:
+    """Run the user's script that prepares the archive, for which the new WAL is waiting. Raises DcsError."""
+    if found.archive in ("", found.version):
+        return
+    if state.parts.upgrader.announce(found, "archive"):
+        state.parts.dcs.write_upgrade(replace(found, archive=found.version))
+    elif not once:
+        state.parts.runtime.sleep(_SCRIPT_SECONDS)

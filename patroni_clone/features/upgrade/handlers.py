@@ -1,0 +1,87 @@
+"""Carries out the steps of the upgrade, and lists its long actions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from ...dcs import DcsError
+from ...loop.log import logger
+from ...loop.steps.handlers import Context, Handlers, answered
+from ...rules import model as m
+from ...rules.steps import Procedure
+from . import primary
+from . import steps as s
+from .finalizing import finalize
+from .standby import roll_back, upgrade_replica
+from .standby_cluster import follow_upgrade
+
+PROCEDURES: dict[type[Procedure], Callable[..., bool]] = {
+    s.UpgradeServer: primary.upgrade,
+    s.FollowUpgrade: follow_upgrade,
+    s.ComeAlong: upgrade_replica,
+    s.GoBack: roll_back,
+}
+HANDLERS = Handlers()
+
+
+@HANDLERS.add(s.GiveUpUpgrade, needs_dcs=True)
+def _give_up_upgrade(loop: Context, step: s.GiveUpUpgrade, obs: m.Observation) -> m.Observation:
+    found = obs.cluster.upgrade
+    assert found is not None
+    try:
+        written = loop.parts.dcs.write_upgrade(replace(found, phase="given up", why=step.why))
+    except DcsError as error:
+        return loop.unavailable(obs, error)
+    return answered(obs, upgrade_settled=written is not None)
+
+
+@HANDLERS.add(s.ForgoWayBack, needs_dcs=True)
+def _forgo_way_back(loop: Context, _: s.ForgoWayBack, obs: m.Observation) -> m.Observation:
+    found = obs.cluster.upgrade
+    assert found is not None
+    try:
+        written = loop.parts.dcs.write_upgrade(replace(found, reserve="", holders=()))
+    except DcsError as error:
+        return loop.unavailable(obs, error)
+    return answered(obs, upgrade_settled=written is not None)
+
+
+@HANDLERS.add(s.BeginAnew, needs_dcs=True)
+def _begin_anew(loop: Context, _: s.BeginAnew, obs: m.Observation) -> m.Observation:
+    try:
+        loop.parts.dcs.reset_for_new_system(obs.server.system_identifier, obs.server.position)
+    except DcsError as error:
+        return loop.unavailable(obs, error)
+    return answered(obs, upgrade_settled=True)
+
+
+@HANDLERS.add(s.RestoreUpgrade)
+def _restore_upgrade(loop: Context, step: s.RestoreUpgrade, obs: m.Observation) -> m.Observation:
+    found = obs.cluster.upgrade  # restored from the same backup as the other keys
+    try:
+        loop.parts.dcs.write_upgrade(replace(step.upgrade, revision=found.revision if found is not None else 0))
+    except DcsError as error:
+        logger.warning("Could not restore /upgrade: %s", error)
+    return answered(obs, upgrade_settled=True)
+
+
+@HANDLERS.add(s.TidyUpgrade)
+def _tidy_upgrade(loop: Context, _: s.TidyUpgrade, obs: m.Observation) -> m.Observation:
+    state = loop.state
+
+    def work() -> None:
+        try:
+            finalize(state)
+        finally:
+            state.tidying = False
+
+    if not state.tidying:
+        state.tidying = True
+        try:
+            loop.parts.runtime.spawn("tidy", work)
+        except RuntimeError as error:  # no thread is available; the next cycle tries again
+            logger.error("What is left of the upgrade could not be begun: %s", error)
+            state.tidying = False
+    return answered(obs, upgrade_settled=True)

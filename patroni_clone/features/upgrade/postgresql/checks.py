@@ -1,0 +1,471 @@
+"""Checks that this member is ready for another major version. The checks change nothing, and take a few seconds.
+
+Standbys are checked, too. They need the same programs, libraries and disk space, and pg_upgrade never examines them.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shlex
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from ....config import versions
+from ....domain.upgrading import Examination, Finding, Level
+from ....domain.values import format_major, format_version
+from ....postgresql.configuration.pgpass import secret_environment
+from ....postgresql.server import postmaster
+from ....postgresql.server.commands import Commands
+from ....postgresql.server.connection import QueryError, run_once
+from ....postgresql.server.runtime import Runtime
+from . import layout
+from .carry_over import Places, of_others, plugins, slots
+from .collations import collation_versions
+from .compatibility import Compatibility, listed
+from .conversion import Conversion
+from .empty_server import EmptyServer, EmptyServerError
+from .facts import Facts, gather
+from .failure import explain
+from .kept import can_clone, can_copy
+from .target import Target
+from .trial import Trial
+
+__all__ = ["PG_UPGRADE_SECONDS", "QUERY_SECONDS", "Checker", "collation_versions"]
+
+QUERY_SECONDS = 60.0
+PG_UPGRADE_SECONDS = 1800.0
+_GIGABYTE = 1 << 30
+_SOCKET_LINE = 4
+"""The line of postmaster.pid with the socket directory, counted from 0."""
+_MAY_READ = """
+SELECT pg_catalog.has_function_privilege(oid, 'pg_catalog.pg_stat_file(text, boolean)', 'EXECUTE')
+       AND pg_catalog.has_function_privilege(
+           oid, 'pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)', 'EXECUTE')
+  FROM pg_catalog.pg_roles WHERE rolname = '{role}'
+"""
+_SPACES = """
+SELECT pg_catalog.pg_tablespace_location(oid), sum(pg_catalog.pg_tablespace_size(oid)) FROM pg_catalog.pg_tablespace
+ GROUP BY 1
+"""
+
+
+class Checker:
+    """All checks of one member, for one target."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        target: Target,
+        section: Mapping[str, Any],
+        commands: Commands,
+        own_slot: Callable[[str], bool],
+    ) -> None:
+        """`section` is the `postgresql` section with the new version in it. For `own_slot`, see `Upgrader`."""
+        self._section, self._own_slot = section, own_slot
+        self._runtime, self._settings, self._target = runtime, runtime.settings, target
+        self._commands = commands
+        self._major = runtime.major
+        self._found: list[Finding] = []
+        self._facts = Facts(primary=False)
+        self._collation = ""
+        self._collations: Mapping[str, str] = {}
+        self._layout: Mapping[str, str] = {}
+
+    def examine(self) -> Examination:
+        """Run all checks. A check that cannot be completed also yields a finding."""
+        checks: tuple[Callable[[], Iterator[Finding]], ...] = (
+            self._check_binaries,
+            self._check_paths,
+            self._check_server,
+        )
+        for check in checks:
+            self._found += check()
+        if not any(f.check in ("binaries", "server") for f in self._found):
+            for check in (
+                self._check_space,
+                self._check_primary,
+                self._check_archive,
+                self._check_old_paths,
+                self._check_empty_server,
+            ):
+                self._found += check()
+        databases = self._facts.databases
+        return Examination(
+            tuple(self._found),
+            self._target.version,
+            sum(d.relations for d in databases),
+            len(databases),
+            self._collation,
+            *self._space_to_keep(),
+            member=self._settings.name,
+            layout=self._layout,
+            collations=self._collations,
+            subscriptions=tuple(str(row[0]) for row in self._facts.rows.get("subscriptions", ())),
+        )
+
+    def _space_to_keep(self) -> tuple[bool, int]:
+        """Return whether the old data can be kept with reflinks, and their size if there is space for a copy, or else
+        0.
+
+        They cannot be kept if there are tablespaces, because pg_rewind treats everything in one as its own, whatever
+        the version.
+        """
+        try:
+            sizes = {str(place): int(size) for place, size in self._query(_SPACES)}
+            if len(sizes) > 1:
+                return False, 0
+            place, (size,) = os.path.dirname(self._target.data_dir), sizes.values()
+            room = can_copy(place, size + _GIGABYTE)
+        except (OSError, QueryError):
+            return False, 0
+        return can_clone([place]), size if room else 0
+
+    def examine_again(self) -> Examination:
+        """Repeat only the checks whose result can change by itself: disk space, prepared transactions and slots."""
+        for check in (self._check_server, self._check_space, self._check_primary):
+            self._found += check()
+        return Examination(tuple(self._found))
+
+    def _finding(self, check: str, level: Level, text: str, fix: str = "") -> Finding:
+        return Finding(check, level, text, fix, self._settings.name)
+
+    # -- files
+
+    def _check_binaries(self) -> Iterator[Finding]:
+        target, wanted = self._target, format_major(self._target.major)
+        if target.major <= self._major:
+            down = "" if target.major == self._major else f". They cannot be taken back to {wanted}"
+            text = f"the data are of version {format_major(self._major)} already{down}"
+            yield self._finding("binaries", "error", text)
+            return
+        if target.missing:
+            text = f"{target.bin_dir} lacks {', '.join(target.missing)}"
+            yield self._finding("binaries", "error", text, f"Install PostgreSQL {wanted}, or name its place: --bin-dir")
+            return
+        version = target.version
+        if version // 10000 != target.major // 10000:
+            text = f"{target.bin_dir} is of PostgreSQL {format_version(version)}, not {wanted}"
+            yield self._finding("binaries", "error", text, "Name the directory of its programs: --bin-dir")
+        old = self._settings.program("postgres")
+        if shutil.which(old) is None:
+            text = f"{old} is gone, and pg_upgrade needs the programs of both versions"
+            yield self._finding("binaries", "error", text, f"Install PostgreSQL {format_major(self._major)} again")
+
+    def _check_paths(self) -> Iterator[Finding]:
+        data_dir, new = self._settings.data_dir, self._target.data_dir
+        programs = os.path.expanduser(str(self._section.get("bin_dir") or ""))
+        if os.path.realpath(programs) != os.path.realpath(self._target.bin_dir):
+            yield self._no_version("bin_dir", self._settings.bin_dir)
+        if not self._target.renamed and (self._has_version(data_dir) or not _can_be_renamed(data_dir)):
+            yield self._no_version("data_dir", data_dir)
+            return
+        yield from self._check_configuration()
+        yield from self._check_wal_directory()
+        if self._target.renamed and os.path.isdir(new) and os.listdir(new):
+            text = f"{new} is not empty. Packages of some distributions create a cluster there"
+            yield self._finding("place", "error", text, "Remove it if it is not needed")
+        if taken := Conversion.name_taken(data_dir, new):
+            yield self._finding("place", "error", taken, "Rename it")
+        if reason := self._not_linkable(os.path.dirname(new)):
+            yield self._finding("place", "error", reason, "The new data must be on the file system of the old ones")
+        pattern = os.path.join(data_dir, "pg_tblspc", "*")
+        for link in glob.glob(pattern):
+            place = os.path.realpath(link)
+            if glob.glob(os.path.join(glob.escape(place), f"PG_{format_major(self._target.major)}_*")):
+                text = f"the tablespace {place} has a directory of the new version already"
+                yield self._finding("place", "error", text, "Remove it: an earlier pg_upgrade has left it")
+            if os.path.commonpath((place, os.path.realpath(data_dir))) == os.path.realpath(data_dir):
+                yield self._finding("place", "error", f"the tablespace {place} lies in the data directory", "Move it")
+
+    def _no_version(self, name: str, path: str) -> Finding:
+        fix = f"Write {{version}} instead of {format_major(self._major)}, and reload the member: its directories stay"
+        if name == "bin_dir" and not self._section.get(name) and self._has_version(path):
+            wanted = path.replace(format_major(self._major), "{version}")
+            fix = f"Write bin_dir: {wanted} into its section postgresql, and restart its daemon during a pause"
+        elif not self._has_version(path):
+            fix = "Its path needs the version. The manual shows how to move it: Upgrades, Days before"
+        text = f"postgresql.{name} does not change with the version: {path} does not contain {{version}}"
+        return self._finding("place", "error", text, fix)
+
+    def _has_version(self, path: str) -> bool:
+        return re.search(rf"(?<!\d){re.escape(format_major(self._major))}(?!\d)", path) is not None
+
+    def _check_configuration(self) -> Iterator[Finding]:
+        """Check a separate configuration directory, and parameters that name files in directories that will be
+        removed."""
+        old, new = Places.of(self._settings), self._target.config_dir
+        if new and os.path.realpath(new) == os.path.realpath(old.config_dir):
+            text = f"postgresql.config_dir is {new} for both versions, and each needs its own configuration"
+            fix = "Write {version} instead of the number. Without a number, move the files while the member is stopped"
+            yield self._finding("place", "error", text, fix)
+        elif new and of_others(new):
+            text = f"{new} is not empty. Packages of some distributions create a cluster there"
+            yield self._finding("place", "error", text, "Remove it if it is not needed")
+        elif new and not os.access(_existing(new), os.W_OK):
+            text = f"{new} cannot be made by this account"
+            yield self._finding("place", "error", text, f"As root: install -d -o ACCOUNT {new}")
+        later = Places(self._target.data_dir, new)
+        configured = self._section.get("parameters")
+        given = {str(k): str(v) for k, v in configured.items()} if isinstance(configured, Mapping) else {}
+        if lost := sorted(name for name, value in given.items() if old.moved(value, later) != value):
+            text = f"{listed(lost)} in postgresql.parameters name files of the old version, which are removed"
+            fix = "Write these paths relative to the data directory, or move the files to a place of their own"
+            yield self._finding("place", "error", text, fix)
+
+    def _check_old_paths(self) -> Iterator[Finding]:
+        """Find absolute paths into the old data directory. They pass every trial, and break when it is removed."""
+        old, new = Places(self._settings.data_dir), Places(self._target.data_dir)
+        fix = "Use paths relative to the data directory, or move the files out of it"
+        for path, text in self._facts.read_configuration():
+            if old.moved(text, new) != text:
+                yield self._finding("place", "error", f"{path} refers to {old.data_dir}, which will be removed", fix)
+        for key, value in self._section.items():
+            if key not in ("parameters", "pg_hba", "pg_ident") and old.moved(str(value), new) != str(value):
+                level: Level = "error" if key.startswith(("parameters", "pg_", "custom_conf")) else "warning"
+                text = f"postgresql.{key} refers to {old.data_dir}, which will be removed"
+                yield self._finding("place", level, text, fix)
+
+    def _check_wal_directory(self) -> Iterator[Finding]:
+        """Check that, if the WAL has a separate directory, the new version can get one beside it."""
+        wal = os.path.join(self._settings.data_dir, "pg_wal")
+        place = os.path.realpath(wal)
+        if os.path.islink(wal) and (os.path.ismount(place) or not os.access(os.path.dirname(place), os.W_OK)):
+            text = f"{place} holds the WAL, and no directory for the new version can be made beside it on that disk"
+            fix = "Stop the member, move the WAL into a directory below that one, and let pg_wal link to it"
+            yield self._finding("place", "error", text, fix)
+
+    def _not_linkable(self, parent: str) -> str:
+        """Return why no hard link can be made from the data directory into `parent`, or ''."""
+        source = os.path.join(self._settings.data_dir, "PG_VERSION")
+        probe = ""
+        try:
+            os.makedirs(parent, exist_ok=True)
+            probe = tempfile.mktemp(prefix=".patroni-link-", dir=parent)
+            os.link(source, probe)
+        except OSError as error:
+            return f"no file of {self._settings.data_dir} can be linked into {parent}: {error.strerror}"
+        finally:
+            with suppress(OSError):
+                os.unlink(probe)
+        return ""
+
+    def _check_space(self) -> Iterator[Finding]:
+        needed = 3 * sum(d.catalog_bytes for d in self._facts.databases) + _GIGABYTE  # new data, seed, and trial
+        parent = os.path.dirname(self._target.data_dir)
+        free = shutil.disk_usage(parent).free
+        if free < needed:
+            text = (
+                f"{parent} has {free >> 20} MB free, and {needed >> 20} MB are needed for the catalogs of both versions"
+            )
+            yield self._finding("space", "error", text, "Make room there")
+
+    # -- the running server
+
+    def _query(self, sql: str, database: str = "") -> Sequence[tuple[Any, ...]]:
+        login = self._runtime.long_conn_kwargs()
+        return run_once({**login, "dbname": database} if database else login, sql, timeout=QUERY_SECONDS)
+
+    def _check_server(self) -> Iterator[Finding]:
+        try:
+            self._facts = gather(self._query, self._settings, self._major, self._target.major)
+        except QueryError as error:
+            yield self._finding("server", "error", f"the running server gives no answer: {error}", "See its log")
+
+    def _check_primary(self) -> Iterator[Finding]:
+        if not self._facts.primary:
+            return
+        rows = self._facts.rows
+        if rows["prepared"]:
+            text = f"there are {len(rows['prepared'])} prepared transactions"
+            yield self._finding("prepared", "error", text, "Commit or roll them back: pg_prepared_xacts lists them")
+        logical = [str(name) for name, kind, *_ in rows["slots"] if kind == "logical"]
+        if logical and self._major < 170000:
+            text = f"the logical slots {listed(logical)} are lost: their subscribers must start over"
+            yield self._finding("slots", "accept", text, "Let the subscribers read everything first")
+        others = [str(name) for name, kind, *_ in rows["slots"] if kind == "physical" and not self._own_slot(name)]
+        if others:
+            text = f"somebody receives WAL by the slots {listed(others)}, which are lost: it is another cluster then"
+            yield self._finding("slots", "accept", text, "Let these programs begin again afterwards")
+        lost = [str(name) for name, _, is_lost, _ in rows["slots"] if is_lost]
+        if lost and self._major >= 170000:
+            yield self._finding("slots", "error", f"the logical slots {listed(lost)} have lost WAL", "Drop them")
+        unread = [str(name) for name, _, is_lost, is_unread in rows["slots"] if is_unread and not is_lost]
+        if unread and self._major >= 170000:
+            text = f"nobody reads the logical slots {listed(unread)}, and pg_upgrade fails if they miss a change"
+            yield self._finding("slots", "accept", text, "Start their subscribers, or drop the slots")
+        yield from self._check_privileges()
+        names = [str(row[0]) for row in rows["subscriptions"]]
+        if names and self._major < 170000:
+            text = f"the subscriptions {listed(names)} forget how far they are"
+            yield self._finding("subscriptions", "accept", text, "Disable them, and create them again afterwards")
+
+    def _check_privileges(self) -> Iterator[Finding]:
+        """Check the privileges of the rewind role, with which standbys fetch files from the upgraded primary."""
+        role = self._settings.rewind.username or ""
+        found = self._query(_MAY_READ.format(role=role.replace("'", "''"))) if role else [(True,)]
+        if not found:
+            text = f"the role {role} does not exist, and replicas need it to ask the upgraded leader"
+            yield self._finding("rights", "error", text, "Create it, or remove postgresql.authentication.rewind")
+        elif not found[0][0]:
+            text = f"{role} may not read the server's files, so each replica would need a complete new copy"
+            fix = (
+                f"In the database {self._settings.database}: GRANT EXECUTE ON FUNCTION pg_stat_file(text, boolean), "
+                f'pg_read_binary_file(text, bigint, bigint, boolean) TO "{role}"'
+            )
+            yield self._finding("rights", "accept", text, fix)
+
+    def _check_archive(self) -> Iterator[Finding]:
+        given, running = versions.wal_commands(self._settings.raw), self._facts.commands
+        old, new = {**running, **given}, {**running, **versions.wal_commands(self._section)}
+        shared = [name for name, text in old.items() if text == new.get(name)]
+        foreign = [name for name in shared if running.get(name, old[name]) != given.get(name)]
+        prepared = versions.archive_hook(self._section)
+        # pgBackRest keeps clusters apart.
+        if shared and not prepared and all("pgbackrest" in old[name] for name in shared):
+            text = "pgBackRest takes no WAL of the new cluster, which waits, until its stanza is upgraded"
+            fix = "Afterwards, or by postgresql.upgrade.archive: set pg1-path, and run pgbackrest stanza-upgrade"
+            yield self._finding("archive", "warning", text, fix)
+        elif foreign:
+            text = (
+                f"{' and '.join(foreign)} would mix both clusters in one archive: their WAL files have the same names"
+            )
+            fix = "Set these commands in the configuration of the daemon, with {version}, and nowhere else"
+            yield self._finding("archive", "error", text, fix)
+        elif shared and not prepared:
+            text = (
+                f"{' and '.join(shared)} would mix both clusters in one archive, so WAL of the new version waits, and "
+                "fills the disk in the end"
+            )
+            fix = "Put {version} into these commands, or let postgresql.upgrade.archive prepare the archive"
+            yield self._finding("archive", "accept", text, fix)
+
+    # -- an empty server of the new version
+
+    def _check_empty_server(self) -> Iterator[Finding]:
+        place = f"{self._target.data_dir}.upgrade-check"
+        try:
+            with EmptyServer(self._target, place, self._commands.run) as server:
+                server.initialize(self._facts.initdb)
+                if self._facts.primary:
+                    yield from self._run_pg_upgrade_check(server)
+                yield from self._check_file_format(server)
+                compatibility = Compatibility(self._runtime, self._section, self._facts, server)
+                yield from compatibility.check(self._query)
+                self._collation = collation_versions(server.query, self._target.major)[1]
+                self._collations = compatibility.collations
+                # This would repeat that error.
+                if not any(f.level == "error" and f.check == "trial" for f in self._found):
+                    yield from self._check_real_configuration(server)
+        except (EmptyServerError, OSError) as error:
+            fix = "Install the libraries that this member's configuration and ALTER SYSTEM name, or remove them there"
+            yield self._finding("trial", "error", f"an empty server of the new version does not start: {error}", fix)
+        except QueryError as error:
+            yield self._finding("trial", "error", f"a query of the check has failed: {error}")
+
+    def _check_file_format(self, server: EmptyServer) -> Iterator[Finding]:
+        """pg_upgrade compares the format of both versions, but only on the primary."""
+        old = layout.read(self._settings.program("pg_controldata"), self._settings.data_dir)
+        new = layout.read(self._target.program("pg_controldata"), server.data_dir)
+        self._layout = {**old, layout.CATALOG: new[layout.CATALOG]}
+        if difference := layout.mismatch(old, new):
+            text = f"the new programs cannot read this member's table files: {difference}"
+            yield self._finding("binaries", "error", text, "Install a build with the options of the old one")
+
+    def _check_real_configuration(self, server: EmptyServer) -> Iterator[Finding]:
+        server.shut_down()
+        try:
+            with Trial(self._runtime, self._target, self._section) as trial:
+                trial.run(server.data_dir, self._facts.base, converted=False)
+        except EmptyServerError as error:
+            text = f"the new version does not start with this member's configuration files: {error}"
+            yield self._finding("trial", "error", text, "Correct the configuration, and repeat the command")
+
+    def _run_pg_upgrade_check(self, server: EmptyServer) -> Iterator[Finding]:
+        """Run `pg_upgrade --check` against the running server, which it can reach only through a Unix socket."""
+        settings = self._settings
+        address = postmaster.read_pid_file(settings.data_dir)
+        port = address.port if address and address.port else settings.port
+        user = self._facts.initdb[0].partition("=")[2]
+        if reason := self._no_socket(port, user):
+            text = f"pg_upgrade --check cannot look at the running server: {reason}"
+            fix = (
+                "Set unix_socket_directories and a line `local all all scram-sha-256` in pg_hba, at least for the check"
+            )
+            yield self._finding("pg_upgrade", "accept", text, fix)
+            return
+        needed = slots(self._major, self._target.major) | plugins(settings, self._target, self._facts.base)
+        with tempfile.TemporaryDirectory(prefix="pg-") as where:
+            old = self._with_absolute_socket(os.path.join(server.data_dir, "old"))
+            argv = [
+                *(self._target.program("pg_upgrade"), "--check", "--link"),
+                *("--old-bindir", settings.bin_dir or os.path.dirname(shutil.which("postgres") or "")),
+                *("--new-bindir", self._target.bin_dir, "--old-datadir", old),
+                *("--new-datadir", server.data_dir, "--username", user, "--old-port", str(port)),
+                *("--new-options", " ".join(f"-c {shlex.quote(f'{name}={value}')}" for name, value in needed.items())),
+            ]
+            with secret_environment({"password": settings.superuser.password}) as env:
+                done = self._commands.run(argv, env=env, timeout=PG_UPGRADE_SECONDS, cwd=where, c_locale=True)
+            if not done.ok:
+                yield self._finding(
+                    "pg_upgrade", "error", explain(done, cwd=where), "Repair that, and run the command again"
+                )
+
+    def _socket_directory(self) -> str:
+        """Return the first configured socket directory, or '' if there is none."""
+        directories = str(self._query("SELECT pg_catalog.current_setting('unix_socket_directories')")[0][0])
+        return directories.split(",")[0].strip().strip('"')
+
+    def _with_absolute_socket(self, place: str) -> str:
+        """Return the data directory to pass to `pg_upgrade --check`, which finds the server's socket in
+        `postmaster.pid`.
+
+        libpq mistakes a relative path for a host name. In that case `place` gets a pid file with the absolute path, and
+        copies of the other files that are read. No server can start there, because it has no configuration and no data.
+        """
+        data_dir, sockets = self._settings.data_dir, self._socket_directory()
+        if os.path.isabs(sockets):
+            return data_dir
+        for entry in os.scandir(data_dir):
+            if entry.is_dir():
+                os.makedirs(os.path.join(place, entry.name), 0o700)
+        for name in ("PG_VERSION", os.path.join("global", "pg_control")):
+            shutil.copyfile(os.path.join(data_dir, name), os.path.join(place, name))
+        with open(os.path.join(data_dir, "postmaster.pid"), encoding="utf-8") as file:
+            lines = file.read().split("\n")
+        lines[_SOCKET_LINE] = os.path.realpath(os.path.join(data_dir, sockets))
+        with open(os.path.join(place, "postmaster.pid"), "w", encoding="utf-8") as file:
+            file.write("\n".join(lines))
+        return place
+
+    def _no_socket(self, port: int, user: str) -> str:
+        """Return why the running server cannot be reached through its socket, or ''."""
+        place = self._socket_directory()
+        if not place:
+            return "unix_socket_directories is empty"
+        login = {
+            "host": os.path.join(self._settings.data_dir, place),
+            "port": port,
+            "user": user,
+            "dbname": "template1",
+        }
+        try:
+            run_once({**login, "password": self._settings.superuser.password}, "SELECT 1", timeout=QUERY_SECONDS)
+        except QueryError as error:
+            return str(error)
+        return ""
+
+
+def _can_be_renamed(path: str) -> bool:
+    return not os.path.islink(path) and not os.path.ismount(path)
+
+
+def _existing(path: str) -> str:
+    """Return the path itself or its nearest ancestor that exists."""
+    while not os.path.isdir(path):
+        path = os.path.dirname(path)
+    return path

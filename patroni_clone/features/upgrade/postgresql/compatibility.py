@@ -1,0 +1,168 @@
+"""Ask an empty server of the new version whether it supports what the old cluster uses."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from ....domain.upgrading import Finding, Level
+from ....domain.values import format_major
+from ....postgresql.configuration.guc import GucCheck
+from ....postgresql.server.connection import QueryError
+from ....postgresql.server.runtime import Runtime
+from . import collations
+from .carry_over import Places, effective
+from .empty_server import EmptyServer
+from .facts import Facts, Query
+
+_SHOWN = 10
+"""The number of names that a finding lists."""
+_ROLE_NAMES = ("role", "session_authorization")
+"""Settings whose values name roles, which the empty server does not have."""
+_UPDATE_PATH = """
+SELECT 1 FROM pg_catalog.pg_extension_update_paths(%s) WHERE source = %s AND target = %s AND path IS NOT NULL
+"""
+
+
+def listed(names: Sequence[str]) -> str:
+    """Join the first few names, and count the others."""
+    more = len(names) - _SHOWN
+    return ", ".join(names[:_SHOWN]) + (f" and {more} more" if more > 0 else "")
+
+
+class Compatibility:
+    """The checks that need a running server of the new version."""
+
+    def __init__(self, runtime: Runtime, section: Mapping[str, Any], facts: Facts, server: EmptyServer) -> None:
+        """`section`: the configuration `postgresql` with the new version. `server` is initialized, and not started."""
+        self._settings, self._role = runtime.settings, runtime.config_role
+        self._section, self._facts, self._server, self._target = section, facts, server, server.target
+        self.collations: Mapping[str, str] = {}
+        """After `check`, the new version of each collation in use."""
+
+    def check(self, query: Query) -> Iterator[Finding]:
+        """Start the server and run the checks. `query` asks the old one.
+
+        Raises EmptyServerError, QueryError, OSError."""
+        wanted = effective(self._settings, self._target, self._facts.base, self._role)
+        accepted = GucCheck(self._target.program("postgres")).accepted(wanted)
+        if refused := sorted(set(wanted) - set(accepted)):
+            text = f"the new version does not take the parameters {listed(refused)}"
+            yield self._finding("parameters", "warning", text, "They are left out")
+        if "ssl" in refused:  # otherwise clients would send their passwords in the clear
+            text = "the new version is built without TLS, and ssl is on"
+            yield self._finding("trial", "error", text, "Install another")
+        self._server.start(accepted, self._custom_conf())
+        yield from self._check_libraries(accepted.get("archive_library", ""))
+        yield from self._check_access_rules(query)
+        yield from self._check_extensions()
+        yield from self._check_stored_settings()
+        yield from self._check_collations()
+
+    def _finding(self, check: str, level: Level, text: str, fix: str = "") -> Finding:
+        return Finding(check, level, text, fix, self._settings.name)
+
+    def _custom_conf(self) -> str:
+        """Return where the new version's `custom_conf` is now. A file in the member's directories is carried over."""
+        given = os.path.expanduser(str(self._section.get("custom_conf") or ""))
+        new = Places(self._target.data_dir, self._target.config_dir)
+        path = os.path.normpath(os.path.join(new.configuration, given))
+        return new.moved(path, Places.of(self._settings)) if given else ""
+
+    def _check_libraries(self, archive_library: str) -> Iterator[Finding]:
+        users: dict[str, list[str]] = {plugin: [] for plugin in self._facts.plugins}
+        for database in self._facts.databases:
+            for library in database.libraries:
+                users.setdefault(library, []).append(database.name)
+        for setting, owners in self._facts.stored_settings.items():
+            name, _, value = setting.partition("=")
+            for library in value.split(",") if name == "session_preload_libraries" else ():
+                users.setdefault(library.strip(' "'), []).extend(owners)
+        users.setdefault(archive_library, []).append("archive_library")
+        for library in sorted(filter(None, users)):
+            try:
+                self._server.query("LOAD %s", (library,))
+            except QueryError as error:
+                text = f"the library {library} cannot be loaded: {error}"
+                text += f" (used in {listed(users[library])})" if users[library] else ""
+                fix = f"Install it for PostgreSQL {format_major(self._target.major)}, or drop what uses it"
+                yield self._finding("trial", "error", text, fix)
+
+    def _check_access_rules(self, query: Query) -> Iterator[Finding]:
+        """A server does not start with a pg_hba.conf that it cannot read. This one parses the file without using it."""
+        [(present,)] = query("SELECT pg_catalog.current_setting('hba_file')")
+        copy = os.path.join(self._server.data_dir, "pg_hba.conf")
+        if self._target.major >= 160000:
+            with open(copy, "w", encoding="utf-8") as file:
+                file.write(f'include "{present}"\n')  # the files that it names are relative to it
+        else:
+            shutil.copyfile(str(present), copy)
+        sql = "SELECT line_number, error FROM pg_catalog.pg_hba_file_rules WHERE error IS NOT NULL"
+        if rules := self._server.query(sql):
+            errors = "; ".join(f"line {line}: {error}" for line, error in rules[:_SHOWN])
+            text = f"the new version cannot read {present}, and would not start with it: {errors}"
+            yield self._finding("trial", "error", text, "Correct these lines, in postgresql.pg_hba if they are there")
+
+    def _check_extensions(self) -> Iterator[Finding]:
+        """pg_upgrade keeps the installed version of an extension. The new installation must offer that version or, as
+        pgvector does, scripts that update it."""
+        query = self._server.query
+        offered = set(query("SELECT name, version FROM pg_catalog.pg_available_extension_versions"))
+        newest = dict(query("SELECT name, default_version FROM pg_catalog.pg_available_extensions"))
+        installed = sorted({pair for database in self._facts.databases for pair in database.extensions})
+        for name, version in installed:
+            if name == "citus":
+                fix = "Follow the manual of Citus: its metadata need steps of their own"
+                yield self._finding("extensions", "error", "this is a Citus cluster", fix)
+            elif name not in newest:
+                text = f"the extension {name} {version} is not installed for the new version"
+                yield self._finding("extensions", "error", text, "Install it, or drop it")
+            elif (name, version) not in offered and not query(_UPDATE_PATH, (name, version, newest[name])):
+                text = f"the new version has the extension {name} {newest[name]}, and no update path from {version}"
+                fix = "Install another release of it, or update it to a version that both installations have"
+                yield self._finding("extensions", "error", text, fix)
+        if later := sorted({name for name, version in installed if newest.get(name, version) != version}):
+            text = f"newer versions of {listed(later)} come with it"
+            yield self._finding("extensions", "warning", text, "Afterwards: ALTER EXTENSION name UPDATE")
+
+    def _check_stored_settings(self) -> Iterator[Finding]:
+        """pg_upgrade fails if it cannot restore a setting of a role, database or function, but `--check` passes."""
+        self._server.query("CREATE ROLE patroni_probe")
+        for setting, owners in self._facts.stored_settings.items():
+            name, _, value = setting.partition("=")
+            if name in _ROLE_NAMES:
+                continue
+            identifier = name.replace('"', '""').replace("%", "%%")
+            try:
+                self._server.query(f'ALTER ROLE patroni_probe SET "{identifier}" TO %s', (value,))
+            except QueryError as error:
+                text = f"the new version refuses the setting {name} of {listed(owners)}: {error}"
+                fix = f"Remove it with ALTER ROLE, ALTER DATABASE or ALTER FUNCTION ... RESET {name}"
+                yield self._finding("settings", "error", text, fix)
+
+    def _check_collations(self) -> Iterator[Finding]:
+        """The new programs may use another ICU or C library than those that have built the indexes."""
+        used = [(database.name, one) for database in self._facts.databases for one in database.collations]
+        self.collations = collations.versions(self._server, (collation for _, collation in used))
+        if without := sorted({name for name, one in used if one.provider == "i" and not self.collations[one.label]}):
+            text = f"the new version is built without ICU, which the databases {listed(without)} use"
+            yield self._finding("collation", "error", text, "Install a build with ICU")
+        for database, collation in used:
+            new = self.collations[collation.label]
+            if not (old := collation.outdated(new)):
+                continue
+            name = f"the collation {collation.name}" if collation.name else "the default collation"
+            change = (
+                f"{name} ({collation.label}) of database {database} changes from version {' and '.join(old)} to {new}"
+            )
+            for objects, effect, fix in (
+                (collation.indexes, "these indexes may miss rows", "Afterwards: REINDEX them, or the whole database"),
+                (collation.partitioned, "rows may be in the wrong partitions of", "Afterwards: reload these tables"),
+            ):
+                if objects:
+                    finding = self._finding("collation", "accept", f"{change}, so {effect}: {listed(objects)}", fix)
+                    yield replace(finding, objects=tuple(objects))

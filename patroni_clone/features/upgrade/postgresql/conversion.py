@@ -1,0 +1,380 @@
+"""Runs pg_upgrade with hard links on the stopped primary, and undoes it.
+
+Until the new server has started, the old data are intact, and `undo` restores them. A killed pg_upgrade leaves servers
+running, even on the old data, where they accept writes. Every process that it starts therefore carries a marker with
+its working directory, which a note beside the data also names. The next daemon stops those processes before it examines
+any server.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import json
+import logging
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+
+import psutil
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ....domain.values import format_major
+from ....postgresql.configuration.guc import quoted
+from ....postgresql.directory.directories import empty_directory, remove_data_directory
+from ....postgresql.directory.kept_copies import move_kept_copies
+from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
+from ....postgresql.server.commands import Commands, Completed, child_environment, kill_tree
+from ....postgresql.server.controldata import major_version
+from ....postgresql.server.durable import make_durable
+from ....postgresql.server.orphans import marker_environment, workers
+from ....postgresql.server.postmaster import await_ends
+from ....system.files import fsync_directory
+from . import failure
+from .carry_over import of_others
+from .target import Target
+
+logger = logging.getLogger(__name__)
+
+END_SECONDS = 20.0
+REPLACED = ".replaced"
+"""The suffix for the old data directory if its path contains no version."""
+KEPT = "before"
+"""The note beside the new data that names the old data directory if it is kept; see `kept`."""
+FORMER = "former"
+"""The note that names the old data directory if it is to be removed."""
+_ALL = 2**31 - 1  # the largest value of an integer parameter
+_POLL_SECONDS = 0.02
+_SERVER = "postgres"  # pg_upgrade does not support another name
+_TRUST = "local all all trust\n"
+
+
+class ConversionError(Exception):
+    """The new version's data could not be created. The old data are intact, or `undo` makes them so."""
+
+
+class Conversion(Struct, frozen=True):
+    """One conversion, as its note records it. That is enough to undo it after the daemon has been killed."""
+
+    data_dir: str
+    """The old data directory."""
+    new_dir: str
+    """The directory in which the new data are created. Its name ends in `.new`."""
+    work_dir: str
+    """The working directory of pg_upgrade, for its temporary files and logs."""
+    wal_dir: str = ""
+    """A separate WAL directory for the new data, or '' for `pg_wal` inside them."""
+    config_dir: str = ""
+    """A separate directory for the new configuration, or '' if it is in the data directory."""
+    version: str = ""
+    """The new major version."""
+    whole: bool = False
+    """True if the new data are complete and on disk."""
+    keep: bool = False
+    """True if the old data stay beside the new ones, which then share no file with them."""
+    aside: bool = False
+    """True if the old data are afterwards moved aside for the operator, and not removed."""
+    back: bool = False
+    """True for a rollback: `new_dir` holds the data from before an upgrade, which may be the only copy."""
+
+    @classmethod
+    def planned(cls, data_dir: str, target: Target) -> Conversion:
+        new_dir = f"{target.data_dir}.new"
+        wal = os.path.join(data_dir, "pg_wal")
+        version = format_major(target.major)
+        wal_dir = f"{os.path.realpath(wal)}-{version}" if os.path.islink(wal) else ""
+        return cls(data_dir, new_dir, f"{new_dir}.work", wal_dir, target.config_dir, version)
+
+    @classmethod
+    def noted(cls, data_dir: str) -> Conversion | None:
+        """Return the conversion that an earlier daemon has begun and not finished, or None."""
+        text = Note(data_dir, "upgrade").read()
+        try:
+            return cls(**json.loads(text)) if text else None
+        except (ValueError, TypeError):
+            return None  # see `name_taken`
+
+    @staticmethod
+    def name_taken(data_dir: str, target_dir: str) -> str:
+        """Return an error message if an unrelated file has the name of one of the notes, or else ''."""
+        notes = [Note(data_dir, "upgrade")] if Conversion.noted(data_dir) is None else []
+        notes += [Note(target_dir, what) for what in (KEPT, FORMER) if not noted_place(target_dir, what)]
+        taken = next((note for note in notes if note.read() is not None), None)
+        return f"{taken} is not from this daemon, which needs this name for a note" if taken else ""
+
+    # -- beginning
+
+    def initialize(self, target: Target, options: Sequence[str], commands: Commands) -> None:
+        """Create an empty cluster of the new version. The old server may be running. Raises ConversionError,
+        OSError."""
+        self.begin()
+        wal = [f"--waldir={self.wal_dir}"] if self.wal_dir else []
+        argv = [target.program("initdb"), *options, *wal, "--auth=trust", "--no-sync", self.new_dir]
+        done = commands.run(argv, env=marker_environment(self.work_dir), c_locale=True)
+        if not done.ok:
+            raise ConversionError(f"initdb: {done.tail()}")
+
+    def begin(self) -> None:
+        """Write the note, and clear the directories that the conversion uses. Raises ConversionError, OSError."""
+        if taken := self.name_taken(self.data_dir, self.target_dir):
+            raise ConversionError(f"{taken}. Rename it")
+        found = [place for place in self._places() if os.path.lexists(place) and not _is_empty(place)]
+        if found and Conversion.noted(self.data_dir) is None:
+            raise ConversionError(f"{found[0]} exists, and this daemon has not made it. Remove it if it is not needed")
+        if not found and of_others(self.config_dir):
+            raise ConversionError(f"{self.config_dir} is not empty. Remove it if it is not needed")
+        former = self.replaced_dir  # left by an earlier upgrade
+        if (
+            former != self.data_dir
+            and os.path.lexists(former)
+            and not (replaced(former) and remove_data_directory(former))
+        ):
+            raise ConversionError(f"{former} exists. Remove it if it is not needed")
+        self.write_note()
+        self._clean()
+        os.makedirs(os.path.dirname(self.new_dir), exist_ok=True)
+        os.mkdir(self.work_dir, 0o700)
+
+    def write_note(self) -> None:
+        text = json.dumps({name: getattr(self, name) for name in self.__struct_fields__})
+        Note(self.data_dir, "upgrade").write(text)
+
+    def completed(self) -> None:
+        """Flush the new data and record that they are complete, so that the next daemon may use them. Raises
+        OSError."""
+        make_durable(self.new_dir)
+        if self.config_dir:
+            make_durable(self.config_dir)
+        replace(self, whole=True).write_note()
+
+    def run(
+        self, old: Mapping[str, str], target: Target, user: str, settings: Mapping[str, str], commands: Commands
+    ) -> None:
+        """Run pg_upgrade while no server is running. Raises ConversionError, OSError.
+
+        `old` has the old server's `bin_dir`, `config_file` and `locks` (its max_locks_per_transaction). `settings` has
+        parameters for the new server.
+        """
+        hba, conf = os.path.join(self.work_dir, "pg_hba.conf"), os.path.join(self.work_dir, "postgresql.conf")
+        rules = shlex.quote(f"hba_file={hba}")
+        with open(hba, "w", encoding="utf-8") as file:
+            file.write(_TRUST)
+        with open(conf, "w", encoding="utf-8") as file:
+            given = {**settings, **_quiet(target.major)}
+            file.writelines(f"{name} = {quoted(value)}\n" for name, value in given.items())
+        config_file = shlex.quote(f"config_file={old['config_file']}")
+        locks = 100 * int(settings.get("max_locks_per_transaction", 64)) // int(old.get("locks") or 64)
+        others = _for_old_server(major_version(self.data_dir), locks)
+        with tempfile.TemporaryDirectory(prefix="pg-") as sockets:  # the path of a socket must be short
+            argv = [
+                *(target.program("pg_upgrade"), "--link", "--jobs", str(os.cpu_count() or 1), "--username", user),
+                *("--old-bindir", old["bin_dir"], "--new-bindir", target.bin_dir, "--socketdir", sockets),
+                *("--old-datadir", self.data_dir, "--new-datadir", self.new_dir),
+                *("--old-options", " ".join(f"-c {option}" for option in (config_file, rules, *others))),
+                *("--new-options", f"-c {shlex.quote(f'config_file={conf}')} -c {rules}"),
+                *(["--no-sync"] if target.major >= 150000 else []),  # `completed` syncs faster
+            ]
+            done = self._supervise(argv, commands)
+        if commands.cancelled:
+            raise ConversionError("pg_upgrade was cancelled")
+        if not done.ok:
+            logs = f"{self.target_dir}.upgrade-logs-{stamp()}"
+            raise ConversionError(f"pg_upgrade: {failure.report(done, self.work_dir, self.new_dir, logs)}")
+
+    def _supervise(self, argv: Sequence[str], commands: Commands) -> Completed:
+        """Run pg_upgrade until it exits or is cancelled. `Commands.run` would kill all its descendants then, and one of
+        them may be the old server."""
+        with os.fdopen(os.memfd_create("output"), "w+b") as output:  # the disk may become full
+            child = subprocess.Popen(
+                argv,
+                env=child_environment(marker_environment(self.work_dir), c_locale=True),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                cwd=self.work_dir,
+                start_new_session=True,
+            )
+            while child.poll() is None:
+                if not commands.pause(_POLL_SECONDS):
+                    child.kill()
+                    child.wait()
+                    self.end_processes()
+            output.seek(0)
+            return Completed(child.returncode, output.read().decode(errors="replace"))
+
+    # -- undoing
+
+    def undo(self) -> None:
+        """Abandon the conversion, so that only the old data remain and can be started. Raises OSError."""
+        self.end_processes()
+        if not os.path.lexists(self.data_dir) and os.path.isdir(self.replaced_dir):
+            os.rename(self.replaced_dir, self.data_dir)
+        self._clean()
+        place = noted_place(self.data_dir, KEPT)
+        if self.back and place and os.path.isdir(self.new_dir) and not os.path.lexists(place):
+            _disable(self.new_dir)
+            os.rename(self.new_dir, place)
+        control = os.path.join(self.data_dir, "global", "pg_control")
+        if os.path.exists(f"{control}.old") and not os.path.exists(control):
+            os.rename(f"{control}.old", control)
+            fsync_directory(os.path.dirname(control))
+        Note(self.data_dir, "upgrade").remove()
+
+    def end_processes(self) -> None:
+        """Stop all processes that pg_upgrade has started, under this daemon or an earlier one."""
+        self._shut_down_servers()
+        while left := workers(self.work_dir):
+            for worker in left:
+                logger.warning("Ending %s (pid %d), which pg_upgrade has left", worker.name, worker.pid)
+                with contextlib.suppress(psutil.Error):
+                    process = psutil.Process(worker.pid)
+                    await_ends([process, *kill_tree(process)], END_SECONDS)
+
+    def _shut_down_servers(self) -> None:
+        """Shut pg_upgrade's servers down cleanly, because crash recovery would empty the old cluster's unlogged tables.
+        The programs that could start another server are killed first."""
+        deadline = time.monotonic() + END_SECONDS
+        while (left := workers(self.work_dir)) and time.monotonic() < deadline:
+            servers = [process for worker in left if (process := _kill_unless_server(worker.pid))]
+            pids = {process.pid for process in servers}
+            for process in servers:
+                with contextlib.suppress(psutil.Error):
+                    if process.ppid() not in pids:
+                        process.send_signal(signal.SIGINT)
+            time.sleep(_POLL_SECONDS)
+
+    def _places(self) -> Iterator[str]:
+        """Yield the directories that exist only during a conversion, including the new data's part of the
+        tablespaces."""
+        for place in glob.glob(os.path.join(glob.escape(self.data_dir), "pg_tblspc", "*")):
+            yield from glob.glob(os.path.join(glob.escape(os.path.realpath(place)), f"PG_{self.version}_*"))
+        yield from filter(None, ("" if self.back else self.new_dir, self.work_dir, self.wal_dir))
+
+    def _clean(self) -> None:
+        for place in self._places():
+            if os.path.isdir(place):
+                shutil.rmtree(place)
+        if self.config_dir:
+            empty_directory(self.config_dir)  # only emptied, because root may have created it for this OS user
+
+    # -- completing
+
+    @property
+    def target_dir(self) -> str:
+        """The final path of the new data."""
+        return self.new_dir.removesuffix(".new")
+
+    @property
+    def replaced_dir(self) -> str:
+        """The final path of the old data, which changes only if the new data take their path."""
+        return f"{self.data_dir}{REPLACED}" if self.target_dir == self.data_dir else self.data_dir
+
+    def free_name(self) -> None:
+        """Remove an empty directory at the new data's final path, while the upgrade can still be undone. Raises
+        OSError."""
+        if self.replaced_dir == self.data_dir and os.path.lexists(self.target_dir):
+            os.rmdir(self.target_dir)
+
+    def complete(self) -> None:
+        """Move the new data to their final path, and disable the old data. This may be repeated. Raises OSError."""
+        moves = self.replaced_dir != self.data_dir
+        if not moves or os.path.isdir(self.new_dir):
+            _disable(self.data_dir)
+        if os.path.isdir(self.new_dir):
+            if moves and os.path.isdir(self.data_dir):
+                os.rename(self.data_dir, self.replaced_dir)
+            elif os.path.isdir(self.target_dir):
+                os.rmdir(self.target_dir)  # the check has found it empty
+            for note in ("unfinished", "rewinding"):  # these notes would refer to earlier data at this path
+                Note(self.target_dir, note).remove()
+            if not self.aside:
+                Note(self.target_dir, KEPT if self.keep else FORMER).write(self.replaced_dir)
+            os.rename(self.new_dir, self.target_dir)
+            fsync_directory(os.path.dirname(self.target_dir))
+        move_kept_copies(self.data_dir, self.target_dir)
+        shutil.rmtree(self.work_dir, ignore_errors=True)
+        Note(self.data_dir, "upgrade").remove()
+
+
+def _kill_unless_server(pid: int) -> psutil.Process | None:
+    """Kill a process, but return it if it belongs to a server. It is suspended while its name is read, because a child
+    of pg_ctl turns into the postmaster."""
+    with contextlib.suppress(psutil.Error):
+        process = psutil.Process(pid)
+        if process.name() != _SERVER:
+            process.suspend()
+            if process.name() != _SERVER:
+                process.kill()
+                return None
+            process.resume()
+        return process
+    return None
+
+
+def _quiet(major: int) -> dict[str, str]:
+    """Return the parameters that keep pg_upgrade's servers from writing anything on their own.
+
+    Schedulers, other background workers and login triggers would write to files that pg_upgrade has already read, and
+    no standby would receive those changes.
+    """
+    return {"max_worker_processes": "0", **({"event_triggers": "off"} if major >= 170000 else {})}
+
+
+def _for_old_server(major: int, connections: int) -> list[str]:
+    """Return the old server's parameters while pg_upgrade reads its catalogs.
+
+    pg_dump locks all tables at once, so the lock table must be large. It is enlarged through unused autovacuum slots
+    (`connections`), not through a parameter that standbys must match. If the upgrade is cancelled, standbys replay what
+    this server wrote, and would stop at a higher value of such a parameter.
+    """
+    slots = "autovacuum_worker_slots" if major >= 180000 else "autovacuum_max_workers"
+    found = {
+        **_quiet(major),
+        slots: str(min(connections + 10, 200_000)),
+        "shared_buffers": "128MB",  # otherwise the lock table may not fit into the machine's huge pages
+        "huge_pages": "try",
+        "archive_mode": "off",  # what pg_upgrade writes into the old data belongs to no cluster
+        # Without the archiver, the server would remove WAL that has not been archived yet.
+        "wal_keep_size" if major >= 130000 else "wal_keep_segments": str(_ALL),
+        **({"wal_recycle": "off"} if major >= 120000 else {}),  # it would write into segments that are kept
+    }
+    return [f"{name}={value}" for name, value in found.items()]
+
+
+def _is_empty(place: str) -> bool:
+    """Return True for an empty directory, such as a separate WAL directory after its data were removed."""
+    return os.path.isdir(place) and not os.listdir(place)
+
+
+def forget_former(data_dir: str) -> None:
+    """Remove the data that an upgrade has replaced, once the new server is running.
+
+    They are hard links to the same files, and would keep a dropped table's disk space in use.
+    """
+    former = noted_place(data_dir, FORMER)
+    if not former:
+        return
+    if replaced(former) and not remove_data_directory(former):
+        text = "%s could not be removed: remove it by hand. Until then dropped tables free no disk space"
+        logger.warning(text, former)
+    Note(data_dir, FORMER).discard()
+
+
+def replaced(data_dir: str) -> bool:
+    """Return True if an upgrade has replaced these data. The new data share their files."""
+    control = os.path.join(data_dir, "global", "pg_control")
+    return os.path.exists(f"{control}.old") and not os.path.exists(control)
+
+
+def _disable(data_dir: str) -> None:
+    """Rename pg_control, so that the old data cannot be started while the new data share their files."""
+    control = os.path.join(data_dir, "global", "pg_control")
+    if os.path.exists(control):
+        os.rename(control, f"{control}.old")
+        fsync_directory(os.path.dirname(control))

@@ -1,0 +1,116 @@
+"""A temporary, empty server of the new version, initialized like the current one."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from ....postgresql.configuration.guc import quoted
+from ....postgresql.server.commands import Completed
+from ....postgresql.server.connection import QueryError, run_once
+from ....postgresql.server.orphans import marker_environment
+from .scratch_server import START_SECONDS, STOP_SECONDS, EmptyServerError, ScratchServer
+from .target import Target
+
+__all__ = ["START_SECONDS", "STOP_SECONDS", "EmptyServer", "EmptyServerError", "Query", "initdb_options"]
+
+Query = Callable[[str], Sequence[tuple[Any, ...]]]
+
+_PROVIDERS = {"c": "libc", "i": "icu", "b": "builtin"}
+_OWN_FILES = ("config_file", "log_directory", "ssl_cert_file")
+
+
+def initdb_options(query: Query, major: int, to: int) -> list[str]:
+    """Return the initdb options for a cluster like the running one, as pg_upgrade requires. Raises QueryError."""
+    [(user, segment, mode, checksums)] = query(
+        "SELECT (SELECT rolname FROM pg_catalog.pg_roles WHERE oid = 10), "
+        "(SELECT setting::bigint * CASE unit WHEN '8kB' THEN 8192 ELSE 1 END FROM pg_catalog.pg_settings"
+        " WHERE name = 'wal_segment_size'), pg_catalog.current_setting('data_directory_mode', true), "
+        "pg_catalog.current_setting('data_checksums')"
+    )
+    provider = "datlocprovider" if major >= 150000 else "'c'"
+    locale = "datlocale" if major >= 170000 else "daticulocale" if major >= 150000 else "NULL"
+    rules = "daticurules" if major >= 160000 else "NULL"
+    [(encoding, collate, ctype, kind, name, icu_rules)] = query(
+        f"SELECT pg_catalog.pg_encoding_to_char(encoding), datcollate, datctype, {provider}::text, {locale}, {rules} "
+        "FROM pg_catalog.pg_database WHERE datname = 'template0'"
+    )
+    options = [f"--username={user}", f"--encoding={encoding}", f"--lc-collate={collate}", f"--lc-ctype={ctype}"]
+    options.append(f"--wal-segsize={int(segment) >> 20}")
+    if mode == "0750":
+        options.append("--allow-group-access")
+    if checksums == "on":
+        options.append("--data-checksums")
+    elif to >= 180000:
+        options.append("--no-data-checksums")  # they are the default there
+    if to >= 150000:
+        options.append(f"--locale-provider={_PROVIDERS[kind]}")
+        if name and kind != "c":
+            options.append(f"--{'icu' if kind == 'i' else 'builtin'}-locale={name}")
+        if icu_rules:
+            options.append(f"--icu-rules={icu_rules}")
+    return options
+
+
+class EmptyServer(ScratchServer):
+    """A context manager that stops the server and removes its directory on exit."""
+
+    def __init__(self, target: Target, place: str, run: Callable[..., Completed]) -> None:
+        """`place` is the directory to create for it. For `run`, see `Commands.run`."""
+        super().__init__(place, os.path.join(place, "data"))
+        self.target, self._run, self._user = target, run, ""
+
+    def initialize(self, options: Sequence[str]) -> None:
+        """Run initdb with the result of `initdb_options`. Raises EmptyServerError."""
+        self._user = options[0].partition("=")[2]
+        argv = [self.target.program("initdb"), *options, "--auth=trust", "--no-sync", self.data_dir]
+        done = self._run(argv, env=marker_environment(self._place), c_locale=True)
+        if not done.ok:
+            raise EmptyServerError(f"initdb: {done.tail()}")
+
+    def start(self, parameters: Mapping[str, str], include: str = "") -> None:
+        """Start with these parameters, except those that reach outside its directory or would hinder the checks.
+
+        `include` names a file that is read before them. Raises EmptyServerError.
+        """
+        fixed = {
+            "data_directory": self.data_dir,
+            "hba_file": os.path.join(self.data_dir, "pg_hba.conf"),
+            "ident_file": os.path.join(self.data_dir, "pg_ident.conf"),
+            "listen_addresses": "",
+            "unix_socket_directories": self._sockets,
+            "port": "5432",
+            "shared_buffers": "16MB",
+            "huge_pages": "off",
+            "ssl": "off",
+            "archive_mode": "off",
+            "logging_collector": "off",
+            "log_destination": "stderr",
+            "external_pid_file": "",
+            "fsync": "off",
+            "synchronous_standby_names": "",
+            "min_wal_size": "2GB",  # at least twice the largest segment size
+            "max_wal_size": "2GB",
+            "log_min_messages": "warning",
+            "lc_messages": "C",
+            "log_line_prefix": "",
+            "default_transaction_read_only": "off",
+            "statement_timeout": "0",
+        }
+        kept = {name: value for name, value in parameters.items() if name.lower() not in {*fixed, *_OWN_FILES}}
+        path = os.path.join(self._place, "postgresql.conf")  # initdb's file stays unchanged for `trial`
+        with open(path, "w", encoding="utf-8", errors="surrogateescape") as file:
+            if include:
+                file.write(f"include {quoted(os.path.expanduser(include))}\n")
+            file.writelines(f"{name} = {quoted(value)}\n" for name, value in {**kept, **fixed}.items())
+        self._launch([self.target.program("postgres"), "-D", self.data_dir, f"--config-file={path}"])
+        try:
+            self.query("SELECT 1")
+        except QueryError as error:
+            raise EmptyServerError(f"it refuses connections: {error}") from None
+
+    def query(self, sql: str, parameters: Sequence[Any] | None = None) -> Sequence[tuple[Any, ...]]:
+        """Run a statement on this server. Raises QueryError."""
+        login = {"host": self._sockets, "port": "5432", "dbname": "template1", "user": self._user}
+        return run_once(login, sql, parameters, timeout=START_SECONDS)

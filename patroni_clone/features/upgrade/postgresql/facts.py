@@ -1,0 +1,140 @@
+"""What the checks before a major upgrade need to know about the running server."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Protocol
+
+from msgspec import Struct, field
+
+from ....postgresql.configuration.recovery import as_configured
+from ....postgresql.server.settings import PgSettings
+from .carry_over import base_settings
+from .collations import Collation, used
+from .empty_server import initdb_options
+
+_PER_DATABASE = """
+SELECT (SELECT coalesce(sum(pg_catalog.pg_total_relation_size(oid)), 0)::bigint FROM pg_catalog.pg_class
+         WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 't')
+           AND oid <> 'pg_catalog.pg_largeobject'::regclass),
+       (SELECT count(*) FROM pg_catalog.pg_class WHERE oid >= 16384),
+       ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc WHERE oid >= 16384 AND probin IS NOT NULL),
+       ARRAY(SELECT extname || ' ' || extversion FROM pg_catalog.pg_extension ORDER BY 1)
+"""
+_FUNCTION_SETTINGS = """
+SELECT pg_catalog.format('function %s in database %I', oid::regprocedure, pg_catalog.current_database()),
+       pg_catalog.unnest(proconfig)
+  FROM pg_catalog.pg_proc WHERE oid >= 16384 ORDER BY 1
+"""
+_ROLE_SETTINGS = """
+SELECT coalesce(nullif(pg_catalog.concat_ws(' in ', 'role ' || pg_catalog.quote_ident(rolname),
+                                            'database ' || pg_catalog.quote_ident(datname)), ''), 'all roles'),
+       pg_catalog.unnest(setconfig)
+  FROM pg_catalog.pg_db_role_setting LEFT JOIN pg_catalog.pg_roles AS r ON r.oid = setrole
+  LEFT JOIN pg_catalog.pg_database AS d ON d.oid = setdatabase ORDER BY 1
+"""
+_ACCESS_FILES = "SELECT setting FROM pg_catalog.pg_settings WHERE name IN ('hba_file', 'ident_file')"
+_INCLUDED_ACCESS_FILES = """
+ UNION SELECT file_name FROM pg_catalog.pg_hba_file_rules UNION SELECT file_name FROM pg_catalog.pg_ident_file_mappings
+"""
+_CUSTOM_SETTINGS = """
+SELECT sourcefile, setting FROM pg_catalog.pg_file_settings
+ WHERE applied AND name NOT IN ('data_directory', 'external_pid_file')
+"""
+_COMMANDS = "SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN ('archive_command', 'restore_command')"
+_ON_LEADER = {
+    "prepared": "SELECT gid FROM pg_catalog.pg_prepared_xacts",
+    # wal_status exists from PostgreSQL 13 on
+    "slots": "SELECT slot_name, slot_type, slot_type = 'logical' AND pg_catalog.to_jsonb(s) ->> 'wal_status' = 'lost', "
+    "slot_type = 'logical' AND NOT active AND confirmed_flush_lsn < pg_catalog.pg_current_wal_lsn() "
+    "FROM pg_catalog.pg_replication_slots AS s WHERE NOT temporary",
+    "subscriptions": "SELECT subname FROM pg_catalog.pg_subscription",
+}
+
+
+class Query(Protocol):
+    """Runs a statement on the old server, by default in the daemon's database. Raises QueryError."""
+
+    def __call__(self, sql: str, database: str = "") -> Sequence[tuple[Any, ...]]: ...
+
+
+class Database(Struct, frozen=True):
+    """The facts about one database that the checks need."""
+
+    name: str
+    catalog_bytes: int = 0
+    """The size of the catalogs, without large objects, whose files are linked."""
+    relations: int = 0
+    libraries: Sequence[str] = ()
+    extensions: Sequence[tuple[str, str]] = ()
+    collations: Sequence[Collation] = ()
+
+
+class Facts(Struct, frozen=True):
+    """What the running server reports."""
+
+    primary: bool
+    databases: Sequence[Database] = ()
+    plugins: Sequence[str] = ()
+    initdb: Sequence[str] = ()
+    base: Mapping[str, str] = field(default_factory=dict)
+    """See `base_settings`."""
+    commands: Mapping[str, str] = field(default_factory=dict)
+    """The archive_command and restore_command in effect."""
+    rows: Mapping[str, Sequence[tuple[Any, ...]]] = field(default_factory=dict)
+    """The results of `_ON_LEADER`."""
+    stored_settings: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """For each `name=value` in the catalogs, the roles, databases and functions that have it."""
+    access_files: Sequence[str] = ()
+    """pg_hba.conf, pg_ident.conf, and the files that they include."""
+    custom_settings: Sequence[tuple[str, str]] = ()
+    """File and value of the settings from `custom_conf`."""
+
+    def read_configuration(self) -> Iterator[tuple[str, str]]:
+        """Yield the path and content of each configuration file that the upgrade carries over without rewriting it."""
+        for path in self.access_files:
+            with contextlib.suppress(OSError), open(path, encoding="utf-8", errors="replace") as file:
+                yield path, "\n".join(line.partition("#")[0] for line in file)
+        for path in dict(self.custom_settings):
+            yield path, "\n".join(value for source, value in self.custom_settings if source == path)
+
+
+def gather(query: Query, settings: PgSettings, major: int, to: int) -> Facts:
+    """Query the running server, which has version `major`. Raises QueryError."""
+    [(recovery,)] = query("SELECT pg_catalog.pg_is_in_recovery()")
+    names = [row[0] for row in query("SELECT datname FROM pg_catalog.pg_database WHERE datallowconn")]
+    plugins = query("SELECT DISTINCT plugin::text FROM pg_catalog.pg_replication_slots WHERE plugin <> 'pgoutput'")
+    stored: dict[str, list[str]] = {}
+    for owner, setting in (*query(_ROLE_SETTINGS), *(row for name in names for row in query(_FUNCTION_SETTINGS, name))):
+        stored.setdefault(setting, []).append(owner)
+    access_files = query(_ACCESS_FILES + (_INCLUDED_ACCESS_FILES if major >= 160000 else ""))
+    rewritten = (f"/{settings.config_base_name}.conf", "/postgresql.auto.conf")
+    custom = query(_CUSTOM_SETTINGS) if settings.custom_conf else ()
+    return Facts(
+        primary=not recovery,
+        databases=[_database(query, name, major) for name in names],
+        plugins=[str(row[0]) for row in plugins],
+        initdb=initdb_options(query, major, to),
+        base=base_settings(query, settings),
+        commands={
+            name: as_configured(text) if name == "restore_command" else text
+            for name, text in query(_COMMANDS)
+            if text not in ("", "(disabled)")
+        },
+        rows={} if recovery else {name: query(sql) for name, sql in _ON_LEADER.items()},
+        stored_settings=stored,
+        access_files=sorted(str(path) for (path,) in access_files if path),
+        custom_settings=[
+            (path, value or "")
+            for path, value in custom
+            if not path.endswith(rewritten) or path == settings.custom_conf
+        ],
+    )
+
+
+def _database(query: Query, name: str, major: int) -> Database:
+    [(size, relations, libraries, extensions)] = query(_PER_DATABASE, name)
+    pairs = [(text.rpartition(" ")[0], text.rpartition(" ")[2]) for text in extensions]
+    collations = used(lambda sql: query(sql, name), major)
+    return Database(name, int(size), int(relations), libraries, pairs, collations)

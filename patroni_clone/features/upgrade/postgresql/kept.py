@@ -1,0 +1,171 @@
+"""Keeps the data from before an upgrade intact beside the new data, and rolls back to them.
+
+With hard links, the first start of the new server makes the old data unusable. A member that keeps them therefore gets
+separate files for the new version: reflinks where the file system supports them (XFS, Btrfs), and otherwise copies.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import logging
+import os
+import shutil
+import tempfile
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from ....postgresql.directory.directories import linked_directories, rename_aside
+from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
+from ....postgresql.server.controldata import read_head
+from ....postgresql.server.durable import flush_disks
+from ....system.files import fsync_directory
+from .conversion import FORMER, KEPT, REPLACED, Conversion, ConversionError, replaced
+
+logger = logging.getLogger(__name__)
+
+_FICLONE = 0x40049409
+"""See ioctl_ficlone(2). The fcntl module has no constant for it."""
+_LEAST_FREE = 0.1
+"""A fraction of the disk's size."""
+_UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTTY, errno.EXDEV, errno.EINVAL, errno.ENOSYS)
+
+
+def separate(source: str, goal: str, *, only_clone: bool = False) -> None:
+    """Create a reflink of a file or, if that is unsupported and not `only_clone`, a copy. Raises OSError."""
+    with open(source, "rb") as old, open(goal, "xb") as new:
+        os.fchmod(new.fileno(), os.fstat(old.fileno()).st_mode & 0o777)
+        try:
+            fcntl.ioctl(new.fileno(), _FICLONE, old.fileno())
+        except OSError as error:
+            if only_clone or error.errno not in _UNSUPPORTED:
+                raise
+            shutil.copyfileobj(old, new, 1 << 20)
+
+
+def can_clone(directories: Iterable[str]) -> bool:
+    """Return True if a reflink works in each of these directories, and their disks have space for later changes."""
+    try:
+        for directory in directories:
+            disk = shutil.disk_usage(directory)
+            if disk.free < 2 * _LEAST_FREE * disk.total:
+                return False
+            with (
+                tempfile.TemporaryFile(prefix=".patroni-clone-", dir=directory) as old,
+                tempfile.TemporaryFile(prefix=".patroni-clone-", dir=directory) as new,
+            ):
+                old.write(b"x")
+                old.flush()
+                fcntl.ioctl(new.fileno(), _FICLONE, old.fileno())
+    except OSError:
+        return False
+    return True
+
+
+def can_copy(directory: str, size: int) -> bool:
+    """Return True if `size` more bytes would not leave the disk so full that `expire` removes the old data. Raises
+    OSError."""
+    disk = shutil.disk_usage(directory)
+    return disk.free - size > _LEAST_FREE * disk.total
+
+
+def detach(directory: str, links: Sequence[str]) -> None:
+    """Replace these hard links in the new data by reflinks. Raises OSError.
+
+    Copies would take too long, because the cluster accepts no writes meanwhile.
+    """
+    for name in links:
+        path = os.path.join(directory, name)
+        with suppress(FileNotFoundError):
+            os.unlink(f"{path}.patroni")
+        separate(path, f"{path}.patroni", only_clone=True)
+        os.rename(f"{path}.patroni", path)
+    flush_disks({os.path.dirname(os.path.join(directory, name)) for name in links})
+
+
+# ---------------------------------------------------------------- after the upgrade
+
+
+def identifier(data_dir: str) -> str:
+    """Return the system identifier of the data that are kept beside these, or '' if there are none."""
+    place = location(data_dir)
+    return read_head(place, "pg_control.old" if replaced(place) else "pg_control").system_identifier if place else ""
+
+
+def forget(data_dir: str) -> None:
+    """Release the kept data, which are removed once the server is running. Raises OSError."""
+    place = noted_place(data_dir, KEPT)
+    if place:
+        Note(data_dir, FORMER).write(place)
+        Note(data_dir, KEPT).remove()
+
+
+def expire(data_dir: str) -> None:
+    """Release the kept data if a disk is nearly full. Their share grows over time, and the server needs the space for
+    WAL."""
+    place = location(data_dir)
+    if not place:
+        return
+    try:
+        disks = map(shutil.disk_usage, (data_dir, *linked_directories(data_dir).values()))
+        if any(disk.free < _LEAST_FREE * disk.total for disk in disks):
+            logger.warning("%s is removed because a disk is nearly full: no way back to these data", place)
+            forget(data_dir)
+    except OSError as error:
+        logger.warning("Whether there is room for %s is not known: %s", place, error)
+
+
+def location(data_dir: str) -> str:
+    """Return where the old data are, also after an interrupted `bring_back`; '' if none are kept."""
+    place = noted_place(data_dir, KEPT)
+    if not place:
+        return ""
+    renamed = f"{_original_path(data_dir, place)}.new"
+    return place if os.path.isdir(place) or not os.path.isdir(renamed) else renamed
+
+
+def _original_path(data_dir: str, place: str) -> str:
+    """Return the path that the old data had before they were replaced."""
+    return data_dir if place == f"{data_dir}{REPLACED}" else place
+
+
+def bring_back(data_dir: str, version: str, *, keep: bool) -> None:
+    """Replace the stopped server's data by the kept data of `version`. Raises ConversionError, OSError.
+
+    This is recorded as a conversion whose result already exists, so that the next daemon can complete it. With `keep`,
+    the replaced data are moved aside instead of being removed.
+    """
+    place = location(data_dir)
+    if not place or not os.path.isdir(place):
+        raise ConversionError(f"{place or 'the directory'} with the data of PostgreSQL {version} is gone")
+    new_dir = f"{_original_path(data_dir, noted_place(data_dir, KEPT))}.new"
+    if place != new_dir:
+        os.rename(place, new_dir)
+        fsync_directory(os.path.dirname(new_dir))
+    control = os.path.join(new_dir, "global", "pg_control")
+    if not os.path.exists(control):
+        os.rename(f"{control}.old", control)
+        fsync_directory(os.path.dirname(control))
+    conversion = Conversion(data_dir, new_dir, f"{new_dir}.work", version=version, whole=True, aside=keep, back=True)
+    conversion.write_note()
+    conversion.complete()
+    Note(data_dir, KEPT).discard()
+    if keep:
+        try:
+            _move_aside(conversion.target_dir, conversion.replaced_dir)
+        except OSError as error:  # the old data are in place, and the server must start with them
+            text = "What was written since the upgrade stays in %s, as it cannot be moved aside: %s"
+            logger.error(text, conversion.replaced_dir, error)
+
+
+def _move_aside(data_dir: str, former: str) -> None:
+    """Keep the data that were written since the upgrade, as `postgresql.keep_data_directories` specifies."""
+    ending = f".kept-{stamp()}"
+    if problem := rename_aside(former, ending):
+        raise OSError(problem)
+    place = f"{former}{ending}"
+    if former != data_dir:  # use the normal name of a kept directory
+        os.rename(place, f"{data_dir}{ending}")
+        place = f"{data_dir}{ending}"
+    control = os.path.join(place, "global", "pg_control")
+    os.rename(f"{control}.old", control)

@@ -1,0 +1,318 @@
+"""The seed: the files that pg_upgrade has newly created, from which a standby upgrades itself.
+
+All other files of the new data are hard links to old files. Every standby has those once it has replayed the old
+primary's shutdown checkpoint. A standby therefore links its own files, fetches the seed from the upgraded primary, and
+streams from there. No table is copied.
+
+A standby that was down or far behind first replays the WAL that it has missed. That WAL is saved before pg_upgrade
+runs, because pg_upgrade appends to it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import tarfile
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
+from typing import Any
+
+from msgspec import Struct, convert, to_builtins
+
+from ....domain.upgrading import Upgrade
+from ....domain.values import format_major
+from ....postgresql.server.durable import flush_disks
+from ....postgresql.server.permissions import directory_mode
+from ....system.files import fsync_directory
+
+PLACE = "pgsql_tmp.upgrade"
+"""The seed's directory inside the new data directory. Base backups skip this name, and restarts keep it."""
+WAL_PLACE = f"pg_wal/{PLACE}"
+"""The old primary's last WAL. Here it is on the WAL's file system, and pg_rewind skips it."""
+_CHUNK = 8 << 20
+_DAY = 86400
+_TIMELINES = 50
+"""The number of timelines to search. They restart at 1 with the new version, and the seed is kept for only a day."""
+_LEAST_FREE = 0.1
+"""A fraction of the WAL disk's size. Below it, space for new WAL matters more than members that are down."""
+_SEGMENT = re.compile(r"[0-9A-F]{24}")
+_HISTORY = re.compile(r"[0-9A-F]{8}\.history")
+_PRIMARY_ONLY = ("postmaster.pid", "postmaster.opts", "pg_upgrade_output.d", "pg_replslot/", PLACE, WAL_PLACE)
+"""Files that belong to the primary alone. A standby would retain WAL for the primary's slots."""
+_DISPENSABLE = ("_fsm", "_vm")
+"""Suffixes of files that a standby may lack.
+
+VACUUM creates a visibility map with no bit set without writing WAL, for example if an open transaction holds it back. A
+server without the file treats no page as all-visible.
+"""
+Query = Callable[[str], Sequence[tuple[Any, ...]]]
+
+
+class SeedError(Exception):
+    """This member cannot be upgraded with hard links, and must be cloned again."""
+
+
+class Link(Struct, frozen=True):
+    """A file that the new data share with the old data. The names are relative to the data directories."""
+
+    new: str
+    old: str
+
+
+def _roots(data_dir: str, version: str) -> Iterator[str]:
+    """Yield a data directory and its part of each tablespace."""
+    yield data_dir
+    spaces = os.path.join(data_dir, "pg_tblspc")
+    for name in os.listdir(spaces):
+        place = os.path.join(spaces, name)
+        yield from (os.path.join(place, own) for own in os.listdir(place) if own.startswith(f"PG_{version}_"))
+
+
+def _files(data_dir: str, version: str) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield all files, with names relative to the data directory."""
+    for top in _roots(data_dir, version):
+        for directory, _, names in os.walk(top):
+            for name in names:
+                path = os.path.join(directory, name)
+                if not os.path.islink(path):
+                    yield os.path.relpath(path, data_dir), os.lstat(path)
+
+
+def _directories(data_dir: str, version: str) -> Iterator[str]:
+    """Yield all directories, parents first, with names relative to the data directory."""
+    for top in _roots(data_dir, version):
+        for directory, _, _ in os.walk(top):
+            yield os.path.relpath(directory, data_dir)
+
+
+def keep_wal(old_dir: str, new_dir: str, last: str) -> None:
+    """Save the WAL of the old primary, which has just stopped, up to the segment `last`. Raises OSError.
+
+    That segment is copied, because pg_upgrade starts the server again, which writes to it. The others are linked.
+    """
+    source, place = os.path.join(old_dir, "pg_wal"), os.path.join(new_dir, WAL_PLACE)
+    os.mkdir(place, 0o700)
+    for name in os.listdir(source):
+        kept, goal = os.path.join(source, name), os.path.join(place, name)
+        if name == last or (_HISTORY.fullmatch(name) and name[:8] <= last[:8]):
+            shutil.copyfile(kept, goal)
+        elif _SEGMENT.fullmatch(name) and name[8:] <= last[8:]:
+            os.link(kept, goal)
+
+
+def make(old_dir: str, new_dir: str, old_major: int, new_major: int) -> tuple[int, int]:
+    """Write the seed into the new data before their first start. Return its size and the number of links. Raises
+    OSError."""
+    place = os.path.join(new_dir, PLACE)
+    os.mkdir(place, 0o700)
+    known = {(found.st_dev, found.st_ino): name for name, found in _files(old_dir, format_major(old_major))}
+    found_links: list[Link] = []
+    with tarfile.open(os.path.join(place, "seed"), "w") as archive:
+        for name in _directories(new_dir, format_major(new_major)):
+            if not name.startswith(_PRIMARY_ONLY) and name != ".":
+                info = tarfile.TarInfo(name)
+                info.type, info.mode = tarfile.DIRTYPE, 0o700
+                archive.addfile(info)
+        wal = os.path.join(new_dir, "pg_wal")
+        for name, found in [*_files(new_dir, format_major(new_major)), *_wal_behind_a_link(wal)]:
+            if name.startswith(_PRIMARY_ONLY):
+                continue
+            old = known.get((found.st_dev, found.st_ino))
+            if old is not None:
+                found_links.append(Link(name, old))
+                continue
+            with open(os.path.join(new_dir, name), "rb") as file:
+                info = tarfile.TarInfo(name)
+                info.size, info.mode = found.st_size, 0o600
+                archive.addfile(info, file)
+    segments = [name for name in os.listdir(wal) if _SEGMENT.fullmatch(name)]
+    with open(os.path.join(place, "links"), "w", encoding="utf-8") as listed:
+        json.dump({"wal": min(segments, default=""), "links": [[link.new, link.old] for link in found_links]}, listed)
+    kept = os.path.join(new_dir, WAL_PLACE)
+    with open(os.path.join(place, "wal"), "w", encoding="utf-8") as listed:
+        json.dump(sorted(os.listdir(kept)) if os.path.isdir(kept) else [], listed)
+    for name in ("seed", "links", "wal"):
+        os.chmod(os.path.join(place, name), 0o600)
+    return os.path.getsize(os.path.join(place, "seed")), len(found_links)
+
+
+def copy_catalogs(data_dir: str, goal: str, version: str, linked: Collection[str] = ()) -> None:
+    """Copy a stopped new cluster into the existing directory `goal`, without the `linked` files and the seed. Its WAL
+    directory and its tablespaces become plain directories there. Raises OSError."""
+    skipped = ("pg_upgrade_output.d", "postmaster.", PLACE, WAL_PLACE)
+    wal = os.path.join(data_dir, "pg_wal")
+    inner = (os.path.join("pg_wal", entry.name) for entry in os.scandir(wal) if entry.is_dir())
+    for name in (*_directories(data_dir, version), "pg_wal", *inner):
+        if not name.startswith(skipped):
+            os.makedirs(os.path.join(goal, name), 0o700, exist_ok=True)
+    for name, _ in (*_files(data_dir, version), *_wal_behind_a_link(wal)):
+        if name not in linked and not name.startswith(skipped):
+            shutil.copyfile(os.path.join(data_dir, name), os.path.join(goal, name))
+
+
+def describe(new_dir: str, upgrade: Upgrade) -> None:
+    """Store the upgrade's description for standby clusters, which cannot see the `/upgrade` key. Raises OSError."""
+    with open(os.path.join(new_dir, PLACE, "about"), "w", encoding="utf-8", opener=_private) as file:
+        file.write(json.dumps(to_builtins(upgrade)))
+
+
+def described(query: Query) -> Upgrade:
+    """Read what `describe` has written on another server. Raises SeedError, QueryError."""
+    _expect(query, f"{PLACE}/about")
+    return convert(json.loads(b"".join(_read(query, f"{PLACE}/about"))), Upgrade)
+
+
+def hand_on(fetched: str, new_dir: str, upgrade: Upgrade) -> None:
+    """Keep a fetched seed for the other members of a standby cluster. Raises OSError."""
+    place = os.path.join(new_dir, PLACE)
+    os.mkdir(place, 0o700)
+    for name in ("seed", "links"):
+        os.link(os.path.join(fetched, name), os.path.join(place, name))
+    with open(os.path.join(place, "wal"), "w", encoding="utf-8", opener=_private) as listed:
+        json.dump([], listed)
+    describe(new_dir, upgrade)
+
+
+def _wal_behind_a_link(wal: str) -> Iterator[tuple[str, os.stat_result]]:
+    if os.path.islink(wal):
+        for name in os.listdir(wal):
+            path = os.path.join(wal, name)
+            if os.path.isfile(path):
+                yield f"pg_wal/{name}", os.stat(path)
+
+
+def links(place: str) -> list[tuple[str, str]]:
+    """Return the new and the old name of each file that both versions share, according to a seed. Raises OSError."""
+    with open(os.path.join(place, "links"), encoding="utf-8") as listed:
+        return [(new, old) for new, old in json.load(listed)["links"]]
+
+
+def expire(data_dir: str) -> None:
+    """Remove an expired seed, because it contains password hashes, and later members must be cloned anyway.
+
+    The saved WAL is removed earlier if its disk is nearly full.
+    """
+    place, wal = os.path.join(data_dir, PLACE), os.path.join(data_dir, WAL_PLACE)
+    with suppress(OSError):
+        old = time.time() - os.stat(place).st_mtime > _DAY
+        disk = shutil.disk_usage(wal if os.path.isdir(wal) else place)
+        if old or disk.free < _LEAST_FREE * disk.total:
+            shutil.rmtree(wal, ignore_errors=True)
+        if old:
+            shutil.rmtree(place)
+
+
+def fetch(query: Query, place: str) -> None:
+    """Fetch the seed from the upgraded primary into `place`, using SQL. Raises QueryError, OSError.
+
+    Raises SeedError if the primary no longer has the seed or the WAL since the upgrade.
+    """
+    _expect(query, f"{PLACE}/seed")
+    for name in ("links", "seed"):
+        _fetch_file(query, f"{PLACE}/{name}", os.path.join(place, name))
+    with open(os.path.join(place, "links"), encoding="utf-8") as listed:
+        _expect_wal(query, json.load(listed)["wal"])
+
+
+def fetch_wal(query: Query, wal_dir: str, first: str) -> None:
+    """Fetch the old cluster's saved WAL, from the segment `first` on, for an old server that is stopped.
+
+    Local segments with these names may be incomplete, and are replaced. Raises SeedError, QueryError, OSError.
+    """
+    _expect(query, f"{PLACE}/wal")
+    for name in json.loads(b"".join(_read(query, f"{PLACE}/wal"))):
+        if _HISTORY.fullmatch(name) or (_SEGMENT.fullmatch(name) and name[8:] >= first[8:]):
+            made = os.path.join(wal_dir, f"{name}.patroni")
+            try:
+                _expect(query, f"{WAL_PLACE}/{name}")
+                _fetch_file(query, f"{WAL_PLACE}/{name}", made)
+                with open(made, "rb") as file:
+                    os.fsync(file.fileno())
+                os.rename(made, os.path.join(wal_dir, name))
+            finally:
+                with suppress(FileNotFoundError):
+                    os.unlink(made)
+    fsync_directory(wal_dir)
+
+
+def _fetch_file(query: Query, name: str, path: str) -> None:
+    with open(path, "wb", opener=_private) as file:
+        for part in _read(query, name):
+            file.write(part)
+
+
+def _read(query: Query, name: str) -> Iterator[bytes]:
+    """Yield a file of the source's data directory in chunks."""
+    done, part = 0, b""
+    while not done or len(part) == _CHUNK:
+        part = bytes(query(f"SELECT pg_catalog.pg_read_binary_file('{name}', {done}, {_CHUNK}, false)")[0][0])
+        if not part:
+            return
+        yield part
+        done += len(part)
+
+
+def _expect(query: Query, name: str) -> None:
+    if not query(f"SELECT size FROM pg_catalog.pg_stat_file('{name}', true) WHERE size IS NOT NULL"):
+        raise SeedError(f"the leader has removed {name} since its upgrade")
+
+
+def _expect_wal(query: Query, first: str) -> None:
+    """Raise SeedError unless the new cluster's first segment exists. After a promotion it has a later timeline."""
+    name = f"'pg_wal/' || pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(t)), 8, '0') || '{first[8:]}'"
+    found = f"pg_catalog.generate_series(1, {_TIMELINES}) AS t, pg_catalog.pg_stat_file({name}, true) AS f"
+    if not query(f"SELECT 1 FROM {found} WHERE f.size IS NOT NULL"):
+        raise SeedError(f"the leader has removed pg_wal/{first} since its upgrade")
+
+
+def _private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def plant(old_dir: str, new_dir: str, wal_dir: str, fetched: str, give: Callable[[str, str], None] = os.link) -> None:
+    """Create the new data of a standby whose old server has stopped exactly at the primary's shutdown checkpoint.
+
+    `fetched` is the directory of the seed, and `give` creates a new file from an old one. Raises SeedError, OSError.
+    """
+    mode = directory_mode(old_dir)
+    os.makedirs(new_dir, mode)
+    os.mkdir(os.path.join(new_dir, "pg_tblspc"), mode)
+    spaces = os.path.join(old_dir, "pg_tblspc")
+    for name in os.listdir(spaces):
+        os.symlink(os.readlink(os.path.join(spaces, name)), os.path.join(new_dir, "pg_tblspc", name))
+    if wal_dir:
+        os.makedirs(wal_dir, mode)
+        os.symlink(wal_dir, os.path.join(new_dir, "pg_wal"))
+    with tarfile.open(os.path.join(fetched, "seed")) as archive:
+        for member in archive:
+            if member.isdir() and not os.path.isdir(os.path.join(new_dir, member.name)):
+                os.makedirs(os.path.join(new_dir, member.name), mode)
+            elif member.isfile():
+                _write(os.path.join(new_dir, member.name), archive.extractfile(member), mode & 0o660)
+    missing = []
+    for new, old in links(fetched):
+        try:
+            give(os.path.join(old_dir, old), os.path.join(new_dir, new))
+        except FileNotFoundError:
+            if not new.endswith(_DISPENSABLE) and not _unlogged(os.path.join(new_dir, new)):
+                missing.append(old)
+    if give is not os.link:
+        flush_disks({os.path.dirname(os.path.join(new_dir, new)) for new, _ in links(fetched)})
+    if missing:
+        raise SeedError(f"this member lacks {len(missing)} files of the old cluster, such as {missing[0]}")
+
+
+def _unlogged(path: str) -> bool:
+    """Return True if the file belongs to an unlogged table. A standby has only its `_init` fork, which pg_upgrade
+    recreates."""
+    relation = re.match(r".*/\d+", path)
+    return relation is not None and os.path.exists(f"{relation[0]}_init")
+
+
+def _write(path: str, source: Any, mode: int) -> None:
+    with open(path, "wb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+        while part := source.read(1 << 20):
+            file.write(part)

@@ -1,0 +1,521 @@
+"""Implements `upgrade_port.Upgrader`, and finishes or undoes an upgrade that an earlier daemon has left."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import shlex
+import shutil
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from ....domain.model import Upstream
+from ....domain.upgrade_port import UpgradeError
+from ....domain.upgrading import Examination, Finding, Upgrade
+from ....domain.values import format_major, parse_int, parse_lsn
+from ....postgresql.configuration.conninfo import source_conn
+from ....postgresql.configuration.pgpass import secret_environment
+from ....postgresql.directory.directories import remove_data_directory
+from ....postgresql.directory.kept_copies import move_kept_copies
+from ....postgresql.server import controldata
+from ....postgresql.server.commands import Commands
+from ....postgresql.server.connection import LONG_ROLE_OPTIONS, QueryError, run_once
+from ....postgresql.server.runtime import Runtime
+from . import carry_over, kept, layout, rollback_slots, seed
+from .checks import QUERY_SECONDS, Checker
+from .conversion import Conversion, ConversionError, forget_former, replaced
+from .empty_server import EmptyServerError, initdb_options
+from .target import TO_SERVE, Target, version_in
+from .trial import Trial
+
+logger = logging.getLogger(__name__)
+
+HOOK_SECONDS = 600.0
+_DENIED = "42501"
+_FULL = (errno.ENOSPC, errno.EDQUOT)
+_REDO_FILE = "Latest checkpoint's REDO WAL file"
+_LOCKS = "max_locks_per_xact setting"
+_LEAST_FREE = 128 << 20
+"""In bytes. A server that cannot write its first WAL does not start, and after the commit the old one is gone."""
+_STARTUP_PROCESS = "SELECT wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'"
+_AWAITING_WAL = (["RecoveryWalAll"], ["RecoveryWalStream"], ["RecoveryRetrieveRetryInterval"])
+_COMMIT = "SELECT pg_catalog.pg_logical_emit_message(true, 'patroni', '')"
+"""A transaction that writes no WAL would not wait for a synchronous standby."""
+_PARTITIONED = "SELECT 'ANALYZE ' || oid::pg_catalog.regclass FROM pg_catalog.pg_class WHERE relkind = 'p'"
+
+
+class Upgrader:
+    """Implements `upgrade_port.Upgrader` for a real server. The loop's own thread must not call it."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        section_for: Callable[[str], Mapping[str, Any]],
+        switch: Callable[[str, bool], None] = lambda version, wal_waits: None,
+        own_slot: Callable[[str], bool] = lambda name: True,
+        hold_wal: Callable[[bool], None] = lambda waits: None,
+    ) -> None:
+        """The callbacks connect the upgrade to the daemon:
+
+        * `section_for` returns the `postgresql` section as it would be with a major version.
+        * `switch` makes the daemon use that version. Its second argument is as for `hold_wal`.
+        * `hold_wal` suspends or resumes WAL archiving.
+        * `own_slot` returns True if the daemon will recreate this physical slot.
+        """
+        self._runtime, self._section_for, self._switch, self._own_slot = runtime, section_for, switch, own_slot
+        self._hold_wal = hold_wal
+        self._keeps = True
+        """True if this member may still have the data from before an upgrade."""
+        self._no_space = False
+        """True if there is no disk space to keep those data."""
+        self._one_at_a_time = threading.Lock()
+        self._begun: tuple[Conversion, Target, Examination, Sequence[str]] | None = None
+        self._base: Mapping[str, str] = {}
+        """The old server's settings that are not in the daemon's configuration."""
+        self._files: Sequence[str] = ()
+        """The files that the old server needs for TLS."""
+
+    def examine(self, to: int, bin_dir: str | None) -> Examination:
+        """See `upgrade_port.Upgrader`."""
+        return self._examine(to, bin_dir, Commands())
+
+    def _examine(self, to: int, bin_dir: str | None, commands: Commands) -> Examination:
+        if not self._one_at_a_time.acquire(blocking=False):
+            text = "another check is in progress on this member"
+            return Examination((Finding("state", "error", text, "Repeat the command", self._runtime.settings.name),))
+        try:
+            to = to or version_in(bin_dir or "") // 10000 * 10000
+            if not to:
+                text, fix = f"{bin_dir} has no programs of PostgreSQL", "Name their directory: --bin-dir"
+                return Examination((Finding("binaries", "error", text, fix, self._runtime.settings.name),))
+            return self._checker(to, bin_dir, commands).examine()
+        finally:
+            self._one_at_a_time.release()
+
+    def examine_again(self, to: int, bin_dir: str | None) -> Examination:
+        """See `upgrade_port.Upgrader`."""
+        return self._checker(to, bin_dir, Commands()).examine_again()
+
+    def _checker(self, to: int, bin_dir: str | None, commands: Commands) -> Checker:
+        section = self._section_for(format_major(to))
+        target = Target.of(self._runtime.settings, to, section, bin_dir)
+        return Checker(self._runtime, target, section, commands, self._own_slot)
+
+    def _target(self, version: str) -> Target:
+        section = self._section_for(version)
+        return Target.of(self._runtime.settings, int(version) * 10000, section, None)
+
+    def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
+        """See `upgrade_port.Upgrader`."""
+        self._hold_wal(upgrade.wal_waits(system_identifier))
+        settings = self._runtime.settings
+        if self._keeps and system_identifier == upgrade.identifier and settings.name not in upgrade.holders:
+            self._keeps = False
+            try:
+                kept.forget(settings.data_dir)
+            except OSError as error:
+                logger.error("The data from before the upgrade stay: %s", error)
+
+    def announce(self, upgrade: Upgrade, moment: str) -> bool:
+        """See `upgrade_port.Upgrader`."""
+        hooks = self._runtime.settings.raw.get("upgrade")
+        script = hooks.get(moment) if isinstance(hooks, Mapping) else None
+        if not script:
+            return moment != "archive"
+        try:
+            now = upgrade.from_version if upgrade.unannounced else upgrade.to_version
+            argv = [*shlex.split(str(script)), self._runtime.settings.scope, upgrade.from_version, now]
+        except ValueError as error:
+            raise UpgradeError(f"postgresql.upgrade.{moment} is not a valid shell command: {error}") from None
+        # Later hooks run after the action has ended or was cancelled.
+        commands = self._runtime.commands if moment == "before" else Commands()
+        done = commands.run(argv, timeout=HOOK_SECONDS, script=True)
+        if done.ok:
+            logger.info("postgresql.upgrade.%s was successful", moment)
+        elif moment == "before":
+            raise UpgradeError(f"postgresql.upgrade.before has failed: {done.tail() or done.code}")
+        else:
+            logger.error("postgresql.upgrade.%s has failed: %s", moment, done.tail() or done.code)
+        return done.ok
+
+    # -- the primary
+
+    def prepare(self, to: int, bin_dir: str | None) -> Examination:
+        """See `upgrade_port.Upgrader`."""
+        examined = self._examine(to, bin_dir, self._runtime.commands)  # so that it can be cancelled
+        if examined.errors:
+            raise UpgradeError("; ".join(examined.errors))
+        target = self._target(format_major(to))
+        login = self._runtime.long_conn_kwargs()
+        try:
+            options = initdb_options(lambda sql: run_once(login, sql, timeout=QUERY_SECONDS), self._runtime.major, to)
+            self._record_local_settings()
+            conversion = Conversion.planned(self._runtime.settings.data_dir, target)
+            self._begun = (conversion, target, examined, options)
+            conversion.initialize(target, options, self._runtime.commands)
+        except (ConversionError, QueryError, OSError) as error:
+            raise UpgradeError(_error_message(error)) from None
+        return examined
+
+    def convert(self, upgrade: Upgrade) -> str:
+        """See `upgrade_port.Upgrader`."""
+        assert self._begun
+        keep = self._runtime.settings.name in upgrade.holders
+        conversion, target, examined, options = self._begun
+        conversion = replace(conversion, keep=keep)
+        self._begun = (conversion, target, examined, options)
+        settings, major = self._runtime.settings, self._runtime.major
+        labels = controldata.read_control_data(settings).labels
+        old = {"bin_dir": settings.bin_dir, "config_file": settings.postgresql_conf, "locks": labels.get(_LOCKS, "")}
+        self._runtime.converting, began = True, time.monotonic()
+        try:
+            extra = {
+                **carry_over.parameters(settings, target, examined.relations, self._base),
+                **carry_over.slots(major, target.major),
+                **carry_over.plugins(settings, target, self._base),
+            }
+            self._keep_wal(conversion)
+            conversion.run(old, target, options[0].partition("=")[2], extra, self._runtime.commands)
+            seconds = time.monotonic() - began
+            size, links = seed.make(conversion.data_dir, conversion.new_dir, major, target.major)
+            text = "pg_upgrade took %.1f s: %d files are links, replicas need %d MB more"
+            logger.info(text, seconds, links, size >> 20)
+            new = controldata.read_head(conversion.new_dir).system_identifier
+            seed.describe(conversion.new_dir, replace(upgrade, new=new))
+            linked = [name for name, _ in seed.links(os.path.join(conversion.new_dir, seed.PLACE))]
+            self._try_start(conversion, target, linked)
+            if keep:
+                kept.detach(conversion.new_dir, linked)
+            self._carry_over(conversion, target)
+            conversion.completed()
+            conversion.free_name()
+            _require_space(conversion)
+        except (ConversionError, OSError) as error:
+            raise UpgradeError(_error_message(error)) from None
+        finally:
+            conversion.end_processes()
+            self._runtime.converting = False
+        return new
+
+    def _try_start(self, conversion: Conversion, target: Target, linked: Sequence[str]) -> None:
+        """Start a copy of the new cluster with its final configuration. Raises ConversionError, OSError."""
+        began = time.monotonic()
+        try:
+            with Trial(self._runtime, target, self._section_for(conversion.version)) as trial:
+                trial.run(conversion.new_dir, self._base, converted=True, linked=frozenset(linked))
+        except EmptyServerError as error:
+            raise ConversionError(f"the trial start of PostgreSQL {conversion.version} has failed: {error}") from None
+        logger.info("The trial start of PostgreSQL %s took %.1f s", conversion.version, time.monotonic() - began)
+
+    def _keep_wal(self, conversion: Conversion) -> None:
+        """Keep the old WAL for standbys that are down or lagging, which would otherwise have to be cloned again."""
+        last = controldata.read_control_data(self._runtime.settings).labels.get(_REDO_FILE, "")
+        try:
+            if last and self._runtime.major >= 120000:  # before 12, pg_upgrade could overwrite it
+                seed.keep_wal(conversion.data_dir, conversion.new_dir, last)
+        except OSError as error:
+            logger.warning("Replicas that are down will need a new copy, as no WAL can be kept for them: %s", error)
+            shutil.rmtree(os.path.join(conversion.new_dir, seed.WAL_PLACE), ignore_errors=True)
+
+    def _record_local_settings(self) -> None:
+        """Record the running server's base settings and TLS files. Raises QueryError."""
+        login = self._runtime.long_conn_kwargs()
+
+        def query(sql: str) -> Sequence[tuple[Any, ...]]:
+            return run_once(login, sql, timeout=QUERY_SECONDS)
+
+        self._base, self._files = carry_over.base_settings(query, self._runtime.settings), carry_over.tls_files(query)
+
+    def _carry_over(self, conversion: Conversion, target: Target) -> None:
+        old = carry_over.Places.of(self._runtime.settings)
+        made = carry_over.Places(conversion.new_dir, conversion.config_dir)
+        carry_over.carry_over(old, made, target.program("postgres"), self._base, conversion.target_dir)
+        carry_over.expect(self._files, old, made)
+
+    def undo(self) -> None:
+        """See `upgrade_port.Upgrader`."""
+        self._begun = None
+        try:
+            if found := Conversion.noted(self._runtime.settings.data_dir):
+                found.undo()
+        except (ConversionError, OSError) as error:
+            raise UpgradeError(_error_message(error)) from None
+
+    def take_over(self, upgrade: Upgrade) -> None:
+        """See `upgrade_port.Upgrader`."""
+        assert self._begun
+        conversion = self._begun[0]
+        try:
+            conversion.complete()
+        except OSError as error:
+            raise UpgradeError(_error_message(error)) from None
+        self._begun, self._keeps = None, True
+        self._switch(conversion.version, upgrade.wal_waits(upgrade.new))
+
+    def forget_old(self) -> None:
+        """See `upgrade_port.Upgrader`."""
+        forget_former(self._runtime.settings.data_dir)
+
+    def await_commit(self) -> bool:
+        """See `upgrade_port.Upgrader`."""
+        try:
+            run_once(self._runtime.long_conn_kwargs(), _COMMIT, timeout=None)
+        except QueryError as error:
+            logger.info("The first commit after the upgrade was not confirmed: %s", error)
+            return False
+        return True
+
+    def analyze(self) -> str:
+        """See `upgrade_port.Upgrader`."""
+        settings, major = self._runtime.settings, self._runtime.major
+        login = {key: value for key, value in self._runtime.long_conn_kwargs().items() if key != "options"}
+        place = {"host": "PGHOST", "port": "PGPORT", "user": "PGUSER", "sslmode": "PGSSLMODE"}
+        env = {variable: str(login[key]) for key, variable in place.items() if login.get(key)}
+        env["PGOPTIONS"] = f"{self._runtime.without_limits} -c lock_timeout=0"  # vacuumdb stops at the first error
+        stages = ["--analyze-in-stages", *(["--missing-stats-only"] if major >= 180000 else [])]
+        with secret_environment(login) as secrets:
+            for options in (stages, ["--analyze-only"]) if major >= 180000 else (stages,):
+                argv = [settings.program("vacuumdb"), "--all", "--quiet", *options]
+                done = Commands().run(argv, env={**env, **secrets}, c_locale=True)
+                if not done.ok:
+                    return f"the statistics are not complete. Run ANALYZE in each database: {done.tail()}"
+        try:
+            self._analyze_partitioned()
+        except QueryError as error:
+            return f"partitioned tables lack statistics. Run ANALYZE for each of them: {error}"
+        return ""
+
+    def _analyze_partitioned(self) -> None:
+        """Analyze the partitioned tables, which vacuumdb skips before PostgreSQL 19. Raises QueryError."""
+        login = self._runtime.long_conn_kwargs()
+        for (name,) in run_once(login, "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn", timeout=None):
+            for (statement,) in run_once({**login, "dbname": name}, _PARTITIONED, timeout=None):
+                run_once({**login, "dbname": name}, statement, timeout=None)
+
+    # -- a standby
+
+    def notice(self) -> None:
+        """See `upgrade_port.Upgrader`."""
+        try:
+            self._record_local_settings()
+        except QueryError as error:
+            self._base, self._files = {}, ()
+            logger.warning("What the old server has set in its own files is not known: %s", error)
+
+    def catch_up(self, leader: Upstream) -> str:
+        """See `upgrade_port.Upgrader`."""
+        settings = self._runtime.settings
+        place = controldata.wal_dir(settings.data_dir, self._runtime.major)
+        first = controldata.read_control_data(settings).labels.get(_REDO_FILE, "")
+        return self._fetch_from(leader, lambda query: seed.fetch_wal(query, place, first))
+
+    def awaits_wal(self) -> bool:
+        """See `upgrade_port.Upgrader`."""
+        if self._runtime.major < 100000:
+            return True  # these versions do not show the startup process
+        try:
+            rows = run_once(self._runtime.long_conn_kwargs(), _STARTUP_PROCESS, timeout=QUERY_SECONDS)
+        except QueryError:
+            return False  # it does not accept connections yet
+        return [row[0] for row in rows] in _AWAITING_WAL
+
+    def fetch(self, upgrade: Upgrade, leader: Upstream) -> str:
+        """See `upgrade_port.Upgrader`."""
+        settings, target = self._runtime.settings, self._target(upgrade.to_version)
+        if target.missing:
+            raise UpgradeError(f"{target.bin_dir} lacks {', '.join(target.missing)}")
+        if target.config_dir and os.path.realpath(target.config_dir) == os.path.realpath(settings.config_dir):
+            # The check has tested this, but the configuration may have changed since, and the directory will be
+            # emptied.
+            raise UpgradeError(f"postgresql.config_dir is {settings.config_dir} for both versions")
+        conversion = Conversion.planned(settings.data_dir, target)
+
+        def work(query: seed.Query) -> None:
+            conversion.begin()
+            seed.fetch(query, conversion.work_dir)
+
+        try:
+            reason = self._fetch_from(leader, work)
+        except UpgradeError:
+            self.undo()
+            raise
+        if reason:
+            self.undo()
+        return reason
+
+    def _fetch_from(self, leader: Upstream, work: Callable[[seed.Query], None]) -> str:
+        """Run `work` with a query function for the source. Return why this member must be cloned instead, or ''.
+
+        Raises UpgradeError.
+        """
+        settings = self._runtime.settings
+        login = source_conn(leader, settings.rewind, dbname=settings.database, options=LONG_ROLE_OPTIONS)
+        try:
+            work(lambda sql: run_once(login, sql, timeout=QUERY_SECONDS))
+        except seed.SeedError as error:
+            return str(error)
+        except (ConversionError, QueryError, OSError) as error:
+            if isinstance(error, QueryError) and error.sqlstate == _DENIED:
+                return f"{settings.rewind.username} may not read the files of {leader.name}: {error}"
+            raise UpgradeError(f"the files of {leader.name} could not be fetched: {_error_message(error)}") from None
+        return ""
+
+    def made_by(self, source: Upstream) -> Upgrade:
+        """See `upgrade_port.Upgrader`."""
+        found: list[Upgrade] = []
+        if reason := self._fetch_from(source, lambda query: found.append(seed.described(query))):
+            raise UpgradeError(reason)
+        return found[0]
+
+    def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
+        """See `upgrade_port.Upgrader`."""
+        target = self._target(upgrade.to_version)
+        conversion = Conversion.planned(self._runtime.settings.data_dir, target)
+        keep = self._runtime.settings.name in upgrade.holders and not self._no_space
+        conversion = replace(conversion, keep=keep)
+        labels = controldata.read_control_data(self._runtime.settings).labels
+        at = parse_lsn(labels.get("Latest checkpoint location", "0/0"))
+        try:
+            timeline = parse_int(labels.get("Latest checkpoint's TimeLineID", ""))
+            if (at, timeline) != (upgrade.mark, upgrade.timeline):
+                raise seed.SeedError("its last checkpoint is not the one with which the old leader stopped")
+            give = kept.separate if keep else os.link
+            seed.plant(conversion.data_dir, conversion.new_dir, conversion.wal_dir, conversion.work_dir, give)
+            self._expect_same_format(conversion, target)
+            if first:
+                self._try_start(conversion, target, [name for name, _ in seed.links(conversion.work_dir)])
+                seed.hand_on(conversion.work_dir, conversion.new_dir, upgrade)
+            self._carry_over(conversion, target)
+            conversion.completed()
+            if first:
+                self._begun = (conversion, target, Examination(), ())
+                return ""
+            conversion.complete()
+        except seed.SeedError as error:
+            self.undo()
+            return str(error)
+        except ConversionError as error:
+            self.undo()
+            raise UpgradeError(str(error)) from None
+        except OSError as error:
+            self.undo()
+            if keep and error.errno in _FULL:
+                logger.error(
+                    "This member cannot keep the data of PostgreSQL %s, for want of room", upgrade.from_version
+                )
+                self._no_space = True
+            raise UpgradeError(_error_message(error)) from None
+        self._keeps, self._no_space = True, False
+        self._switch(upgrade.to_version, upgrade.wal_waits(upgrade.new))
+        return ""
+
+    def _expect_same_format(self, conversion: Conversion, target: Target) -> None:
+        """Raise SeedError if this member's table files do not match the primary's new pg_control. The check finds that,
+        too, but this member may have been down then. Raises OSError."""
+        old = layout.read(self._runtime.settings.program("pg_controldata"), conversion.data_dir)
+        if difference := layout.mismatch(old, layout.read(target.program("pg_controldata"), conversion.new_dir)):
+            raise seed.SeedError(f"its table files have another format than the primary's: {difference}")
+
+    def use(self, upgrade: Upgrade) -> None:
+        """See `upgrade_port.Upgrader`."""
+        old, target = carry_over.Places.of(self._runtime.settings), self._target(upgrade.version)
+        try:
+            if target.config_dir and not os.path.exists(os.path.join(target.config_dir, f"{old.base_name}.base.conf")):
+                new = carry_over.Places(target.data_dir, target.config_dir, old.base_name)
+                carry_over.configure(old, new, target.program("postgres"), self._base)
+        except OSError as error:
+            raise UpgradeError(f"the configuration cannot be written: {_error_message(error)}") from None
+        self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
+        place = self._runtime.settings.data_dir
+        move_kept_copies(old.data_dir, place)
+        if replaced(place) and not remove_data_directory(place):
+            raise UpgradeError(f"{place} holds the remains of an earlier upgrade, and could not be removed")
+
+    def keeps(self, system_identifier: str) -> bool:
+        """See `upgrade_port.Upgrader`."""
+        return kept.identifier(self._runtime.settings.data_dir) == system_identifier
+
+    def lacks(self, version: str) -> str:
+        """See `upgrade_port.Upgrader`."""
+        place = os.path.expanduser(str(self._section_for(version).get("bin_dir") or ""))
+        names = self._runtime.settings.bin_name
+        paths = [os.path.join(place, str(names.get(name) or name)) for name in TO_SERVE]
+        return ", ".join(path for path in paths if shutil.which(path) is None)
+
+    def bring_back(self, upgrade: Upgrade, *, aside: bool) -> None:
+        """See `upgrade_port.Upgrader`."""
+        try:
+            if place := kept.location(self._runtime.settings.data_dir):
+                rollback_slots.drop(place)
+            kept.bring_back(self._runtime.settings.data_dir, upgrade.version, keep=aside)
+        except (ConversionError, OSError) as error:
+            raise UpgradeError(_error_message(error)) from None
+        self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
+
+    def logical_slots(self, system_identifier: str) -> list[str]:
+        """See `upgrade_port.Upgrader`."""
+        data_dir = self._runtime.settings.data_dir
+        return rollback_slots.names(kept.location(data_dir) if self.keeps(system_identifier) else data_dir)
+
+    def drop_logical_slots(self) -> None:
+        """See `upgrade_port.Upgrader`."""
+        try:
+            rollback_slots.drop(self._runtime.settings.data_dir)
+        except OSError as error:
+            raise UpgradeError(f"the logical slots could not be dropped: {_error_message(error)}") from None
+
+
+def _error_message(error: Exception) -> str:
+    """Format an error for the operator."""
+    if isinstance(error, OSError) and error.errno in _FULL:
+        return "the disk is full" + (f", at {error.filename}" if error.filename else "")
+    return str(error)
+
+
+def _require_space(conversion: Conversion) -> None:
+    """Raise ConversionError if the disk has become full in the meantime."""
+    for place in (conversion.new_dir, os.path.join(conversion.new_dir, "pg_wal")):
+        free = shutil.disk_usage(place).free
+        if free < _LEAST_FREE:
+            raise ConversionError(f"{place} has only {free >> 20} MB free, too little for the new server to start")
+
+
+def unsettled(data_dir: str) -> bool:
+    """Return True if an earlier daemon has left an upgrade that is neither complete nor undone.
+
+    This also stops that upgrade's processes, because pg_upgrade may be running a server on the old data.
+    """
+    conversion = Conversion.noted(data_dir)
+    if conversion is not None:
+        conversion.end_processes()
+    return conversion is not None
+
+
+def settle(data_dir: str, upgrade: Upgrade | None) -> str:
+    """Complete or undo that upgrade. Return the version to use from now on, or '' to keep the current one.
+
+    `upgrade` is the value from the DCS. If it is not committed, the caller must ensure that it no longer can be. Raises
+    OSError.
+    """
+    conversion = Conversion.noted(data_dir)
+    if conversion is None:
+        return ""
+    # If the path contains no version, the old data may still have this name.
+    named = format_major(controldata.major_version(conversion.target_dir)) == conversion.version
+    places = [conversion.new_dir, *([conversion.target_dir] if named else [])] if conversion.whole else []
+    identifiers = {controldata.read_head(place).system_identifier for place in places}
+    ours = {upgrade.new, upgrade.old, *upgrade.earlier} - {""} if upgrade is not None else set()
+    # After the commit the new data have their final name, and the old ones can no longer be started.
+    in_place = conversion.whole and not os.path.isdir(conversion.new_dir) and not ours.isdisjoint(identifiers)
+    if in_place or (upgrade is not None and upgrade.committed and upgrade.new in identifiers):
+        logger.warning("Completing the upgrade to PostgreSQL %s that an earlier daemon has begun", conversion.version)
+        conversion.complete()
+        return conversion.version
+    logger.warning("Undoing the upgrade to PostgreSQL %s that an earlier daemon has begun", conversion.version)
+    conversion.undo()
+    return ""

@@ -1,0 +1,312 @@
+"""The upgrade of the leader to another major version.
+
+The leader keeps its lock. The loop renews it meanwhile, and cancels this action if it is lost. The commit is one
+compare-and-set of `/upgrade`. After a failure before the commit, everything is undone and the old server starts again.
+
+An unanswered commit may have been carried out, or may be later. So nothing is undone until the DCS has confirmed that
+it was not, because the old data must never serve after a commit, and the cluster would have no data without the new.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from msgspec.structs import replace
+
+from ...dcs import Dcs, DcsError
+from ...domain.cluster import Member
+from ...domain.model import Role, ServerSnapshot, ShutdownLsns
+from ...domain.ports import CriticalTask
+from ...domain.upgrade_port import UpgradeError
+from ...domain.upgrading import DAEMON_RESTARTED, Examination, Upgrade, differences
+from ...loop import catchup, following, handover
+from ...loop.log import DEFECT, logger
+from ...loop.state import LoopState
+from ...rules.failover import candidates
+from ...rules.memory import bootstrap_memory, recovery_memory, rewind_memory
+from ...rules.steps import StartAfterDemotion
+from .steps import FollowUpgrade, UpgradeServer
+
+LAG_SECONDS = 10.0
+"""Before the write outage begins, a standby must catch up within this time."""
+_REPEAT_SECONDS = 2.0
+_RESERVE_SECONDS = 3.0
+"""The wait for all standbys, which adds to the write outage. Usually they have all WAL at once."""
+CANCELLED = "it was cancelled, or the leader lock was lost"
+
+
+def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> bool:
+    """Run all phases of the upgrade on the leader."""
+    parts = state.parts
+    try:
+        key = begun(procedure, state)
+        asked = ask(state, procedure, task)
+        examined = {parts.name: parts.upgrader.prepare(procedure.to, procedure.bin_dir), **asked()}
+        expect_ready(examined)
+        clones = _clones(procedure, examined)
+        expect_ready({"the cluster": Examination(tuple(differences(examined.values())))})
+        key = replace(key, subscriptions=examined[parts.name].subscriptions)
+        if problem := parts.server.checkpoint():  # a long checkpoint must not fall into the outage
+            logger.info("No checkpoint before the upgrade: %s", problem)
+        _look_again(state, procedure)
+        still_wanted(task)
+        key = _next(state, replace(key, phase="stop", stopped=round(parts.runtime.wall().timestamp(), 1)))
+        parts.upgrader.announce(key, "before")
+        still_wanted(task)
+        mark = _stop(state, task, procedure.timeout)
+        key = replace(key, phase="convert", mark=mark.checkpoint, timeline=mark.timeline)
+        if clones:
+            key = replace(key, holders=tuple(sorted(examined)))
+        elif procedure.keep:
+            key = _with_reserve(state, procedure, key, examined)
+        key = _next(state, key)
+        still_wanted(task)
+        key = replace(key, phase="follow", new=parts.upgrader.convert(key))
+        parts.dcs.get_cluster()  # if the DCS is down, fail now, while the old server can still be started
+        with task as guarded:  # refused if the lease is not fresh
+            still_wanted(guarded)
+            guarded.complete(None)
+    except (UpgradeError, DcsError) as error:
+        undo(state, CANCELLED if task.cancelled else str(error), task)  # not the killed program's last message
+        return True
+    except Exception:
+        logger.exception(DEFECT)  # without this, the old server would not be started again
+        undo(state, "an unexpected exception: see the log of the leader", task)
+        return True
+    state.lease.stopped_cleanly(None)  # the new data have other positions, and may count from now on
+    try:
+        key = commit(state, key)
+    except UpgradeError as error:
+        undo(state, str(error), task)
+        return True
+    _open(state, key)
+    return True
+
+
+def still_wanted(task: CriticalTask) -> None:
+    if task.cancelled:
+        raise UpgradeError(CANCELLED)
+
+
+def others(state: LoopState) -> list[Member]:
+    return [member for member in state.parts.dcs.get_cluster().members if member.name != state.parts.name]
+
+
+def ask(
+    state: LoopState, procedure: UpgradeServer | FollowUpgrade, task: CriticalTask
+) -> Callable[[], dict[str, Examination]]:
+    """Ask the other members to check themselves, and return a function that waits for their findings.
+
+    The wait ends if a member's key expires, because during this action a failed synchronous standby is not replaced,
+    and commits would block."""
+    asked = others(state)
+    answers = state.parts.peers.examine(asked, procedure.to, procedure.bin_dir)
+
+    def enough() -> bool:
+        return task.cancelled or any(state.view.member(member.name) is None for member in asked)
+
+    return lambda: answers(enough)
+
+
+def expect_ready(examined: Mapping[str, Examination]) -> None:
+    errors = [f"{name}: {text}" for name, found in examined.items() for text in found.errors]
+    if errors:
+        raise UpgradeError("; ".join(errors))
+
+
+def _look_again(state: LoopState, procedure: UpgradeServer) -> None:
+    """Repeat the checks whose result may have changed, so that the upgrade does not fail during the write outage."""
+    parts = state.parts
+    expect_ready({parts.name: parts.upgrader.examine_again(procedure.to, procedure.bin_dir)})
+    position, obs = parts.server.observe().position, state.latest_observation()
+    if obs is None:
+        return
+    if obs.cluster.failover is not None and not obs.cluster.failover.empty:
+        raise UpgradeError("a switchover or failover is in progress or scheduled")
+    if candidates.candidates(obs) and not catchup.wait_for_catchup(state, position, seconds=LAG_SECONDS):
+        raise UpgradeError(f"no replica that may take over has received the leader's WAL within {LAG_SECONDS:.0f} s")
+
+
+def begun(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade:
+    """Write and return the key of a new upgrade, in the phase `prepare`. Raises UpgradeError or DcsError."""
+    cluster = state.parts.dcs.get_cluster()
+    before, obs = cluster.upgrade, state.last
+    if before is not None and (before.pending or before.phase == "follow"):
+        raise UpgradeError(f"the upgrade to {before.to_version} is in progress")
+    assert obs is not None
+    gone: tuple[str, ...] = ()
+    if before is not None:
+        known = (*before.earlier, before.old, before.new)
+        gone = tuple(dict.fromkeys(i for i in known if i and i != obs.server.system_identifier))
+    key = Upgrade(
+        state.parts.runtime.wall().strftime("%Y%m%dT%H%M%SZ"),
+        str(obs.server.server_version // 10000),
+        str(procedure.to // 10000),
+        state.parts.name,
+        "prepare",
+        old=obs.server.system_identifier,
+        earlier=gone,
+        bin_dir=procedure.bin_dir,
+        archive=_archived_version(before, obs.server),
+        revision=before.revision if before else 0,
+        members=tuple(member.name for member in cluster.members),
+    )
+    return _next(state, key)
+
+
+def _archived_version(before: Upgrade | None, server: ServerSnapshot) -> str:
+    """Return the version whose WAL the archive accepts. The WAL of an earlier upgrade may still be waiting."""
+    waits = before is not None and before.wal_waits(server.system_identifier)
+    return before.archive if before is not None and waits else str(server.server_version // 10000)
+
+
+def _next(state: LoopState, key: Upgrade) -> Upgrade:
+    written = state.parts.dcs.write_upgrade(key)
+    if written is None:
+        raise UpgradeError("another member has changed /upgrade meanwhile")
+    logger.info("Upgrade from %s to %s: %s", key.from_version, key.to_version, key.phase)
+    return written
+
+
+def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
+    """Stop the old server, wait up to `seconds` until a candidate has all its WAL, and return where it stopped."""
+    hand_over = handover.HandOver(state, handover.UPGRADE)
+    if not hand_over.stop() or hand_over.lsns is None:
+        raise UpgradeError("the server did not stop cleanly")
+    still_wanted(task)
+    holders = catchup.wait_for_catchup(state, hand_over.lsns.checkpoint, seconds=seconds)
+    obs = state.latest_observation()
+    if not holders and obs is not None and candidates.candidates(obs):
+        raise UpgradeError(f"no replica has received all WAL within {seconds} seconds")
+    # pg_upgrade starts the old server again, and its WAL then ends beyond that of every standby.
+    state.lease.stopped_cleanly(state.stopped_at(hand_over.lsns, holders))
+    return hand_over.lsns
+
+
+def _clones(procedure: UpgradeServer, examined: Mapping[str, Examination]) -> bool:
+    """Return True if all members keep the old data as file clones, which take almost no disk space."""
+    missing = sorted(name for name, found in examined.items() if not found.clones)
+    if procedure.way == "clone" and missing:
+        raise UpgradeError(f"{', '.join(missing)} cannot keep clones of the old data")
+    return procedure.keep and not (missing or procedure.last or procedure.way == "copy")
+
+
+def _with_reserve(
+    state: LoopState, procedure: UpgradeServer, key: Upgrade, examined: Mapping[str, Examination]
+) -> Upgrade:
+    """Return the key with the standby that keeps the old data for a rollback.
+
+    It stays down if another standby can take over, or if `last` allows it. Otherwise it copies the data."""
+    complete = _complete(state, key.mark)
+    if procedure.way != "copy" and len(complete) >= (1 if procedure.last else 2):
+        return replace(key, reserve=complete[-1])
+    able = [name for name in complete if name in examined and examined[name].size]
+    # While the only standby copies, no member could take over, or confirm commits in strict mode.
+    dynamic = state.dynamic(state.view)
+    strict = dynamic.synchronous_mode != "off" and dynamic.synchronous_mode_strict
+    if able and not procedure.last and (len(complete) > 1 or not strict):
+        return replace(key, holders=(able[-1],))
+    logger.warning("No replica can be spared to keep the old data: there will be no way back")
+    return key
+
+
+def _complete(state: LoopState, lsn: int) -> list[str]:
+    """Return the candidates that have received `lsn`, synchronous ones first, because commits wait for them."""
+    view = state.view
+    complete = catchup.wait_for_all_standbys(state, lsn, _RESERVE_SECONDS)
+    return sorted(complete, key=lambda name: (not view.sync.lists(name), name))
+
+
+def commit(state: LoopState, key: Upgrade) -> Upgrade:
+    """Write the key that makes the new data the cluster's, and repeat until the DCS has reported the outcome."""
+    parts, told = state.parts, False
+    while True:
+        try:
+            if written := parts.dcs.write_upgrade(key):
+                break
+            written = parts.dcs.get_cluster().upgrade
+            if written is not None and written.committed and written.new == key.new:
+                break  # an earlier attempt succeeded without a response
+            if written is None or written.revision != key.revision:
+                raise UpgradeError("another member leads, and has cancelled the upgrade")
+        except UpgradeError:
+            raise
+        except Exception as error:  # whatever it is, the key may have been written
+            if not told:
+                logger.warning("The new data are complete, and wait for the store to say that they count: %s", error)
+            told = True
+        parts.runtime.sleep(_REPEAT_SECONDS)
+    logger.info("Upgrade from %s to %s: %s", key.from_version, key.to_version, key.phase)
+    return written
+
+
+def _open(state: LoopState, key: Upgrade) -> None:
+    """Start the new server as the primary. Without a fresh lease, the loop does so once this member has the lock."""
+    parts = state.parts
+    state.forget_checkpoint()
+    state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
+    repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
+    if state.lease.fresh:  # otherwise the keys may belong to another leader by now, after a rollback
+        try:
+            parts.dcs.reset_for_new_system(key.new, key.mark)
+        except DcsError as error:
+            logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
+    if not handover.start_as_primary(
+        state, CriticalTask(state.may_start), lambda: state.apply(recovery_memory.START_BEGUN)
+    ):
+        parts.server.set_role(Role.DEMOTED)
+
+
+def repeated(what: str, state: LoopState, work: Callable[[], None]) -> None:
+    """Repeat `work` until it succeeds, because no server can be started without it."""
+    told = ""
+    while True:
+        try:
+            return work()
+        except UpgradeError as error:
+            if str(error) != told:
+                logger.error("%s, trying again: %s", what, error)
+            told = str(error)
+        state.parts.runtime.sleep(_REPEAT_SECONDS)
+
+
+def undo(state: LoopState, why: str, task: CriticalTask) -> None:
+    """Cancel the upgrade whose task is `task`, and start the old server again."""
+    parts = state.parts
+    logger.error("The upgrade is cancelled, and the old server goes on: %s", why)
+    repeated("The upgrade could not be undone", state, parts.upgrader.undo)
+    try:
+        found = parts.dcs.get_cluster().upgrade
+        if found is not None and found.pending and found.leader == parts.name:
+            parts.dcs.write_upgrade(replace(found, phase="given up", why=why))
+    except DcsError as error:
+        logger.warning("/upgrade still names a phase: %s", error)
+    handover.report_aborted(state, handover.UPGRADE)
+    if parts.server.observe().postmaster_alive or task.outrun or state.ending:
+        return  # outrun means that the disk hung and this member has stepped down
+    parts.server.begin_action()  # the cancelled commands are over
+
+    def before_start() -> None:
+        state.apply(recovery_memory.START_BEGUN)
+        state.lease.stopped_cleanly(None)
+
+    start = CriticalTask(lambda: state.may_start() and not task.outrun)
+    if parts.server.current()[1] is Role.PRIMARY and handover.start_as_primary(state, start, before_start):
+        return
+    # the lock is lost. pg_upgrade has written into the old data, so that they may have to be rewound
+    parts.server.set_role(Role.DEMOTED)
+    state.apply(rewind_memory.CHECK_REQUIRED)
+    alone = state.last is not None and state.last.dcs_error is not None
+    following.start_after_demotion(StartAfterDemotion(alone=alone), state, CriticalTask())
+
+
+def settled(dcs: Dcs, name: str) -> Upgrade | None:
+    """Return the final state of an unfinished upgrade for a new daemon, after making sure that no request of the
+    previous daemon can change it any more. Raises DcsError."""
+    while True:
+        found = dcs.get_cluster().upgrade
+        if found is None or not found.pending or found.leader != name:
+            return found
+        if written := dcs.write_upgrade(replace(found, phase="given up", why=DAEMON_RESTARTED)):
+            return written

@@ -1,0 +1,231 @@
+"""An operator's requests to start, cancel, roll back or finish an upgrade. They run on the loop's thread."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Cluster
+from ...domain.node import Answer, Request
+from ...domain.upgrading import Upgrade, reverse
+from ...loop.feature import RequestHandlers
+from ...loop.long_action import LongAction
+from ...loop.state import LoopState
+from ...rules.data_version import IN_PROGRESS
+from ...rules.steps import Procedure
+from .handlers import PROCEDURES
+from .standby import begin_rollback
+from .steps import FollowUpgrade, UpgradeServer
+
+_PAUSED = "the cluster is paused, and nobody would lead: patronictl resume first"
+
+
+class StartUpgrade(Request, frozen=True):
+    """Ask the leader to upgrade to the major version `to`, such as 180000.
+
+    The answer is 202 once the upgrade has begun, or 409 or 412 with the reason. With `keep`, one standby keeps the old
+    data if other standbys remain; with `last`, it does so even if none remain. `way` can require `clone` or `copy`. If
+    no standby has received all WAL of the old server within `timeout` seconds, the old server is started again.
+    """
+
+    to: int
+    bin_dir: str | None = None
+    keep: bool = True
+    last: bool = False
+    timeout: int = 60
+    way: str = ""
+
+
+class CancelUpgrade(Request, frozen=True):
+    """Ask the leader to cancel an upgrade that is not committed yet. The answer is 202, 404 if none is in progress, or
+    409 if it is too late."""
+
+
+class RevertUpgrade(Request, frozen=True):
+    """Ask a member that has kept the old data to roll the upgrade back. The answer is 202 when it is about to become
+    the leader, 404 if it has no old data, or 409."""
+
+
+class FinishUpgrade(Request, frozen=True):
+    """Give up the option of a rollback. The answer is 202, 404 if there is no such option, or 409 after a concurrent
+    change."""
+
+
+def request_handlers(state: LoopState, action: LongAction, wake: Callable[[], None]) -> RequestHandlers:
+    """Return the handler of each request."""
+    handlers = _Handlers(state, action, wake)
+    return {
+        StartUpgrade: handlers.start,
+        CancelUpgrade: handlers.cancel,
+        RevertUpgrade: handlers.revert,
+        FinishUpgrade: handlers.finish,
+    }
+
+
+def reason_to_stay_down(state: LoopState) -> str:
+    """Return why this member must stay unchanged for the rollback of an upgrade, or an empty string."""
+    key = state.view.upgrade
+    if key is None or key.kept_by != state.parts.name:
+        return ""
+    return (
+        f"this member is down to keep the data of PostgreSQL {key.from_version}, the way back from the upgrade. "
+        "`patronictl upgrade --finish` gives that up"
+    )
+
+
+class _Handlers:
+    def __init__(self, state: LoopState, action: LongAction, wake: Callable[[], None]) -> None:
+        self._state, self._parts, self._action, self._wake = state, state.parts, action, wake
+
+    def _busy(self) -> str | None:
+        current = self._action.current
+        return f"{current.name} already in progress" if current else None
+
+    def start(self, request: StartUpgrade) -> Answer:
+        standby = self._state.dynamic(self._state.view).standby_cluster is not None
+        if not self._state.lease.fresh or not (standby or self._parts.server.observe().primary):
+            return Answer(412, "only the leader can begin an upgrade")
+        if self._state.dynamic(self._state.view).pause:
+            return Answer(412, "the cluster is paused")
+        if busy := self._busy():
+            return Answer(409, busy)
+        if behind := [m.name for m in self._state.view.members if m.upgrade]:
+            text = f"{', '.join(behind)}: the last upgrade is not complete there. A way back ends with --finish"
+            return Answer(412, text)
+        before = self._state.view.upgrade
+        if before is not None and (before.holders or before.kept_by) and before.phase in ("follow", "done"):
+            text = f"the data of PostgreSQL {before.from_version} are still kept. That ends with --finish"
+            return Answer(412, text)
+        state = self._state
+        procedure: Procedure = FollowUpgrade(request.to, request.bin_dir)
+        if not standby:
+            procedure = UpgradeServer(
+                request.to, request.bin_dir, request.keep, request.last, request.timeout, request.way
+            )
+        begun = self._action.begin(
+            f"upgrade to PostgreSQL {request.to // 10000}",
+            lambda task: PROCEDURES[type(procedure)](procedure, state, task),
+            allowed=state.may_start,
+            procedure=procedure,
+        )
+        return Answer(202, "upgrade begun") if begun else Answer(503, "the upgrade did not begin")
+
+    def cancel(self, _: CancelUpgrade) -> Answer:
+        action = self._action.current
+        if action is None or action.kind not in (UpgradeServer, FollowUpgrade):
+            cluster = self._parts.dcs.get_cluster()
+            if cluster.upgrade is not None and cluster.upgrade.phase == "back":
+                return self._cancel_rollback(cluster, cluster.upgrade)
+            return Answer(404, "this member is not upgrading")
+        if self._action.cancel():
+            return Answer(202, "the upgrade is cancelled: the old server goes on")
+        return Answer(409, "the cluster has the new version already")
+
+    def _cancel_rollback(self, cluster: Cluster, back: Upgrade) -> Answer:
+        """Cancel a rollback whose first primary has failed, so that the cluster keeps the new version.
+
+        This is done while holding the lock, so that the failed member cannot become the leader at the same time."""
+        if cluster.leader_name is not None or back.opened:
+            return Answer(409, f"the cluster has PostgreSQL {back.to_version} already")
+        first = cluster.member(back.leader)
+        if self._busy() or (first is not None and first.upgrade == IN_PROGRESS):
+            # That member is replacing its data of the version that is to stay, and may have had the most WAL.
+            text = f"{back.leader} is about to lead with PostgreSQL {back.to_version}"
+            return Answer(409, f"{text}. Afterwards the cluster can be upgraded again")
+        if self._state.dynamic(cluster).pause:
+            return Answer(412, _PAUSED)
+        if self._parts.server.control_data().system_identifier != back.old:
+            return Answer(412, f"this member does not have the data of PostgreSQL {back.from_version}")
+        if further := self._member_ahead(cluster, back):
+            return Answer(412, f"{further} has received more WAL than this member, and has to be asked")
+        again = replace(
+            reverse(back),
+            leader=self._parts.name,
+            phase="done",
+            reserve="" if back.leader in back.holders else back.leader,
+            why="",
+        )
+        dcs = self._parts.dcs
+        written: Upgrade | None = None
+
+        def write() -> None:
+            nonlocal written
+            if cluster.initialize != back.old:  # the lost member held the lock briefly and left its positions there
+                dcs.reset_for_new_system(back.old, self._parts.server.observe().position)
+            written = dcs.write_upgrade(again)
+
+        if not self._state.lease.run_exclusively(write):  # afterwards the member with the most WAL is elected
+            return Answer(409, "another member has just taken the lock")
+        self._wake()
+        if written is None:
+            return Answer(409, "/upgrade was changed by somebody else")
+        text = f"the cluster keeps PostgreSQL {again.to_version}"
+        if cluster.initialize == back.new:
+            text += f". What {back.leader} may have written with PostgreSQL {back.to_version} before is not part of it"
+        return Answer(202, text)
+
+    def _member_ahead(self, cluster: Cluster, back: Upgrade) -> str:
+        """Return a member that has more WAL of the version that is to stay, or an empty string.
+
+        That member must handle the request, because this one becomes the leader if it fails to release the lock."""
+        others = [m for m in cluster.members if m.name != self._parts.name and not m.tags.nofailover]
+        answers = self._parts.peers.ask(others).values()
+        known = [a for a in answers if not a.error and a.system_identifier == back.old]
+        best = max(known, key=lambda answer: answer.position, default=None)
+        return best.name if best is not None and best.position > self._parts.server.observe().position else ""
+
+    def revert(self, _: RevertUpgrade) -> Answer:
+        cluster = self._parts.dcs.get_cluster()
+        before = cluster.upgrade
+        if before is None or before.phase not in ("follow", "done", "back"):
+            return Answer(404, "there is no upgrade to go back from")
+        if before.phase == "back" and cluster.leader_name is not None:
+            text = f"{cluster.leader_name} leads, and the cluster goes back to PostgreSQL {before.to_version} already"
+            return Answer(409, text)
+        if self._state.dynamic(cluster).pause:
+            return Answer(412, _PAUSED)
+        back = before  # the member that was asked first may have failed
+        if before.phase != "back":
+            now = round(self._parts.runtime.wall().timestamp(), 1)
+            led = tuple(dict.fromkeys(filter(None, (before.leader, *cluster.leaders, cluster.leader_name))))
+            back = replace(reverse(before), phase="back", reserve="", led=led, stopped=now, opened=0.0, why="requested")
+        if refusal := self._rollback_refusal(cluster, before, back):
+            return Answer(*refusal)
+        if self._parts.dcs.write_upgrade(begin_rollback(self._state, back)) is None:
+            return Answer(409, "/upgrade was changed by somebody else")
+        self._wake()
+        return Answer(202, f"the cluster goes back to PostgreSQL {back.to_version}")
+
+    def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> tuple[int, str] | None:
+        """Return the HTTP status and the reason why this member cannot be the first primary of a rollback, or None."""
+        server, upgrader, name = self._parts.server, self._parts.upgrader, self._parts.name
+        beside = name in before.holders and upgrader.keeps(back.new)
+        if not beside and server.control_data().system_identifier != back.new:
+            return 404, "this member does not have the data from before the upgrade any more"
+        if not beside and before.reserve != name:  # its old data are intact until it gets the new version
+            if cluster.leader_name is not None:
+                text = f"{cluster.leader_name} leads, and this member was not chosen to keep the data from before"
+                return 412, text
+            if name != before.leader and server.observe().position <= before.mark:
+                return 412, "this member has not received all data from before the upgrade, or is down"
+        if lacking := upgrader.lacks(back.to_version):
+            text = f"this member has the data of PostgreSQL {back.to_version}, but not its programs: {lacking}"
+            return 412, f"{text}. Install them again"
+        return None
+
+    def finish(self, _: FinishUpgrade) -> Answer:
+        found = self._parts.dcs.get_cluster().upgrade
+        if found is not None and found.phase == "back" and found.opened and found.slots:
+            if self._parts.dcs.write_upgrade(replace(found, slots=())) is None:
+                return Answer(409, "/upgrade was changed by somebody else")
+            self._wake()
+            return Answer(202, "the permanent logical slots will be created again")
+        if found is None or found.phase not in ("follow", "done") or not (found.reserve or found.holders):
+            return Answer(404, "no member keeps data from before an upgrade")
+        if self._parts.dcs.write_upgrade(replace(found, reserve="", holders=())) is None:
+            return Answer(409, "/upgrade was changed by somebody else")
+        self._wake()
+        if not found.reserve:
+            return Answer(202, f"the data of PostgreSQL {found.from_version} are removed")
+        return Answer(202, f"{found.reserve} gets PostgreSQL {found.to_version} now")

@@ -1,0 +1,146 @@
+"""The REST endpoints `POST /upgrade` and `GET /upgrade`."""
+
+from __future__ import annotations
+
+from msgspec import Struct, to_builtins
+
+from ...domain.cluster import upgrade_document
+from ...domain.node import Request
+from ...domain.values import parse_int
+from ...rest import http
+from ...rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, Schema, text
+from ...rest.fields import check_fields, report_ignored
+from ...rest.handlers import Handlers
+from ...rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
+from ...rest.manual import translate
+from ...rest.schemas import INTEGER, OBJECT, TEXT, object_of
+from .requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade
+
+FIELDS = ("action", "to", "bin_dir", "keep", "timeout")
+_FINDING = object_of(
+    {
+        "check": TEXT,
+        "level": {"enum": ["error", "accept", "warning"]},
+        "text": TEXT,
+        "fix": TEXT,
+        "member": TEXT,
+        "objects": {"type": "array", "items": TEXT},
+    }
+)
+EXAMINATION = object_of(
+    {
+        "findings": {"type": "array", "items": _FINDING},
+        "installed": INTEGER,
+        "relations": INTEGER,
+        "databases": INTEGER,
+        "collation": TEXT,
+        "clones": {"type": "boolean"},
+        "size": INTEGER,
+        "member": TEXT,
+        "layout": {"type": "object", "additionalProperties": TEXT},
+        "collations": {"type": "object", "additionalProperties": TEXT},
+        "subscriptions": {"type": "array", "items": TEXT},
+    },
+    "findings",
+)
+_UPGRADE: dict[str, Schema] = {
+    "action": {"enum": ["check", "start"]},
+    "to": {"type": "integer", "minimum": 10, "maximum": 999, "examples": [18]},
+    "bin_dir": {"type": ["string", "null"], "pattern": "^/"},
+    "keep": {"enum": [True, False, "replica", "clone", "copy"]},
+    "timeout": {"type": "integer", "minimum": 1, "examples": [60]},
+}
+_OF_PROGRAMS: dict[str, Schema] = {"action": {"enum": ["check"]}, "bin_dir": {"type": "string", "pattern": "^/"}}
+REQUEST_SCHEMA = {
+    "anyOf": [
+        object_of(_UPGRADE, "action", "to"),
+        object_of(_OF_PROGRAMS, "action", "bin_dir"),
+        object_of({"action": {"enum": ["cancel", "back", "finish"]}}, "action"),
+    ]
+}
+
+
+class UpgradeRequest(Struct, frozen=True):
+    """The parsed body of POST /upgrade."""
+
+    action: str
+    major: int = 0
+    """The target version in the form of `server_version_num`, such as 180000 for 18."""
+    bin_dir: str | None = None
+    keep: bool = True
+    last: bool = False
+    timeout: int = 60
+    way: str = ""
+
+    @property
+    def request(self) -> Request:
+        """The corresponding request for the HA loop."""
+        ending = {"cancel": CancelUpgrade, "back": RevertUpgrade, "finish": FinishUpgrade}
+        if self.action in ending:
+            return ending[self.action]()
+        return StartUpgrade(self.major, self.bin_dir, self.keep, self.last, self.timeout, self.way)
+
+
+def parse_request(request: HttpRequest) -> UpgradeRequest:
+    """Parse the body of POST /upgrade. Raises a Reply if it is invalid."""
+    content = json_object(request, required=True)
+    action = content.get("action")
+    if action in ("cancel", "back", "finish"):
+        if others := [name for name in FIELDS[1:] if name in content]:
+            refuse(400, f"The action {action} does not take {', '.join(others)}")
+        return UpgradeRequest(str(action))
+    check_fields(content, FIELDS)
+    if action not in ("check", "start"):
+        refuse(400, "action should be check, start, cancel, back or finish")
+    bin_dir = content.get("bin_dir")
+    if bin_dir is not None and not (isinstance(bin_dir, str) and bin_dir.startswith("/")):
+        refuse(400, "bin_dir should be an absolute path")
+    to = parse_int(content.get("to")) if content.get("to") is not None else None
+    if action == "check" and bin_dir and "to" not in content:
+        to = 0  # The programs in `bin_dir` determine the version.
+    elif to is None or not 10 <= to < 1000:
+        refuse(400, "to should be a major version of PostgreSQL, such as 18")
+    timeout = parse_int(content.get("timeout", 60), "s")
+    if timeout is None or timeout < 1:
+        refuse(400, "timeout should be a number of seconds")
+    keep = content.get("keep", True)
+    if not isinstance(keep, bool) and keep not in ("replica", "clone", "copy"):
+        refuse(400, "keep should be true, false, replica, clone or copy")
+    way = keep if keep in ("clone", "copy") else ""
+    return UpgradeRequest(str(action), to * 10000, bin_dir, bool(keep), keep == "replica", timeout, way)
+
+
+def post_upgrade(handlers: Handlers, request: HttpRequest) -> Response:
+    """Run the checks, or pass the request to the HA loop."""
+
+    def respond() -> Response:
+        parsed = parse_request(request)
+        if parsed.action == "check":
+            return json_response(200, to_builtins(handlers.node.examine_upgrade(parsed.major, parsed.bin_dir)))
+        answer = handlers.waiter.ask(parsed.request)
+        return http.text(202, str(answer.body or "accepted")) if answer.status < 300 else translate(answer, {})
+
+    return report_ignored(request, FIELDS, respond)
+
+
+def get_upgrade(handlers: Handlers, request: HttpRequest) -> Response:
+    """Return the key `/upgrade`."""
+    upgrade = handlers.view(request).upgrade
+    return error_page(404) if upgrade is None else json_response(200, upgrade_document(upgrade))
+
+
+ENDPOINTS = (
+    Endpoint(
+        "POST", "/upgrade", post_upgrade, "Another major version of PostgreSQL: check, begin, end", OPERATION,
+        guarded=True, commands=True, forwarded=True, body=Body(REQUEST_SCHEMA),
+        answers={
+            200: Answer("the findings", EXAMINATION), 202: text("begun"), 400: text("the request is invalid"),
+            404: text("there is nothing to end"), 409: text("another operation is in progress, or it is too late"),
+            412: text("this is not the leader, or the cluster is not ready"), 503: text("not begun"),
+        },
+    ),
+    Endpoint(
+        "GET", "/upgrade", get_upgrade, "The present or last upgrade to another major version", STORE,
+        recalled=True, answers={200: Answer("the key", OBJECT), 404: text("there was none")},
+    ),
+)  # fmt: skip

@@ -1,0 +1,219 @@
+"""The upgrade of a standby after the leader has committed it, and the rollback of a member."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from ...dcs import DcsError
+from ...domain.dynamic import kind_of_slot
+from ...domain.model import PgState, Role, ServerSnapshot, StopMode, Upstream
+from ...domain.ports import CriticalTask
+from ...domain.upgrade_port import UpgradeError
+from ...domain.upgrading import Upgrade
+from ...loop import following
+from ...loop.log import logger
+from ...loop.state import LoopState
+from ...rules.memory import rewind_memory
+from ...rules.steps import StartAfterDemotion, remember
+from .rules import RETRY_SECONDS, must_yield
+from .steps import ComeAlong, GoBack
+
+_POLL_SECONDS = 2.0
+_PRIMARY_START_SECONDS = 5.0
+_IDLE_SECONDS = 10.0
+"""A standby that has replayed nothing for this long is checked for having run out of WAL."""
+_BLOCKED_SECONDS = 300.0
+"""How long a query or a pause may block replay. The first time, the server is then restarted, which ends both."""
+_NO_UPSTREAM = Upstream("", {}, recovery_min_apply_delay="0")
+"""The upstream with which a standby replays its remaining WAL of the old version without delay."""
+_STANDBY_STATES = ("shut down in recovery", "in archive recovery")
+
+
+def upgrade_replica(procedure: ComeAlong, state: LoopState, task: CriticalTask) -> bool:
+    """Upgrade this standby, by hard links if it has replayed the mark and otherwise by a new base backup."""
+    parts, leader, key = state.parts, procedure.leader, state.view.upgrade
+    if key is None or not key.outdated(parts.server.observe().system_identifier or key.old):
+        return False
+    if key.committed and key.reserve == parts.name:
+        return _stop_for_rollback(state, key)
+    if not _await_primary(state, leader, key, task):
+        return False
+    if key.phase == "back" and parts.upgrader.keeps(key.new):
+        if not _restore_old_data(state, key):
+            return False
+        following.start_after_demotion(StartAfterDemotion(), state, task)
+        return _remove_old_data(state)
+    try:
+        reason = replay_old_wal(state, key, leader, task)
+        parts.upgrader.notice()
+        reason = reason or parts.upgrader.fetch(key, leader)
+        if not reason:
+            if error := parts.server.checkpoint():
+                logger.info("No checkpoint before the upgrade of this member: %s", error)
+            if not parts.server.stop(StopMode.FAST) or task.cancelled:
+                parts.upgrader.undo()
+                return False
+            reason = parts.upgrader.join(key)
+        if reason and not _take_base_backup(state, key, leader, reason):
+            return False
+    except UpgradeError as error:
+        logger.error("This member does not get PostgreSQL %s yet: %s", key.version, error)
+        state.remember(outdated_since=parts.runtime.monotonic() + RETRY_SECONDS)
+        if parts.server.control_data().state in _STANDBY_STATES and not parts.server.observe().postmaster_alive:
+            parts.server.follow(None, Role.REPLICA, task=task)
+        return False
+    state.apply(rewind_memory.RESET | remember(outdated_since=None))
+    following.follow_current_leader(state, task)
+    return _remove_old_data(state)
+
+
+def _remove_old_data(state: LoopState) -> bool:
+    """Remove this member's replaced data once its server runs."""
+    if state.parts.server.current()[0] is PgState.RUNNING:
+        state.parts.upgrader.forget_old()
+    return True
+
+
+def roll_back(_: GoBack, state: LoopState, task: CriticalTask) -> bool:
+    """Prepare this member to be the first primary of a rollback: restore its old data, or drop their logical slots."""
+    parts, key = state.parts, state.view.upgrade
+    if key is None or key.phase != "back":
+        return False
+    if parts.server.control_data().system_identifier != key.new:
+        return _restore_old_data(state, key)
+    try:
+        if not parts.server.stop(StopMode.FAST):
+            raise UpgradeError("the server did not stop")
+        parts.upgrader.drop_logical_slots()
+    except UpgradeError as error:
+        logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
+        state.remember(outdated_since=parts.runtime.monotonic() + RETRY_SECONDS)
+        return False
+    try:
+        return parts.dcs.write_upgrade(replace(key, slots_dropped_by=parts.name)) is not None
+    except DcsError as error:
+        logger.warning("/upgrade could not be written, and the next cycle tries again: %s", error)
+        return False
+
+
+def begin_rollback(state: LoopState, back: Upgrade) -> Upgrade:
+    """Return the key of a rollback in which this member is the first primary."""
+    configured = state.dynamic(state.view).slots.items()
+    permanent = (name for name, slot in configured if isinstance(slot, Mapping) and kind_of_slot(slot) == "logical")
+    slots = tuple(sorted({*permanent, *state.parts.upgrader.logical_slots(back.new)}))
+    return replace(back, leader=state.parts.name, slots=slots, slots_dropped_by="")
+
+
+def _restore_old_data(state: LoopState, key: Upgrade) -> bool:
+    """Switch back to the data from before the upgrade, and return True on success."""
+    parts = state.parts
+    if not parts.server.stop(StopMode.FAST):
+        return False
+    written = _has_led(state, key) or parts.server.control_data().state not in _STANDBY_STATES
+    try:
+        parts.upgrader.bring_back(key, aside=written)
+    except UpgradeError as error:
+        logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
+        state.remember(outdated_since=parts.runtime.monotonic() + RETRY_SECONDS)
+        return False
+    parts.server.set_role(Role.DEMOTED)
+    # pg_upgrade has written into the data of the former leader, so that they may have to be rewound
+    state.apply(rewind_memory.CHECK_REQUIRED | remember(led=False, outdated_since=None))
+    return True
+
+
+def _has_led(state: LoopState, key: Upgrade) -> bool:
+    """Return True if this member has accepted writes with the data that it must give up, under any daemon."""
+    asked = key.phase == "back" and state.parts.name in key.led
+    return state.memory.led or (asked and state.parts.server.control_data().system_identifier == key.old)
+
+
+def _await_primary(state: LoopState, leader: Upstream, key: Upgrade, task: CriticalTask) -> bool:
+    """Wait briefly for the new primary, which starts just after the commit. Synchronous commits wait for this standby,
+    and the next cycle may be `loop_wait` away. Return False if this member must not go on now."""
+    runtime = state.parts.runtime
+    deadline = runtime.monotonic() + _PRIMARY_START_SECONDS
+    while not _leads_with(state, leader, key):
+        runtime.sleep(0.25)
+        if task.cancelled or runtime.monotonic() > deadline or (state.last and must_yield(state.last, key)):
+            logger.info("Waiting for %s to run PostgreSQL %s", leader.name, key.version)
+            return False
+    return True
+
+
+def _leads_with(state: LoopState, leader: Upstream, key: Upgrade) -> bool:
+    """Return True if the leader's new server responds, as a primary unless this is a standby cluster."""
+    remote = state.parts.server.remote_position(leader)
+    leads = remote is not None and (not remote.in_recovery or state.dynamic(state.view).standby_cluster is not None)
+    return remote is not None and leads and remote.system_identifier == key.identifier
+
+
+def _stop_for_rollback(state: LoopState, key: Upgrade) -> bool:
+    """Stop the member that is kept for a rollback. It has received all WAL from before the upgrade."""
+    if _wait_for_replay(state, key, CriticalTask()):
+        state.parts.server.checkpoint()
+    logger.info("This member keeps the data of PostgreSQL %s, and stops its server", key.from_version)
+    return state.parts.server.stop(StopMode.FAST)
+
+
+def replay_old_wal(state: LoopState, key: Upgrade, leader: Upstream, task: CriticalTask) -> str:
+    """Replay the old server up to the mark. Return why that is not possible, or an empty string."""
+    server = state.parts.server
+    seen = server.observe()
+    if key.phase not in ("follow", "done") or seen.system_identifier != key.old:
+        return f"its data are not those that became PostgreSQL {key.version}"
+    if seen.postmaster_alive and _wait_for_replay(state, key, task):
+        return ""
+    if not server.stop(StopMode.FAST) or server.control_data().state not in _STANDBY_STATES:
+        return "it was no replica when the old leader stopped"
+    logger.info("This member has not replayed all WAL of PostgreSQL %s yet", key.from_version)
+    missing = state.parts.upgrader.catch_up(leader)
+    if _wait_for_replay(state, key, task):
+        return ""
+    return missing or "the WAL that it has missed is not there any more"
+
+
+def _wait_for_replay(state: LoopState, key: Upgrade, task: CriticalTask) -> bool:
+    """Wait until the old server has replayed the mark, and return False if it runs out of WAL first."""
+    server, runtime = state.parts.server, state.parts.runtime
+    seen = server.observe()
+    if not seen.postmaster_alive or _position(seen) <= key.mark:
+        server.follow(_NO_UPSTREAM, Role.REPLICA, task=task)
+        seen = server.observe()
+    moved = runtime.monotonic()
+    while seen.postmaster_alive and not task.cancelled:
+        if _position(seen) > key.mark:
+            return True
+        idle = runtime.monotonic() - moved
+        if idle > _BLOCKED_SECONDS or (idle > _IDLE_SECONDS and state.parts.upgrader.awaits_wal()):
+            return False
+        runtime.sleep(0.2 if idle <= _IDLE_SECONDS else _POLL_SECONDS)
+        before, seen = seen, server.observe()
+        moved = runtime.monotonic() if _position(seen) != _position(before) else moved
+    return False
+
+
+def _position(server: ServerSnapshot) -> int:
+    return server.replay_lsn or 0
+
+
+def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str) -> bool:
+    server, standby = state.parts.server, state.parts.server.control_data().state in _STANDBY_STATES
+    logger.warning("This member gets a new copy of %s: %s", leader.name, why)
+    if not server.stop(StopMode.FAST):
+        return False
+    # The WAL of a standby is a prefix of the primary's only if both are on one timeline. A former primary may have
+    # more, also after its demotion.
+    keep = "it was a primary of another major version" if _has_led(state, key) or not standby else ""
+    timeline = server.control_data().labels.get("Latest checkpoint's TimeLineID")
+    if key.phase != "back" and timeline != str(key.timeline):
+        keep = keep or "it was not on the timeline of the upgraded primary, so its WAL may have diverged"
+    if state.parts.name in key.holders:
+        keep = f"it is the way back to PostgreSQL {key.from_version}"
+    if not server.clear_data_directory(keep, source=leader):
+        return False
+    state.remember(led=False)
+    state.parts.upgrader.use(key)
+    return server.clone(leader, basebackup_only=True)

@@ -1,0 +1,109 @@
+"""The upgrade of a standby cluster to the major version that its primary cluster already has.
+
+The standby leader is upgraded like a standby of that cluster. It links its own files, fetches the files that the
+upgraded primary has created, and passes them on to its own standbys. A standby cluster has no writes, so no client
+waits.
+
+Until the commit, which is the same write to `/upgrade` as in a primary cluster, the old server can be started again.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from ...dcs import DcsError
+from ...domain.model import StopMode, Upstream
+from ...domain.ports import CriticalTask
+from ...domain.upgrade_port import UpgradeError
+from ...domain.upgrading import Examination, Finding, differences
+from ...loop import following
+from ...loop.log import logger
+from ...loop.state import LoopState
+from ...rules.memory import bootstrap_memory, rewind_memory
+from ...rules.remote_cluster import remote
+from . import primary
+from .standby import replay_old_wal
+from .steps import FollowUpgrade
+
+_ANEW = "Or create this cluster again, as the manual says"
+
+
+def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTask) -> bool:
+    """Run all phases of the upgrade on the standby leader."""
+    parts = state.parts
+    try:
+        key = primary.begun(procedure, state)
+        others = primary.ask(state, procedure, task)
+        own = examine(state, procedure.to, procedure.bin_dir)
+        members = {parts.name: own, **others()}
+        primary.expect_ready({**members, "the cluster": Examination(tuple(differences(members.values())))})
+        source = _source(state)
+        made = parts.upgrader.made_by(source)
+        if (made.old, made.to_version) != (key.old, key.to_version):
+            raise UpgradeError(f"the primary cluster went from {made.from_version} to {made.to_version}. {_ANEW}")
+        key = replace(key, phase="follow", new=made.new, mark=made.mark, timeline=made.timeline)
+        reason = replay_old_wal(state, key, source, task)
+        primary.still_wanted(task)
+        parts.upgrader.notice()
+        if reason := reason or parts.upgrader.fetch(key, source):
+            raise UpgradeError(f"{reason}. {_ANEW}")
+        if error := parts.server.checkpoint():
+            logger.info("No checkpoint before the upgrade of this member: %s", error)
+        if not parts.server.stop(StopMode.FAST):
+            raise UpgradeError("the server did not stop")
+        if reason := parts.upgrader.join(key, first=True):
+            raise UpgradeError(f"{reason}. {_ANEW}")
+        with task as guarded:
+            primary.still_wanted(guarded)
+            guarded.complete(None)
+        key = primary.commit(state, key)
+    except (UpgradeError, DcsError) as error:
+        primary.undo(state, primary.CANCELLED if task.cancelled else str(error), task)
+        return True
+    state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
+    primary.repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
+    if state.lease.fresh:
+        try:
+            parts.dcs.reset_for_new_system(key.new, key.mark)
+        except DcsError as error:
+            logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
+    return following.follow_current_leader(state, task)
+
+
+def examine(state: LoopState, to: int, bin_dir: str | None) -> Examination:
+    """Check what prevents the upgrade of this member. This may take long."""
+    return examined(state, state.parts.upgrader.examine(to, bin_dir))
+
+
+def examined(state: LoopState, found: Examination) -> Examination:
+    """Return this member's findings. A standby leader adds what it knows about its primary cluster."""
+    if state.dynamic(state.view).standby_cluster is None or state.view.leader_name != state.parts.name:
+        return found
+    text, fix = _obstacle(state)
+    finding = Finding("standby", "error", text, fix, state.parts.name)
+    return replace(found, findings=(*found.findings, finding)) if text else found
+
+
+def _source(state: LoopState) -> Upstream:
+    assert state.last is not None
+    return remote.member(state.last)
+
+
+def _obstacle(state: LoopState) -> tuple[str, str]:
+    """Return why this cluster cannot be upgraded now and how to fix that, or two empty strings."""
+    if state.last is None:
+        return "this member has just been started", "Repeat the command"
+    source = _source(state)
+    if not source.conn_kwargs:
+        return "this standby cluster gets WAL from an archive alone: standby_cluster.host is not set", _ANEW
+    if source.restore_command:
+        text = "standby_cluster.restore_command could fetch WAL of the old version, which has the same names"
+        return text, "Remove it, and set it again after the upgrade: patronictl edit-config"
+    there = state.parts.server.remote_position(source)
+    if there is None:
+        return "the primary cluster does not answer", "See the log of this member"
+    if there.system_identifier == state.last.server.system_identifier:
+        return "the primary cluster still has the old version", "Upgrade it first"
+    return "", ""

@@ -1,0 +1,34 @@
+"""The points at which a feature attaches to the loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from msgspec import Struct
+
+from ..domain.node import Answer, Request
+from ..rules.cycle import FeatureRules
+from ..rules.steps import Procedure, Step
+from .long_action import LongAction
+from .state import LoopState
+
+RequestHandlers = Mapping[type[Request], Callable[[Any], Answer]]
+
+
+class Feature(Struct, frozen=True, kw_only=True):
+    """What one feature adds to the loop. The entry point passes a tuple of these to `HaLoop`."""
+
+    rules: FeatureRules
+    steps: Mapping[type[Step], Any] = {}
+    """The `Handlers` of its steps."""
+    procedures: Mapping[type[Procedure], Callable[..., bool]] = {}
+    """The function of each of its procedures, as in `loop.procedures`."""
+    requests: Callable[[LoopState, LongAction, Callable[[], None]], RequestHandlers] = lambda state, action, wake: {}
+    """Creates the handlers of its requests, which run on the loop's thread between cycles."""
+    queries: Mapping[str, Callable[..., Any]] = {}
+    """Functions that answer on a thread of the REST API, by name. Their first argument is the `LoopState`."""
+    after_cycle: Callable[[LoopState, LongAction], None] = lambda state, action: None
+    """Runs on the loop's thread after each cycle, before a changed configuration is passed on. It must be quick."""
+    reason_to_stay_down: Callable[[LoopState], str] = lambda state: ""
+    """Returns why an operator must not restart or reinitialize this member, or an empty string."""

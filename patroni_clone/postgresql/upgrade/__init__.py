@@ -1,5 +1,0 @@
-"""A major version upgrade on this member: the checks, pg_upgrade on the primary, and the upgrade of a standby."""
-
-from .upgrader import Upgrader, settle, unsettled
-
-__all__ = ["Upgrader", "settle", "unsettled"]
