@@ -28,7 +28,7 @@ from .domain.upgrading import Upgrade
 from .domain.values import format_version, parse_int
 from .features.upgrade import rest as upgrade_rest
 from .features.upgrade.attachments import UPGRADE
-from .features.upgrade.primary import settled
+from .features.upgrade.primary import settle_key
 from .ha import HaLoop
 from .loop.known_peers import KnownPeers
 from .loop.parts import Parts
@@ -366,7 +366,7 @@ class _Daemon:
         Its data may be undone only when the DCS can no longer commit the upgrade."""
         while True:
             try:
-                return settled(self._dcs, self._config.effective["name"])
+                return settle_key(self._dcs, self._config.effective["name"])
             except DcsError as error:
                 logger.warning(
                     "An upgrade was interrupted, and the store does not answer whether it was completed: %s", error

@@ -183,6 +183,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "loop.requests": {"Desk": "loop.requests:RequestQueue"},
     "loop.scheduler": {"Pace": "loop.scheduler:Scheduler"},
+    "loop.state": {"LoopState.remember": "_compat.memory:remember_in_state"},
     "loop.shutdown": {"Leaving": "loop.shutdown:Shutdown"},
     # ------------------------------------------------------------------------------------ postgresql
     "postgresql.directory.kept_copies": {"take_along": "postgresql.directory.kept_copies:move_kept_copies"},
@@ -264,6 +265,7 @@ NAMES: dict[str, dict[str, str]] = {
         "Checkpoint": "rules.memory.promotion_memory:Checkpoint",
     },
     "rules.steps": {
+        "remember": "_compat.memory:remember",
         "GiveUpUpgrade": "features.upgrade.steps:GiveUpUpgrade",
         "BeginAnew": "features.upgrade.steps:BeginAnew",
         "ForgoWayBack": "features.upgrade.steps:ForgoWayBack",
@@ -319,6 +321,7 @@ NAMES: dict[str, dict[str, str]] = {
         "FinishUpgrade": "features.upgrade.requests:FinishUpgrade",
     },
     "features.upgrade.rules": {
+        "remembered": "features.upgrade.rules:correct_view",
         "newest": "rules.data_version:newest",
         "comparable": "rules.data_version:comparable",
         "only_by_basebackup": "rules.data_version:only_by_basebackup",
@@ -328,6 +331,12 @@ NAMES: dict[str, dict[str, str]] = {
         "step": "rules.data_version:published_state",
     },
     "features.upgrade.primary": {
+        "still_wanted": "features.upgrade.primary:raise_if_cancelled",
+        "begun": "features.upgrade.primary:begin",
+        "repeated": "features.upgrade.primary:retry_until_done",
+        "settled": "features.upgrade.primary:settle_key",
+        "ask": "features.upgrade.primary:request_checks",
+        "others": "features.upgrade.primary:other_members",
         "tidy": "features.upgrade.finalizing:finalize",
         "come_along": "features.upgrade.standby:upgrade_replica",
         "go_back": "features.upgrade.standby:roll_back",

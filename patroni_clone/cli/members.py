@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
+from ..domain.upgrading import Phase
 from ..domain.values import format_lsn, format_version, join_host_port, parse_int
 from . import table
 
@@ -277,15 +278,15 @@ def _upgrade_lines(cluster: Cluster) -> Iterator[str]:
     Example: `Upgrade 15 -> 18: follow, 2 of 3 members, no writes from 02:13:05 to 02:13:21`.
     """
     key, behind = cluster.upgrade, [m for m in cluster.members if m.upgrade]
-    if key is not None and key.holders and key.phase in ("follow", "done"):
+    if key is not None and key.holders and key.phase in (Phase.FOLLOW, Phase.DONE):
         where = ", ".join(key.holders)
         yield f" {where}: the data of {key.from_version} are kept, until `patronictl upgrade --finish`"
-    if key is None or (not behind and key.phase in ("done", "back", "given up")):
+    if key is None or (not behind and key.phase in (Phase.DONE, Phase.ROLLBACK, Phase.CANCELLED)):
         return
     parts = [f" Upgrade {key.from_version} -> {key.to_version}: {key.phase}"]
     if key.committed:
         parts.append(f"{len(cluster.members) - len(behind)} of {len(cluster.members)} members")
-    if key.stopped and key.phase in ("stop", "convert", "follow"):
+    if key.stopped and key.phase in (Phase.STOP, Phase.CONVERT, Phase.FOLLOW):
         until = f" to {_time_of_day(key.opened)}" if key.opened else ""
         parts.append(f"no writes {'from' if until else 'since'} {_time_of_day(key.stopped)}{until}")
     yield ", ".join(parts)

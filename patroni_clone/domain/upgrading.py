@@ -8,6 +8,7 @@ from typing import Literal
 from msgspec import DecodeError, Struct, field, json
 from msgspec.structs import replace
 
+from .python310 import StrEnum
 from .values import format_version
 
 Level = Literal["error", "accept", "warning"]
@@ -17,6 +18,29 @@ CHECKSUMS = "Data page checksum version"
 DAEMON_RESTARTED = "the daemon of the leader was restarted"
 """A value of `Upgrade.why`."""
 _TOO_OLD = "its daemon is too old for it"
+
+
+class Phase(StrEnum):
+    """The phases of an upgrade, with the strings that `/upgrade` stores.
+
+    The normal order is PREPARE, STOP, CONVERT, FOLLOW, DONE. The write of FOLLOW is the commit. Before it, the cluster
+    has the old version and the upgrade can become CANCELLED. After it, the upgrade can become ROLLBACK.
+    """
+
+    PREPARE = "prepare"
+    """The members run the checks, while the primary still accepts writes."""
+    STOP = "stop"
+    """The leader stops the old server."""
+    CONVERT = "convert"
+    """The leader runs pg_upgrade."""
+    FOLLOW = "follow"
+    """The cluster has the new version, and the standbys are being upgraded."""
+    DONE = "done"
+    """The leader has finished its tasks. Some standbys may still have the old version."""
+    ROLLBACK = "back"
+    """The cluster has returned to the data from before the upgrade. The key's versions and identifiers are swapped."""
+    CANCELLED = "given up"
+    """The upgrade has ended before its commit, and nothing has changed."""
 
 
 class Finding(Struct, frozen=True):
@@ -34,7 +58,7 @@ class Finding(Struct, frozen=True):
 class Upgrade(Struct, frozen=True):
     """The key `/upgrade`, which describes a running or finished major upgrade. Only the leader writes it.
 
-    A rollback is an upgrade in the opposite direction whose data already exist. It has the phase `back`.
+    A rollback is an upgrade in the opposite direction whose data already exist. It has the phase ROLLBACK.
     """
 
     id: str
@@ -43,8 +67,7 @@ class Upgrade(Struct, frozen=True):
     leader: str
     """The member that is the first to have data of the new version."""
     phase: str
-    """In `prepare`, `stop` and `convert`, the cluster still has the old version. In `follow`, `done` and `back`, it has
-    the new one, and the other members adopt it. `given up` means that nothing has changed."""
+    """A value of `Phase`. The type is `str`, so that a key with a phase from a later release is still read."""
     old: str = ""
     """The system identifier before the upgrade."""
     new: str = ""
@@ -84,17 +107,17 @@ class Upgrade(Struct, frozen=True):
     @property
     def pending(self) -> bool:
         """True if the cluster still has the old version, and the leader is about to change that."""
-        return self.phase in ("prepare", "stop", "convert")
+        return self.phase in (Phase.PREPARE, Phase.STOP, Phase.CONVERT)
 
     @property
     def committed(self) -> bool:
         """True if the cluster's data have the identifier `new`. Members with other data must replace them."""
-        return self.phase in ("follow", "done", "back")
+        return self.phase in (Phase.FOLLOW, Phase.DONE, Phase.ROLLBACK)
 
     @property
     def kept_by(self) -> str:
         """The member that stays down for a rollback. Empty if there is none."""
-        return self.reserve if self.phase in ("follow", "done") else ""
+        return self.reserve if self.phase in (Phase.FOLLOW, Phase.DONE) else ""
 
     @property
     def identifier(self) -> str:
@@ -110,7 +133,7 @@ class Upgrade(Struct, frozen=True):
     def unannounced(self) -> bool:
         """True if the upgrade was cancelled after writes had stopped, and their resumption has not been announced
         yet."""
-        return self.phase == "given up" and self.stopped > 0 and not self.opened
+        return self.phase == Phase.CANCELLED and self.stopped > 0 and not self.opened
 
     def wal_waits(self, system_identifier: str) -> bool:
         """Return True if a server with this identifier must not use the archive yet, because both versions share it."""

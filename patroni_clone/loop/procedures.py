@@ -4,7 +4,7 @@ Meanwhile the loop continues its cycles, renews the lock and can cancel the acti
 
 * makes no decision of its own that depends on the lock. Before an irreversible step, the server checks the
   `CriticalTask`, which refuses if the loop has cancelled the action or the lease is no longer fresh;
-* writes its results to the memory (`state.remember`), where the rules find them in the next cycle;
+* writes its results to the memory (`state.apply`), where the rules find them in the next cycle;
 * returns True if the loop should run that cycle at once.
 
 Only a demotion touches the lock. It releases the lock between the stop of the server and its start as a standby.

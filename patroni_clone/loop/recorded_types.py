@@ -14,6 +14,7 @@ from typing import Any, get_args, get_origin
 from msgspec import Struct, field
 from msgspec.structs import fields, replace
 
+from ..domain.upgrading import Phase
 from ..rules.memory.loop_memory import GROUP_OF
 from ..rules.model import Observation
 from ..rules.steps import Decision
@@ -34,7 +35,7 @@ class RecordedTypes(Struct, frozen=True, eq=False):
     """Maps a former enum member to its current name, such as `"Rewind.NEED": "NEEDED"`."""
     converters: Mapping[str, Callable[[Any], Any]] = field(default_factory=dict)
     """Maps a current field whose type has changed to a function that accepts a value of either type and returns one of
-    the current type, such as `"Upgrade.phase": Phase`."""
+    the current type."""
 
 
 RENAMED_MEMORY_FIELDS: Mapping[str, str] = {
@@ -72,7 +73,7 @@ _MEMORY_PATHS = {name: f"{group}.{name}" for name, group in GROUP_OF.items()}
 _MEMORY_PATHS |= {old: _MEMORY_PATHS[new] for old, new in RENAMED_MEMORY_FIELDS.items()}
 
 CORE = RecordedTypes(
-    roots=(Observation, Decision),
+    roots=(Observation, Decision, Phase),
     classes={"Memory": "LoopMemory", "Remember": "UpdateMemory"},
     fields={f"LoopMemory.{name}": path for name, path in _MEMORY_PATHS.items()},
     members={},

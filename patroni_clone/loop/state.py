@@ -147,9 +147,6 @@ class LoopState:
         if verdict is not None and self.parts.verdict is not None:
             self.parts.verdict.write(verdict)
 
-    def remember(self, **values: object) -> None:
-        self.apply(UpdateMemory(values))
-
     def forget_checkpoint(self) -> None:
         """Discard the result of a running checkpoint, because it belongs to an earlier promotion."""
         with self.lock:

@@ -7,11 +7,12 @@ from datetime import datetime
 
 from .. import RELEASE, __version__
 from ..domain.model import PgState, Role
+from ..domain.upgrading import Phase
 from .status import Facts
 
 _STATES = ", ".join(f"{state.metric}={state.name.lower()}" for state in PgState)
 
-_PHASES = {"follow": 2, "done": 3, "given up": 4, "back": 5}
+_PHASES: dict[str, int] = {Phase.FOLLOW: 2, Phase.DONE: 3, Phase.CANCELLED: 4, Phase.ROLLBACK: 5}
 
 Metric = tuple[str, str, str, object]
 

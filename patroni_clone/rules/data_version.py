@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from ..domain.cluster import Cluster
 from ..domain.model import PeerAnswer
-from ..domain.upgrading import Upgrade
+from ..domain.upgrading import Phase, Upgrade
 from .model import Observation
 
 WAITING, IN_PROGRESS, FAILED, KEPT = "waiting", "in progress", "failed, trying again", "kept"
@@ -26,7 +26,7 @@ def stored(cluster: Cluster, last: Upgrade | None) -> Upgrade | None:
     if found is None or last is None or not last.committed or not last.outdated(cluster.initialize or ""):
         return found
     unknown = last.new not in (found.old, found.new, *found.earlier)
-    gone_back = last.phase == "back" and found.id == last.id and found.stopped < last.stopped
+    gone_back = last.phase == Phase.ROLLBACK and found.id == last.id and found.stopped < last.stopped
     return None if unknown or gone_back else found
 
 
@@ -65,14 +65,14 @@ def only_by_basebackup(obs: Observation) -> bool:
     upgrade = obs.cluster.upgrade
     if upgrade is None or not upgrade.committed:
         return False
-    return upgrade.phase == "follow" or (upgrade.phase == "back" and not upgrade.opened)
+    return upgrade.phase == Phase.FOLLOW or (upgrade.phase == Phase.ROLLBACK and not upgrade.opened)
 
 
 def withheld_slots(obs: Observation) -> frozenset[str]:
     """Return the logical slots that a rollback has dropped, and that do not exist on the primary again. If the daemon
     created a permanent one, its consumer would connect and skip commits."""
     upgrade = obs.cluster.upgrade
-    if upgrade is None or upgrade.phase != "back" or obs.server.system_identifier != upgrade.new:
+    if upgrade is None or upgrade.phase != Phase.ROLLBACK or obs.server.system_identifier != upgrade.new:
         return frozenset()
     published = obs.cluster.status.slots if obs.cluster.initialize == upgrade.new else None
     return frozenset(upgrade.slots).difference(published or (), obs.server.slots if obs.owner else ())

@@ -160,10 +160,6 @@ class UpdateMemory(Step, frozen=True):
         return UpdateMemory({**self.values, **other.values})
 
 
-def remember(**values: object) -> UpdateMemory:
-    return UpdateMemory(values)
-
-
 class SetRole(Step, frozen=True):
     role: Role
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from ..domain.cluster import FAILOVER, LEADER, SYNC, UPGRADE, parse_upgrade
 from ..domain.node import ChangeConfig, Reinitialize, Restart, WriteFailover
+from ..domain.upgrading import Phase
 from ..features.upgrade.requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade
 from .data import FIRST, RECORD
 from .disks import Kind
@@ -258,9 +259,13 @@ def upgrade(world: World, node: SimNode) -> None:
     """An operator begins a major upgrade. If one has taken place, the operator rolls it back or finalizes it."""
     leader, raw = leader_of(world), world.store.keys.get(UPGRADE)
     last = parse_upgrade(raw)[0] if raw is not None else None
-    holders = [last.reserve, *last.holders] if last is not None and last.phase in ("follow", "done", "back") else []
+    holders = (
+        [last.reserve, *last.holders]
+        if last is not None and last.phase in (Phase.FOLLOW, Phase.DONE, Phase.ROLLBACK)
+        else []
+    )
     keeper = next((world.nodes[name] for name in holders if name in world.nodes), None)
-    if last is not None and last.phase == "back" and leader is None:
+    if last is not None and last.phase == Phase.ROLLBACK and leader is None:
         if node.loop is not None:
             node.loop.submit(world.random.choice((RevertUpgrade(), CancelUpgrade())))
     elif keeper is not None and keeper.loop is not None:

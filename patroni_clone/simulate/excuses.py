@@ -13,7 +13,7 @@ from typing import TypeVar
 from ..domain.cluster import CONFIG, INITIALIZE, STATUS, UPGRADE, Cluster, parse_config, parse_status, parse_upgrade
 from ..domain.dynamic import Dynamic
 from ..domain.model import PeerAnswer
-from ..domain.upgrading import Upgrade
+from ..domain.upgrading import Phase, Upgrade
 from ..rules.memory.rewind_memory import Rewind
 from .data import FIRST, RECORD, Data, Promise
 from .ports import Node, Server, World
@@ -110,7 +110,7 @@ def reinitialized_just_now(world: World, node: Node) -> bool:
 def upgrade_rolled_back(world: World) -> bool:
     """`/sync` still belongs to the new version, whose members are never promoted again."""
     key, initialized = _upgrade(world), world.store.keys.get(INITIALIZE)
-    return key is not None and key.phase == "back" and initialized is not None and initialized.value != key.new
+    return key is not None and key.phase == Phase.ROLLBACK and initialized is not None and initialized.value != key.new
 
 
 @_admitted("A major upgrade is rolled back")

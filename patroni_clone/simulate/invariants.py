@@ -9,6 +9,7 @@ from __future__ import annotations
 from ..domain.cluster import LEADER, STATUS, SYNC, UPGRADE, Cluster, parse_status, parse_upgrade
 from ..domain.dynamic import Dynamic
 from ..domain.model import Role
+from ..domain.upgrading import Phase
 from ..features.upgrade.steps import ComeAlong, GoBack
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import Observation
@@ -54,7 +55,7 @@ def at_any_time(world: World) -> None:
             world.fail(f"{node.name} is writable while {held.value} leads and is writable")
     raw = world.store.keys.get(UPGRADE)
     key = parse_upgrade(raw)[0] if raw is not None else None
-    if key is not None and key.phase in ("follow", "done"):
+    if key is not None and key.phase in (Phase.FOLLOW, Phase.DONE):
         for node in world.nodes.values():
             old = node.server.data is not None and node.server.data.system_identifier == key.old
             if old and node.server.writable and held is not None and held.value == node.name and _fenced(world, node):

@@ -15,7 +15,7 @@ from ..domain.tags import Tags
 from ..domain.timing import Timing, adjusted
 from ..domain.upgrading import Examination, unexamined
 from ..features.upgrade.attachments import UPGRADE
-from ..features.upgrade.primary import settled
+from ..features.upgrade.primary import settle_key
 from ..ha import HaLoop
 from ..loop.known_peers import KnownPeers
 from ..loop.parts import Parts
@@ -278,7 +278,7 @@ class SimNode:
                 self.host.sleep(5.0)
         while self.upgrader.begun:
             try:
-                self.upgrader.settle(settled(dcs, self.name))
+                self.upgrader.settle(settle_key(dcs, self.name))
             except DcsError:
                 self.host.sleep(5.0)
 

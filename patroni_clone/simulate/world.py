@@ -13,6 +13,7 @@ from ..domain.dynamic import Dynamic
 from ..domain.model import Role
 from ..domain.tags import Tags
 from ..domain.timing import adjusted
+from ..domain.upgrading import Phase
 from ..domain.values import compact_json, patched
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import Observation
@@ -125,9 +126,15 @@ class World:
         node, waiting = self.nodes[name], self.when_acquired
         view, data = node.loop.view if node.loop is not None else None, node.server.data
         upgrade = getattr(view, "upgrade", None)  # the views of earlier releases lack this field
-        if upgrade and upgrade.phase == "back" and data and data.system_identifier == upgrade.old:
+        if upgrade and upgrade.phase == Phase.ROLLBACK and data and data.system_identifier == upgrade.old:
             return  # it holds the lock only for a moment, to cancel the rollback
-        if upgrade and upgrade.phase == "back" and upgrade.leader == name and data and data.control != "in production":
+        if (
+            upgrade
+            and upgrade.phase == Phase.ROLLBACK
+            and upgrade.leader == name
+            and data
+            and data.control != "in production"
+        ):
             self.note(f"{name}: goes back to the version from before")
             self.commits.take_back()  # the operator has given up the commits since the upgrade
             self.commits.left = None

@@ -439,7 +439,7 @@ def test_a_commit_without_an_answer_is_found_out(world: World, monkeypatch: pyte
 
 
 def test_without_that_nobody_would_have_the_data_that_count(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop_upgrade, "commit", loop_upgrade._next)
+    monkeypatch.setattr(loop_upgrade, "commit", loop_upgrade._write_phase)
     with pytest.raises((AssertionError, Violation)):
         lose_answers(world, monkeypatch)
 

@@ -19,7 +19,7 @@ def apply_upgrade_key(state: LoopState, action: LongAction) -> None:
 
 
 UPGRADE = Feature(
-    rules=FeatureRules(rules.decide, correct=rules.remembered),
+    rules=FeatureRules(rules.decide, correct=rules.correct_view),
     steps=handlers.HANDLERS,
     procedures=handlers.PROCEDURES,
     requests=requests.request_handlers,

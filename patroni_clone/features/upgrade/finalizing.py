@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ...dcs import DcsError
 from ...domain.model import PgState, Role
 from ...domain.upgrade_port import UpgradeError
-from ...domain.upgrading import Upgrade
+from ...domain.upgrading import Phase, Upgrade
 from ...loop.log import logger
 from ...loop.state import LoopState
 
@@ -22,16 +22,16 @@ def finalize(state: LoopState) -> None:
         found = dcs.get_cluster().upgrade
         if found is None or not (found.unannounced or found.committed):
             return
-        if found.phase == "back" and not found.opened:
+        if found.phase == Phase.ROLLBACK and not found.opened:
             found = dcs.write_upgrade(replace(found, opened=round(state.parts.runtime.wall().timestamp(), 1))) or found
             upgrader.forget_old()  # else its data of the new version would be in the way of the next upgrade
-            _resume(state, found)  # the upgrade may have got stuck before that
-        if found.phase != "follow" and not found.unannounced:
+            _resume_poolers(state, found)  # the upgrade may have got stuck before that
+        if found.phase != Phase.FOLLOW and not found.unannounced:
             _prepare_archive(state, found)
             return
         serves = state.dynamic(state.view).standby_cluster is None  # a standby cluster has no outage or ANALYZE
         if serves:
-            _resume(state, found)
+            _resume_poolers(state, found)
         if found.unannounced:
             dcs.write_upgrade(replace(found, opened=round(state.parts.runtime.wall().timestamp(), 1)))
             return
@@ -46,7 +46,7 @@ def finalize(state: LoopState) -> None:
         elif serves:
             logger.info("The statistics for the planner are complete")
         found = dcs.get_cluster().upgrade
-        done = found is not None and found.phase == "follow" and replace(found, phase="done", why=missing)
+        done = found is not None and found.phase == Phase.FOLLOW and replace(found, phase=Phase.DONE, why=missing)
         if done and dcs.write_upgrade(done):
             logger.info("The upgrade to %s is complete on this member", done.to_version)
     except (UpgradeError, DcsError) as error:
@@ -61,12 +61,12 @@ def _record_outage(state: LoopState, key: Upgrade) -> Upgrade:
     now = round(state.parts.runtime.wall().timestamp(), 1)
     logger.info("Upgraded to %s: the write outage lasted %.1f s", key.to_version, now - key.stopped)
     found = state.parts.dcs.get_cluster().upgrade
-    if found is None or (found.id, found.phase) != (key.id, "follow"):
+    if found is None or (found.id, found.phase) != (key.id, Phase.FOLLOW):
         return key
     return state.parts.dcs.write_upgrade(replace(found, opened=now)) or key
 
 
-def _resume(state: LoopState, found: Upgrade) -> None:
+def _resume_poolers(state: LoopState, found: Upgrade) -> None:
     """Run the user's script that resumes the connection poolers. If it fails, repeat it in the background, because
     clients wait for it but the statistics must not. Raises UpgradeError."""
 

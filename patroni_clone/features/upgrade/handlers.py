@@ -7,6 +7,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from ...dcs import DcsError
+from ...domain.upgrading import Phase
 from ...loop.log import logger
 from ...loop.steps.handlers import Context, Handlers, answered
 from ...rules import model as m
@@ -31,7 +32,7 @@ def _give_up_upgrade(loop: Context, step: s.GiveUpUpgrade, obs: m.Observation) -
     found = obs.cluster.upgrade
     assert found is not None
     try:
-        written = loop.parts.dcs.write_upgrade(replace(found, phase="given up", why=step.why))
+        written = loop.parts.dcs.write_upgrade(replace(found, phase=Phase.CANCELLED, why=step.why))
     except DcsError as error:
         return loop.unavailable(obs, error)
     return answered(obs, upgrade_settled=written is not None)

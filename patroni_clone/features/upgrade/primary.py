@@ -19,7 +19,7 @@ from ...domain.cluster import Member
 from ...domain.model import Role, ServerSnapshot, ShutdownLsns
 from ...domain.ports import CriticalTask
 from ...domain.upgrade_port import UpgradeError
-from ...domain.upgrading import DAEMON_RESTARTED, Examination, Upgrade, differences
+from ...domain.upgrading import DAEMON_RESTARTED, Examination, Phase, Upgrade, differences
 from ...loop import catchup, following, handover
 from ...loop.log import DEFECT, logger
 from ...loop.state import LoopState
@@ -31,7 +31,7 @@ from .steps import FollowUpgrade, UpgradeServer
 LAG_SECONDS = 10.0
 """Before the write outage begins, a standby must catch up within this time."""
 _REPEAT_SECONDS = 2.0
-_RESERVE_SECONDS = 3.0
+_ALL_STANDBYS_SECONDS = 3.0
 """The wait for all standbys, which adds to the write outage. Usually they have all WAL at once."""
 CANCELLED = "it was cancelled, or the leader lock was lost"
 
@@ -40,32 +40,32 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
     """Run all phases of the upgrade on the leader."""
     parts = state.parts
     try:
-        key = begun(procedure, state)
-        asked = ask(state, procedure, task)
+        key = begin(procedure, state)
+        asked = request_checks(state, procedure, task)
         examined = {parts.name: parts.upgrader.prepare(procedure.to, procedure.bin_dir), **asked()}
         expect_ready(examined)
-        clones = _clones(procedure, examined)
+        clones = _keeps_clones(procedure, examined)
         expect_ready({"the cluster": Examination(tuple(differences(examined.values())))})
         key = replace(key, subscriptions=examined[parts.name].subscriptions)
         if problem := parts.server.checkpoint():  # a long checkpoint must not fall into the outage
             logger.info("No checkpoint before the upgrade: %s", problem)
-        _look_again(state, procedure)
-        still_wanted(task)
-        key = _next(state, replace(key, phase="stop", stopped=round(parts.runtime.wall().timestamp(), 1)))
+        _repeat_checks(state, procedure)
+        raise_if_cancelled(task)
+        key = _write_phase(state, replace(key, phase=Phase.STOP, stopped=round(parts.runtime.wall().timestamp(), 1)))
         parts.upgrader.announce(key, "before")
-        still_wanted(task)
+        raise_if_cancelled(task)
         mark = _stop(state, task, procedure.timeout)
-        key = replace(key, phase="convert", mark=mark.checkpoint, timeline=mark.timeline)
+        key = replace(key, phase=Phase.CONVERT, mark=mark.checkpoint, timeline=mark.timeline)
         if clones:
             key = replace(key, holders=tuple(sorted(examined)))
         elif procedure.keep:
-            key = _with_reserve(state, procedure, key, examined)
-        key = _next(state, key)
-        still_wanted(task)
-        key = replace(key, phase="follow", new=parts.upgrader.convert(key))
+            key = _choose_rollback_member(state, procedure, key, examined)
+        key = _write_phase(state, key)
+        raise_if_cancelled(task)
+        key = replace(key, phase=Phase.FOLLOW, new=parts.upgrader.convert(key))
         parts.dcs.get_cluster()  # if the DCS is down, fail now, while the old server can still be started
         with task as guarded:  # refused if the lease is not fresh
-            still_wanted(guarded)
+            raise_if_cancelled(guarded)
             guarded.complete(None)
     except (UpgradeError, DcsError) as error:
         undo(state, CANCELLED if task.cancelled else str(error), task)  # not the killed program's last message
@@ -80,27 +80,27 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
     except UpgradeError as error:
         undo(state, str(error), task)
         return True
-    _open(state, key)
+    _start_new_primary(state, key)
     return True
 
 
-def still_wanted(task: CriticalTask) -> None:
+def raise_if_cancelled(task: CriticalTask) -> None:
     if task.cancelled:
         raise UpgradeError(CANCELLED)
 
 
-def others(state: LoopState) -> list[Member]:
+def other_members(state: LoopState) -> list[Member]:
     return [member for member in state.parts.dcs.get_cluster().members if member.name != state.parts.name]
 
 
-def ask(
+def request_checks(
     state: LoopState, procedure: UpgradeServer | FollowUpgrade, task: CriticalTask
 ) -> Callable[[], dict[str, Examination]]:
     """Ask the other members to check themselves, and return a function that waits for their findings.
 
     The wait ends if a member's key expires, because during this action a failed synchronous standby is not replaced,
     and commits would block."""
-    asked = others(state)
+    asked = other_members(state)
     answers = state.parts.peers.examine(asked, procedure.to, procedure.bin_dir)
 
     def enough() -> bool:
@@ -115,7 +115,7 @@ def expect_ready(examined: Mapping[str, Examination]) -> None:
         raise UpgradeError("; ".join(errors))
 
 
-def _look_again(state: LoopState, procedure: UpgradeServer) -> None:
+def _repeat_checks(state: LoopState, procedure: UpgradeServer) -> None:
     """Repeat the checks whose result may have changed, so that the upgrade does not fail during the write outage."""
     parts = state.parts
     expect_ready({parts.name: parts.upgrader.examine_again(procedure.to, procedure.bin_dir)})
@@ -128,11 +128,11 @@ def _look_again(state: LoopState, procedure: UpgradeServer) -> None:
         raise UpgradeError(f"no replica that may take over has received the leader's WAL within {LAG_SECONDS:.0f} s")
 
 
-def begun(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade:
+def begin(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade:
     """Write and return the key of a new upgrade, in the phase `prepare`. Raises UpgradeError or DcsError."""
     cluster = state.parts.dcs.get_cluster()
     before, obs = cluster.upgrade, state.last
-    if before is not None and (before.pending or before.phase == "follow"):
+    if before is not None and (before.pending or before.phase == Phase.FOLLOW):
         raise UpgradeError(f"the upgrade to {before.to_version} is in progress")
     assert obs is not None
     gone: tuple[str, ...] = ()
@@ -144,7 +144,7 @@ def begun(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade
         str(obs.server.server_version // 10000),
         str(procedure.to // 10000),
         state.parts.name,
-        "prepare",
+        Phase.PREPARE,
         old=obs.server.system_identifier,
         earlier=gone,
         bin_dir=procedure.bin_dir,
@@ -152,7 +152,7 @@ def begun(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade
         revision=before.revision if before else 0,
         members=tuple(member.name for member in cluster.members),
     )
-    return _next(state, key)
+    return _write_phase(state, key)
 
 
 def _archived_version(before: Upgrade | None, server: ServerSnapshot) -> str:
@@ -161,7 +161,7 @@ def _archived_version(before: Upgrade | None, server: ServerSnapshot) -> str:
     return before.archive if before is not None and waits else str(server.server_version // 10000)
 
 
-def _next(state: LoopState, key: Upgrade) -> Upgrade:
+def _write_phase(state: LoopState, key: Upgrade) -> Upgrade:
     written = state.parts.dcs.write_upgrade(key)
     if written is None:
         raise UpgradeError("another member has changed /upgrade meanwhile")
@@ -174,7 +174,7 @@ def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
     hand_over = handover.HandOver(state, handover.UPGRADE)
     if not hand_over.stop() or hand_over.lsns is None:
         raise UpgradeError("the server did not stop cleanly")
-    still_wanted(task)
+    raise_if_cancelled(task)
     holders = catchup.wait_for_catchup(state, hand_over.lsns.checkpoint, seconds=seconds)
     obs = state.latest_observation()
     if not holders and obs is not None and candidates.candidates(obs):
@@ -184,7 +184,7 @@ def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
     return hand_over.lsns
 
 
-def _clones(procedure: UpgradeServer, examined: Mapping[str, Examination]) -> bool:
+def _keeps_clones(procedure: UpgradeServer, examined: Mapping[str, Examination]) -> bool:
     """Return True if all members keep the old data as file clones, which take almost no disk space."""
     missing = sorted(name for name, found in examined.items() if not found.clones)
     if procedure.way == "clone" and missing:
@@ -192,13 +192,13 @@ def _clones(procedure: UpgradeServer, examined: Mapping[str, Examination]) -> bo
     return procedure.keep and not (missing or procedure.last or procedure.way == "copy")
 
 
-def _with_reserve(
+def _choose_rollback_member(
     state: LoopState, procedure: UpgradeServer, key: Upgrade, examined: Mapping[str, Examination]
 ) -> Upgrade:
     """Return the key with the standby that keeps the old data for a rollback.
 
     It stays down if another standby can take over, or if `last` allows it. Otherwise it copies the data."""
-    complete = _complete(state, key.mark)
+    complete = _caught_up_standbys(state, key.mark)
     if procedure.way != "copy" and len(complete) >= (1 if procedure.last else 2):
         return replace(key, reserve=complete[-1])
     able = [name for name in complete if name in examined and examined[name].size]
@@ -211,10 +211,10 @@ def _with_reserve(
     return key
 
 
-def _complete(state: LoopState, lsn: int) -> list[str]:
+def _caught_up_standbys(state: LoopState, lsn: int) -> list[str]:
     """Return the candidates that have received `lsn`, synchronous ones first, because commits wait for them."""
     view = state.view
-    complete = catchup.wait_for_all_standbys(state, lsn, _RESERVE_SECONDS)
+    complete = catchup.wait_for_all_standbys(state, lsn, _ALL_STANDBYS_SECONDS)
     return sorted(complete, key=lambda name: (not view.sync.lists(name), name))
 
 
@@ -241,12 +241,12 @@ def commit(state: LoopState, key: Upgrade) -> Upgrade:
     return written
 
 
-def _open(state: LoopState, key: Upgrade) -> None:
+def _start_new_primary(state: LoopState, key: Upgrade) -> None:
     """Start the new server as the primary. Without a fresh lease, the loop does so once this member has the lock."""
     parts = state.parts
     state.forget_checkpoint()
     state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
-    repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
+    retry_until_done("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
     if state.lease.fresh:  # otherwise the keys may belong to another leader by now, after a rollback
         try:
             parts.dcs.reset_for_new_system(key.new, key.mark)
@@ -258,7 +258,7 @@ def _open(state: LoopState, key: Upgrade) -> None:
         parts.server.set_role(Role.DEMOTED)
 
 
-def repeated(what: str, state: LoopState, work: Callable[[], None]) -> None:
+def retry_until_done(what: str, state: LoopState, work: Callable[[], None]) -> None:
     """Repeat `work` until it succeeds, because no server can be started without it."""
     told = ""
     while True:
@@ -275,11 +275,11 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     """Cancel the upgrade whose task is `task`, and start the old server again."""
     parts = state.parts
     logger.error("The upgrade is cancelled, and the old server goes on: %s", why)
-    repeated("The upgrade could not be undone", state, parts.upgrader.undo)
+    retry_until_done("The upgrade could not be undone", state, parts.upgrader.undo)
     try:
         found = parts.dcs.get_cluster().upgrade
         if found is not None and found.pending and found.leader == parts.name:
-            parts.dcs.write_upgrade(replace(found, phase="given up", why=why))
+            parts.dcs.write_upgrade(replace(found, phase=Phase.CANCELLED, why=why))
     except DcsError as error:
         logger.warning("/upgrade still names a phase: %s", error)
     handover.report_aborted(state, handover.UPGRADE)
@@ -301,12 +301,12 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     following.start_after_demotion(StartAfterDemotion(alone=alone), state, CriticalTask())
 
 
-def settled(dcs: Dcs, name: str) -> Upgrade | None:
+def settle_key(dcs: Dcs, name: str) -> Upgrade | None:
     """Return the final state of an unfinished upgrade for a new daemon, after making sure that no request of the
     previous daemon can change it any more. Raises DcsError."""
     while True:
         found = dcs.get_cluster().upgrade
         if found is None or not found.pending or found.leader != name:
             return found
-        if written := dcs.write_upgrade(replace(found, phase="given up", why=DAEMON_RESTARTED)):
+        if written := dcs.write_upgrade(replace(found, phase=Phase.CANCELLED, why=DAEMON_RESTARTED)):
             return written

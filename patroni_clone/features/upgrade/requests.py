@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Cluster
 from ...domain.node import Answer, Request
-from ...domain.upgrading import Upgrade, reverse
+from ...domain.upgrading import Phase, Upgrade, reverse
 from ...loop.feature import RequestHandlers
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
@@ -94,7 +94,7 @@ class _Handlers:
             text = f"{', '.join(behind)}: the last upgrade is not complete there. A way back ends with --finish"
             return Answer(412, text)
         before = self._state.view.upgrade
-        if before is not None and (before.holders or before.kept_by) and before.phase in ("follow", "done"):
+        if before is not None and (before.holders or before.kept_by) and before.phase in (Phase.FOLLOW, Phase.DONE):
             text = f"the data of PostgreSQL {before.from_version} are still kept. That ends with --finish"
             return Answer(412, text)
         state = self._state
@@ -115,7 +115,7 @@ class _Handlers:
         action = self._action.current
         if action is None or action.kind not in (UpgradeServer, FollowUpgrade):
             cluster = self._parts.dcs.get_cluster()
-            if cluster.upgrade is not None and cluster.upgrade.phase == "back":
+            if cluster.upgrade is not None and cluster.upgrade.phase == Phase.ROLLBACK:
                 return self._cancel_rollback(cluster, cluster.upgrade)
             return Answer(404, "this member is not upgrading")
         if self._action.cancel():
@@ -142,7 +142,7 @@ class _Handlers:
         again = replace(
             reverse(back),
             leader=self._parts.name,
-            phase="done",
+            phase=Phase.DONE,
             reserve="" if back.leader in back.holders else back.leader,
             why="",
         )
@@ -178,18 +178,20 @@ class _Handlers:
     def revert(self, _: RevertUpgrade) -> Answer:
         cluster = self._parts.dcs.get_cluster()
         before = cluster.upgrade
-        if before is None or before.phase not in ("follow", "done", "back"):
+        if before is None or before.phase not in (Phase.FOLLOW, Phase.DONE, Phase.ROLLBACK):
             return Answer(404, "there is no upgrade to go back from")
-        if before.phase == "back" and cluster.leader_name is not None:
+        if before.phase == Phase.ROLLBACK and cluster.leader_name is not None:
             text = f"{cluster.leader_name} leads, and the cluster goes back to PostgreSQL {before.to_version} already"
             return Answer(409, text)
         if self._state.dynamic(cluster).pause:
             return Answer(412, _PAUSED)
         back = before  # the member that was asked first may have failed
-        if before.phase != "back":
+        if before.phase != Phase.ROLLBACK:
             now = round(self._parts.runtime.wall().timestamp(), 1)
             led = tuple(dict.fromkeys(filter(None, (before.leader, *cluster.leaders, cluster.leader_name))))
-            back = replace(reverse(before), phase="back", reserve="", led=led, stopped=now, opened=0.0, why="requested")
+            back = replace(
+                reverse(before), phase=Phase.ROLLBACK, reserve="", led=led, stopped=now, opened=0.0, why="requested"
+            )
         if refusal := self._rollback_refusal(cluster, before, back):
             return Answer(*refusal)
         if self._parts.dcs.write_upgrade(begin_rollback(self._state, back)) is None:
@@ -216,12 +218,12 @@ class _Handlers:
 
     def finish(self, _: FinishUpgrade) -> Answer:
         found = self._parts.dcs.get_cluster().upgrade
-        if found is not None and found.phase == "back" and found.opened and found.slots:
+        if found is not None and found.phase == Phase.ROLLBACK and found.opened and found.slots:
             if self._parts.dcs.write_upgrade(replace(found, slots=())) is None:
                 return Answer(409, "/upgrade was changed by somebody else")
             self._wake()
             return Answer(202, "the permanent logical slots will be created again")
-        if found is None or found.phase not in ("follow", "done") or not (found.reserve or found.holders):
+        if found is None or found.phase not in (Phase.FOLLOW, Phase.DONE) or not (found.reserve or found.holders):
             return Answer(404, "no member keeps data from before an upgrade")
         if self._parts.dcs.write_upgrade(replace(found, reserve="", holders=())) is None:
             return Answer(409, "/upgrade was changed by somebody else")

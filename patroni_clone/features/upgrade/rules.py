@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member, Status
 from ...domain.model import DataDir, PgState, Role
-from ...domain.upgrading import DAEMON_RESTARTED, Upgrade
+from ...domain.upgrading import DAEMON_RESTARTED, Phase, Upgrade
 from ...rules.data_version import IN_PROGRESS, WAITING, stored
 from ...rules.leading import renewal
 from ...rules.memory import recovery_memory
@@ -36,8 +36,8 @@ from ...rules.steps import (
     StartStandby,
     ask,
     done,
-    remember,
 )
+from . import memory
 from .steps import BeginAnew, ComeAlong, ForgoWayBack, GiveUpUpgrade, GoBack, RestoreUpgrade, TidyUpgrade
 
 RETRY_SECONDS = 60.0
@@ -57,19 +57,19 @@ def decide(obs: Observation) -> Decision | None:
     """Return the decision that an upgrade requires of this member, or None if none concerns it now."""
     upgrade, mine = obs.cluster.upgrade, obs.server.system_identifier
     if upgrade is None:
-        return _lost(obs)
+        return _key_missing(obs)
     if upgrade.outdated(mine):
-        return _old_version(obs, upgrade)
+        return _outdated_data(obs, upgrade)
     if upgrade.kept_by == obs.name and obs.server.data_dir is DataDir.EMPTY:
-        return _empty_reserve(obs, upgrade)
+        return _rollback_data_missing(obs, upgrade)
     if upgrade.pending:
-        return _unattended(obs, upgrade)
+        return _cancel_abandoned(obs, upgrade)
     if not upgrade.committed:
-        return (_start_old_primary(obs, upgrade) or _tidied(obs)) if upgrade.unannounced else None
+        return (_start_old_primary(obs, upgrade) or _finalize(obs)) if upgrade.unannounced else None
     other_version = 0 < obs.server.installed_version // 10000 != int(upgrade.to_version)
     if obs.server.data_dir is DataDir.EMPTY and other_version and not _superseded(obs, upgrade):
-        return _join(obs, upgrade)
-    return _new_version(obs, upgrade) if mine == upgrade.new else None
+        return _upgrade_in_turn(obs, upgrade)
+    return _current_data(obs, upgrade) if mine == upgrade.new else None
 
 
 def _superseded(obs: Observation, upgrade: Upgrade) -> bool:
@@ -79,28 +79,30 @@ def _superseded(obs: Observation, upgrade: Upgrade) -> bool:
     return obs.cluster.initialized and now != upgrade.new and not upgrade.outdated(now or "")
 
 
-def remembered(obs: Observation) -> Observation:
+def correct_view(obs: Observation) -> Observation:
     """Return the observation with corrections for DCS keys that predate the upgrade.
 
     The member that wins the lock writes the correct keys."""
     found = stored(obs.cluster, obs.memory.upgrade)
     if found is not obs.cluster.upgrade:
         obs = replace(obs, cluster=replace(obs.cluster, upgrade=found))
-    return obs if not obs.cluster.unlocked else _committed(obs, found) if found is not None else _restored(obs)
+    if not obs.cluster.unlocked:
+        return obs
+    return _with_remembered_keys(obs) if found is None else _without_stale_keys(obs, found)
 
 
-def _committed(obs: Observation, upgrade: Upgrade) -> Observation:
+def _without_stale_keys(obs: Observation, upgrade: Upgrade) -> Observation:
     """Ignore the keys that describe the old data, because the leader failed between the commit and its other writes."""
-    counts = upgrade.phase in ("follow", "done") and obs.server.system_identifier == upgrade.new
+    counts = upgrade.phase in (Phase.FOLLOW, Phase.DONE) and obs.server.system_identifier == upgrade.new
     if not counts or not upgrade.outdated(obs.cluster.initialize or ""):
         return obs
     return replace(obs, cluster=replace(obs.cluster, history=None, status=Status(), initialize=upgrade.new))
 
 
-def _restored(obs: Observation) -> Observation:
+def _with_remembered_keys(obs: Observation) -> Observation:
     """Use this member's memory of the cluster if the DCS was restored from a backup that predates the upgrade."""
     last, cluster, former = obs.memory.upgrade, obs.cluster, obs.memory.election.last_led_view
-    if last is None or not _before(obs, last) or obs.server.system_identifier != last.new:
+    if last is None or not _dcs_predates(obs, last) or obs.server.system_identifier != last.new:
         return obs
     if former is None or former.initialize != last.new:
         former = Cluster()
@@ -108,21 +110,21 @@ def _restored(obs: Observation) -> Observation:
     return replace(obs, cluster=replace(view, upgrade=last, initialize=last.new))
 
 
-def _before(obs: Observation, last: Upgrade) -> bool:
+def _dcs_predates(obs: Observation, last: Upgrade) -> bool:
     """Return True if the keys in the DCS predate this upgrade."""
     return obs.cluster.upgrade is None and last.committed and last.outdated(obs.cluster.initialize or "")
 
 
-def _lost(obs: Observation) -> Decision | None:
+def _key_missing(obs: Observation) -> Decision | None:
     """Decide if the DCS has no `/upgrade`, although this member may know of one."""
     last, mine = obs.memory.upgrade, obs.server.system_identifier
     if last is None or not (last.outdated(mine) or mine == last.new):
         return None
     if last.outdated(mine):
-        return _old_version_alone(obs, last)
+        return _outdated_without_key(obs, last)
     if obs.owner and obs.answers.upgrade_settled is None:
         return ask(RestoreUpgrade(last), ReloadView())
-    if not _before(obs, last):
+    if not _dcs_predates(obs, last):
         return None
     if obs.owner:
         return done("cannot restore /upgrade yet: trying again")
@@ -131,18 +133,20 @@ def _lost(obs: Observation) -> Decision | None:
     return done(f"{text} as the leader: waiting", *((Demote(),) if obs.server.primary else ()))
 
 
-def _old_version_alone(obs: Observation, last: Upgrade) -> Decision:
+def _outdated_without_key(obs: Observation, last: Upgrade) -> Decision:
     """Wait for a leader with the cluster's version, which will restore `/upgrade`."""
     to = f"PostgreSQL {last.version}"
     if obs.server.primary:
-        return done(f"demoting self because the cluster has {to}", remember(led=True), Demote(release=obs.owner))
+        return done(
+            f"demoting self because the cluster has {to}", memory.OUTDATED_PRIMARY_DEMOTED, Demote(release=obs.owner)
+        )
     if obs.owner:
         return done(f"released the leader key because the cluster has {to}", ReleaseLock(voluntary=True))
     text = f"the store has lost /upgrade: waiting for a leader with {to}"
     return done(f"{text}. If these older data are to lead, restart this daemon", idle=True)
 
 
-def _unattended(obs: Observation, upgrade: Upgrade) -> Decision | None:
+def _cancel_abandoned(obs: Observation, upgrade: Upgrade) -> Decision | None:
     """Cancel a pending upgrade on the lock holder. It runs no long action, so it is not the member that upgrades."""
     if not obs.owner:
         return None
@@ -176,35 +180,42 @@ def _start_old_primary(obs: Observation, upgrade: Upgrade) -> Decision | None:
     return done(name, recovery_memory.START_BEGUN, Begin(name, start))
 
 
-def _old_version(obs: Observation, upgrade: Upgrade) -> Decision:
+def _outdated_data(obs: Observation, upgrade: Upgrade) -> Decision:
     """Decide for a member that has data from before an upgrade."""
     to = f"PostgreSQL {upgrade.version}"
     if obs.memory.upgrade != upgrade:
-        return ask(remember(upgrade=upgrade))
+        return ask(memory.key_seen(upgrade))
     if obs.server.primary:
         log = Log(f"The cluster has {to}, and this member is a primary of another version", "warning")
-        return done(f"demoting self because the cluster has {to}", log, remember(led=True), Demote(release=obs.owner))
+        return done(
+            f"demoting self because the cluster has {to}",
+            log,
+            memory.OUTDATED_PRIMARY_DEMOTED,
+            Demote(release=obs.owner),
+        )
     if obs.owner:
         return done(f"released the leader key because the cluster has {to}", ReleaseLock(voluntary=True))
     if upgrade.committed and upgrade.reserve == obs.name and not obs.server.postmaster_alive:
-        if _kept_long_enough(obs, upgrade) and obs.answers.upgrade_settled is None:
-            return _forgone(obs, upgrade)
+        if _retention_expired(obs, upgrade) and obs.answers.upgrade_settled is None:
+            return _give_up_rollback(obs, upgrade)
         return done(f"keeping the data of PostgreSQL {upgrade.from_version} as the way back", idle=True)
-    return _return(obs, to) if upgrade.phase == "back" and upgrade.leader == obs.name else _join(obs, upgrade)
+    if upgrade.phase == Phase.ROLLBACK and upgrade.leader == obs.name:
+        return _begin_rollback(obs, to)
+    return _upgrade_in_turn(obs, upgrade)
 
 
-def _empty_reserve(obs: Observation, upgrade: Upgrade) -> Decision:
+def _rollback_data_missing(obs: Observation, upgrade: Upgrade) -> Decision:
     """Wait if the data kept for a rollback are missing, because their disk may be unmounted or they may have been
     renamed.
 
     They are given up only by the operator, or after the retention time."""
-    if _kept_long_enough(obs, upgrade) and obs.answers.upgrade_settled is None:
-        return _forgone(obs, upgrade)
+    if _retention_expired(obs, upgrade) and obs.answers.upgrade_settled is None:
+        return _give_up_rollback(obs, upgrade)
     text = f"the data directory is empty. It had the data of PostgreSQL {upgrade.from_version}, the way back. Put them "
     return done(f"{text}back, or give them up: patronictl upgrade --finish", idle=True)
 
 
-def _return(obs: Observation, to: str) -> Decision:
+def _begin_rollback(obs: Observation, to: str) -> Decision:
     """Begin the rollback on the member that was chosen to lead with the old data it has kept."""
     since = obs.memory.outdated_since
     if since is not None and obs.now < since:
@@ -212,12 +223,12 @@ def _return(obs: Observation, to: str) -> Decision:
     return done(f"going back to {to}", Begin(f"way back to {to}", GoBack()))
 
 
-def _forgone(obs: Observation, upgrade: Upgrade) -> Decision:
+def _give_up_rollback(obs: Observation, upgrade: Upgrade) -> Decision:
     text = f"The data of PostgreSQL {upgrade.from_version} were kept for {obs.options.keep_days} days: no way back"
     return ask(Log(text), ForgoWayBack(), ReloadView())
 
 
-def _kept_long_enough(obs: Observation, upgrade: Upgrade) -> bool:
+def _retention_expired(obs: Observation, upgrade: Upgrade) -> bool:
     days, since = obs.options.keep_days, upgrade.opened or upgrade.stopped
     return days > 0 and obs.wall.timestamp() > since + days * _DAY
 
@@ -227,52 +238,50 @@ def _without_leader(obs: Observation, to: str) -> Decision:
     roll back."""
     since, control = obs.memory.outdated_since, obs.server.control
     if obs.server.postmaster_alive and since is not None and obs.now < since:
-        return ask(remember(outdated_since=None))
+        return ask(memory.WAIT_ENDED)
     down = not obs.server.postmaster_alive and control is not None and control.state in _STANDBY_STATES
     if not down or obs.pause or (since is not None and obs.now < since):
         return done(f"waiting for a leader with {to}")
     name = f"starting as a secondary until there is a leader with {to}"
-    return done(
-        name, remember(outdated_since=obs.now + RETRY_SECONDS), Begin(name, StartStandby(None, Role.REPLICA, None))
-    )
+    return done(name, memory.retry_at(obs.now + RETRY_SECONDS), Begin(name, StartStandby(None, Role.REPLICA, None)))
 
 
-def _join(obs: Observation, upgrade: Upgrade) -> Decision:
+def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
     to, leader = f"PostgreSQL {upgrade.version}", obs.cluster.leader_member
     if leader is None:
         return _without_leader(obs, to)
     since = obs.memory.outdated_since
     if since is None:
-        return ask(remember(outdated_since=obs.now, at_work=None))
+        return ask(memory.wait_begun(obs.now))
     if obs.now < since:
         return done(f"trying again in {since - obs.now:.0f} seconds to get {to}")
-    if obs.now == since and any(_ranks_before(obs, upgrade, m) for m in _others(obs)):
+    if obs.now == since and any(_ranks_before(obs, upgrade, m) for m in _other_standbys(obs)):
         return done(f"waiting to see who else needs {to}")  # Members publish that at the end of this cycle.
-    if busy := _at_work(obs):
+    if busy := _being_upgraded(obs):
         seen = tuple(f"{m.name} {m.data.get('progress')}" for m in busy)
         shown, moved = obs.memory.at_work or ((), obs.now)
         moved = moved if shown == seen else obs.now
         if obs.now < moved + STUCK_SECONDS:
             names = ", ".join(m.name for m in busy)
             # The turns of the waiting members begin only after that.
-            return done(f"waiting until {names} has {to}", remember(at_work=(seen, moved), outdated_since=obs.now))
-    before = [m.name for m in _others(obs) if m.upgrade == WAITING and _ranks_before(obs, upgrade, m)]
+            return done(f"waiting until {names} has {to}", memory.progress_seen(seen, moved, obs.now))
+    before = [m.name for m in _other_standbys(obs) if m.upgrade == WAITING and _ranks_before(obs, upgrade, m)]
     if before and obs.now < since + TURN_SECONDS * len(before):
         return done(f"waiting for {', '.join(before)} to get {to} first")
     return done(f"getting {to} from {leader.name}", Begin(f"upgrade to {to}", ComeAlong(upstream_of(leader))))
 
 
-def _at_work(obs: Observation) -> list[Member]:
+def _being_upgraded(obs: Observation) -> list[Member]:
     """Return the other standbys that are being upgraded. Each of them is unavailable to readers and to the leader."""
-    return [m for m in _others(obs) if m.upgrade == IN_PROGRESS]
+    return [m for m in _other_standbys(obs) if m.upgrade == IN_PROGRESS]
 
 
 def must_yield(obs: Observation, upgrade: Upgrade) -> bool:
     """Return True if a standby that goes before this one has begun at the same time."""
-    return any(_ranks_before(obs, upgrade, member) for member in _at_work(obs))
+    return any(_ranks_before(obs, upgrade, member) for member in _being_upgraded(obs))
 
 
-def _others(obs: Observation) -> list[Member]:
+def _other_standbys(obs: Observation) -> list[Member]:
     """Return the other standbys."""
     return [m for m in obs.cluster.members if m.name not in (obs.name, obs.cluster.leader_name)]
 
@@ -287,39 +296,39 @@ def _ranks_before(obs: Observation, upgrade: Upgrade, member: Member) -> bool:
     return (member.name in copies, member.tags.nofailover, member.name) < mine
 
 
-def _new_version(obs: Observation, upgrade: Upgrade) -> Decision | None:
+def _current_data(obs: Observation, upgrade: Upgrade) -> Decision | None:
     """Decide for a member that has the current data. The other DCS keys may still describe the former data."""
     if obs.memory.upgrade != upgrade:
-        return ask(remember(upgrade=upgrade, outdated_since=None))
+        return ask(memory.key_seen(upgrade) | memory.WAIT_ENDED)
     if obs.owner and obs.cluster.initialize != upgrade.new:
         if obs.answers.upgrade_settled is None:
             return ask(BeginAnew(), ReloadView())
         return done("cannot write the keys of the upgraded cluster yet: trying again")
-    if obs.cluster.initialize != upgrade.new and upgrade.phase == "back":
-        return _bring_back(obs, upgrade)
-    if upgrade.reserve == obs.name and upgrade.phase != "back" and obs.answers.upgrade_settled is None:
+    if obs.cluster.initialize != upgrade.new and upgrade.phase == Phase.ROLLBACK:
+        return _first_leader_after_rollback(obs, upgrade)
+    if upgrade.reserve == obs.name and upgrade.phase != Phase.ROLLBACK and obs.answers.upgrade_settled is None:
         text = f"This member has PostgreSQL {upgrade.to_version}, and no data from before any more: no way back"
         # It was reinitialized, and the leader keeps no slot for a rollback member.
         return ask(Log(text), ForgoWayBack(), ReloadView())
-    held = obs.owner and upgrade.phase == "done" and bool(upgrade.holders) and obs.answers.upgrade_settled is None
-    if held and _kept_long_enough(obs, upgrade):
-        return _forgone(obs, upgrade)
+    held = obs.owner and upgrade.phase == Phase.DONE and bool(upgrade.holders) and obs.answers.upgrade_settled is None
+    if held and _retention_expired(obs, upgrade):
+        return _give_up_rollback(obs, upgrade)
     archive_waits = obs.options.prepares_archive and upgrade.archive not in ("", upgrade.version)
-    unopened = upgrade.phase == "back" and not upgrade.opened  # From now on the rollback cannot be cancelled.
-    return _tidied(obs) if upgrade.phase == "follow" or unopened or archive_waits else None
+    unopened = upgrade.phase == Phase.ROLLBACK and not upgrade.opened  # From now on the rollback cannot be cancelled.
+    return _finalize(obs) if upgrade.phase == Phase.FOLLOW or unopened or archive_waits else None
 
 
-def _tidied(obs: Observation) -> Decision | None:
+def _finalize(obs: Observation) -> Decision | None:
     """Let the leader finish the upgrade once clients can write again, for example by resuming the connection
     poolers."""
     leads = obs.owner and (obs.server.primary or remote.configured(obs))
     return ask(TidyUpgrade()) if leads and obs.answers.upgrade_settled is None else None
 
 
-def _bring_back(obs: Observation, upgrade: Upgrade) -> Decision:
+def _first_leader_after_rollback(obs: Observation, upgrade: Upgrade) -> Decision:
     """Choose the first leader after a rollback. Only the member that certainly has all of the old data qualifies."""
     if obs.name == upgrade.leader and upgrade.slots and upgrade.slots_dropped_by != obs.name:
-        return _return(obs, f"PostgreSQL {upgrade.to_version}")
+        return _begin_rollback(obs, f"PostgreSQL {upgrade.to_version}")
     if obs.name != upgrade.leader and obs.cluster.unlocked:
         return _without_leader(obs, f"PostgreSQL {upgrade.to_version}")
     if not obs.cluster.unlocked:

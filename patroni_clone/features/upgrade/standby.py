@@ -11,12 +11,13 @@ from ...domain.dynamic import kind_of_slot
 from ...domain.model import PgState, Role, ServerSnapshot, StopMode, Upstream
 from ...domain.ports import CriticalTask
 from ...domain.upgrade_port import UpgradeError
-from ...domain.upgrading import Upgrade
+from ...domain.upgrading import Phase, Upgrade
 from ...loop import following
 from ...loop.log import logger
 from ...loop.state import LoopState
 from ...rules.memory import rewind_memory
-from ...rules.steps import StartAfterDemotion, remember
+from ...rules.steps import StartAfterDemotion
+from . import memory
 from .rules import RETRY_SECONDS, must_yield
 from .steps import ComeAlong, GoBack
 
@@ -40,7 +41,7 @@ def upgrade_replica(procedure: ComeAlong, state: LoopState, task: CriticalTask) 
         return _stop_for_rollback(state, key)
     if not _await_primary(state, leader, key, task):
         return False
-    if key.phase == "back" and parts.upgrader.keeps(key.new):
+    if key.phase == Phase.ROLLBACK and parts.upgrader.keeps(key.new):
         if not _restore_old_data(state, key):
             return False
         following.start_after_demotion(StartAfterDemotion(), state, task)
@@ -60,11 +61,11 @@ def upgrade_replica(procedure: ComeAlong, state: LoopState, task: CriticalTask) 
             return False
     except UpgradeError as error:
         logger.error("This member does not get PostgreSQL %s yet: %s", key.version, error)
-        state.remember(outdated_since=parts.runtime.monotonic() + RETRY_SECONDS)
+        state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
         if parts.server.control_data().state in _STANDBY_STATES and not parts.server.observe().postmaster_alive:
             parts.server.follow(None, Role.REPLICA, task=task)
         return False
-    state.apply(rewind_memory.RESET | remember(outdated_since=None))
+    state.apply(rewind_memory.RESET | memory.WAIT_ENDED)
     following.follow_current_leader(state, task)
     return _remove_old_data(state)
 
@@ -79,7 +80,7 @@ def _remove_old_data(state: LoopState) -> bool:
 def roll_back(_: GoBack, state: LoopState, task: CriticalTask) -> bool:
     """Prepare this member to be the first primary of a rollback: restore its old data, or drop their logical slots."""
     parts, key = state.parts, state.view.upgrade
-    if key is None or key.phase != "back":
+    if key is None or key.phase != Phase.ROLLBACK:
         return False
     if parts.server.control_data().system_identifier != key.new:
         return _restore_old_data(state, key)
@@ -89,7 +90,7 @@ def roll_back(_: GoBack, state: LoopState, task: CriticalTask) -> bool:
         parts.upgrader.drop_logical_slots()
     except UpgradeError as error:
         logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
-        state.remember(outdated_since=parts.runtime.monotonic() + RETRY_SECONDS)
+        state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
         return False
     try:
         return parts.dcs.write_upgrade(replace(key, slots_dropped_by=parts.name)) is not None
@@ -116,17 +117,17 @@ def _restore_old_data(state: LoopState, key: Upgrade) -> bool:
         parts.upgrader.bring_back(key, aside=written)
     except UpgradeError as error:
         logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
-        state.remember(outdated_since=parts.runtime.monotonic() + RETRY_SECONDS)
+        state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
         return False
     parts.server.set_role(Role.DEMOTED)
     # pg_upgrade has written into the data of the former leader, so that they may have to be rewound
-    state.apply(rewind_memory.CHECK_REQUIRED | remember(led=False, outdated_since=None))
+    state.apply(rewind_memory.CHECK_REQUIRED | memory.OUTDATED_DATA_REPLACED | memory.WAIT_ENDED)
     return True
 
 
 def _has_led(state: LoopState, key: Upgrade) -> bool:
     """Return True if this member has accepted writes with the data that it must give up, under any daemon."""
-    asked = key.phase == "back" and state.parts.name in key.led
+    asked = key.phase == Phase.ROLLBACK and state.parts.name in key.led
     return state.memory.led or (asked and state.parts.server.control_data().system_identifier == key.old)
 
 
@@ -162,7 +163,7 @@ def replay_old_wal(state: LoopState, key: Upgrade, leader: Upstream, task: Criti
     """Replay the old server up to the mark. Return why that is not possible, or an empty string."""
     server = state.parts.server
     seen = server.observe()
-    if key.phase not in ("follow", "done") or seen.system_identifier != key.old:
+    if key.phase not in (Phase.FOLLOW, Phase.DONE) or seen.system_identifier != key.old:
         return f"its data are not those that became PostgreSQL {key.version}"
     if seen.postmaster_alive and _wait_for_replay(state, key, task):
         return ""
@@ -208,12 +209,12 @@ def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str
     # more, also after its demotion.
     keep = "it was a primary of another major version" if _has_led(state, key) or not standby else ""
     timeline = server.control_data().labels.get("Latest checkpoint's TimeLineID")
-    if key.phase != "back" and timeline != str(key.timeline):
+    if key.phase != Phase.ROLLBACK and timeline != str(key.timeline):
         keep = keep or "it was not on the timeline of the upgraded primary, so its WAL may have diverged"
     if state.parts.name in key.holders:
         keep = f"it is the way back to PostgreSQL {key.from_version}"
     if not server.clear_data_directory(keep, source=leader):
         return False
-    state.remember(led=False)
+    state.apply(memory.OUTDATED_DATA_REPLACED)
     state.parts.upgrader.use(key)
     return server.clone(leader, basebackup_only=True)

@@ -17,7 +17,7 @@ from ...dcs import DcsError
 from ...domain.model import StopMode, Upstream
 from ...domain.ports import CriticalTask
 from ...domain.upgrade_port import UpgradeError
-from ...domain.upgrading import Examination, Finding, differences
+from ...domain.upgrading import Examination, Finding, Phase, differences
 from ...loop import following
 from ...loop.log import logger
 from ...loop.state import LoopState
@@ -34,8 +34,8 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
     """Run all phases of the upgrade on the standby leader."""
     parts = state.parts
     try:
-        key = primary.begun(procedure, state)
-        others = primary.ask(state, procedure, task)
+        key = primary.begin(procedure, state)
+        others = primary.request_checks(state, procedure, task)
         own = examine(state, procedure.to, procedure.bin_dir)
         members = {parts.name: own, **others()}
         primary.expect_ready({**members, "the cluster": Examination(tuple(differences(members.values())))})
@@ -43,9 +43,9 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         made = parts.upgrader.made_by(source)
         if (made.old, made.to_version) != (key.old, key.to_version):
             raise UpgradeError(f"the primary cluster went from {made.from_version} to {made.to_version}. {_ANEW}")
-        key = replace(key, phase="follow", new=made.new, mark=made.mark, timeline=made.timeline)
+        key = replace(key, phase=Phase.FOLLOW, new=made.new, mark=made.mark, timeline=made.timeline)
         reason = replay_old_wal(state, key, source, task)
-        primary.still_wanted(task)
+        primary.raise_if_cancelled(task)
         parts.upgrader.notice()
         if reason := reason or parts.upgrader.fetch(key, source):
             raise UpgradeError(f"{reason}. {_ANEW}")
@@ -56,14 +56,14 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         if reason := parts.upgrader.join(key, first=True):
             raise UpgradeError(f"{reason}. {_ANEW}")
         with task as guarded:
-            primary.still_wanted(guarded)
+            primary.raise_if_cancelled(guarded)
             guarded.complete(None)
         key = primary.commit(state, key)
     except (UpgradeError, DcsError) as error:
         primary.undo(state, primary.CANCELLED if task.cancelled else str(error), task)
         return True
     state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
-    primary.repeated("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
+    primary.retry_until_done("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
     if state.lease.fresh:
         try:
             parts.dcs.reset_for_new_system(key.new, key.mark)

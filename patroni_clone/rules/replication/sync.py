@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member
 from ...domain.model import PgState, Role
 from ...domain.syncnames import parse_standby_names, standby_name, standby_names
+from ...domain.upgrading import Phase
 from ..memory import replication_memory
 from ..model import Observation
 from ..steps import (
@@ -204,7 +205,7 @@ def _just_upgraded(obs: Observation) -> bool:
         return False
     others = [m for m in obs.cluster.members if m.name not in (obs.name, key.reserve)]
     coming = [m for m in others if not (m.tags.nosync or m.tags.nostream)]
-    if not (coming and key.phase == "follow") and not any(m.upgrade for m in coming):
+    if not (coming and key.phase == Phase.FOLLOW) and not any(m.upgrade for m in coming):
         return False
     try:
         age = (obs.wall - datetime.fromisoformat(began)).total_seconds()

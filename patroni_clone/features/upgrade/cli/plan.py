@@ -8,6 +8,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from ....domain.upgrading import Phase
 from ....domain.values import format_version
 from .look import Server, View, names
 
@@ -91,7 +92,7 @@ def permanent_obstacle(view: View) -> str:
 def way_back(view: View) -> str:
     """Return a message that names the members that keep data for a rollback and how to end that, or an empty string."""
     key = view.upgrade
-    if key is None or key.phase not in ("follow", "done") or not (key.reserve or key.holders):
+    if key is None or key.phase not in (Phase.FOLLOW, Phase.DONE) or not (key.reserve or key.holders):
         return ""
     who = f"{key.reserve} is down, and has" if key.reserve else f"{', '.join(key.holders)} still have"
     text = f"{who} the data of PostgreSQL {key.from_version}, the way back from the upgrade"

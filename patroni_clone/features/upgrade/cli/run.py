@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ....cli.selection import confirm
 from ....cli.session import ApiError, Session, Store
 from ....domain.dynamic import kind_of_slot
-from ....domain.upgrading import Upgrade
+from ....domain.upgrading import Phase, Upgrade
 from ....domain.values import format_major
 from ....rules.data_version import FAILED
 from . import major, plan
@@ -25,20 +25,20 @@ SILENT_SECONDS = 120.0
 """How long the DCS may be unreachable while the command follows an upgrade."""
 _KEEP = {"auto": True, "none": False}
 """The REST API's values for these two choices of `--keep`. The other choices are sent unchanged."""
-_PHASES = {
-    "prepare": "checks, and prepares an empty cluster of {to}. Writes go on",
-    "stop": "writes end here. {leader} stops PostgreSQL {before}",
-    "convert": "runs pg_upgrade",
-    "follow": "leads with PostgreSQL {to}",
-    "done": "has complete statistics",
-    "back": "goes back to PostgreSQL {to}",
+_PHASES: dict[str, str] = {
+    Phase.PREPARE: "checks, and prepares an empty cluster of {to}. Writes go on",
+    Phase.STOP: "writes end here. {leader} stops PostgreSQL {before}",
+    Phase.CONVERT: "runs pg_upgrade",
+    Phase.FOLLOW: "leads with PostgreSQL {to}",
+    Phase.DONE: "has complete statistics",
+    Phase.ROLLBACK: "goes back to PostgreSQL {to}",
 }
 
 
-_OF_STANDBY_CLUSTERS = {
-    "prepare": "gets PostgreSQL {to} from the primary cluster",
-    "follow": "follows the primary cluster with PostgreSQL {to}",
-    "done": "follows the primary cluster with PostgreSQL {to}",
+_OF_STANDBY_CLUSTERS: dict[str, str] = {
+    Phase.PREPARE: "gets PostgreSQL {to} from the primary cluster",
+    Phase.FOLLOW: "follows the primary cluster with PostgreSQL {to}",
+    Phase.DONE: "follows the primary cluster with PostgreSQL {to}",
 }
 
 
@@ -85,11 +85,11 @@ def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *
 
 def _is_requested(present: Upgrade, wish: Wish) -> bool:
     """Return True if `present` is the requested upgrade. Raises ClickException if another one is in progress."""
-    if present.phase == "given up":
+    if present.phase == Phase.CANCELLED:
         return False
     if present.to_version == format_major(wish.major) or (not wish.major and present.bin_dir == wish.bin_dir):
         return True
-    if present.pending or present.phase == "follow":
+    if present.pending or present.phase == Phase.FOLLOW:
         raise click.ClickException(f"An upgrade to PostgreSQL {present.to_version} is in progress")
     return False
 
@@ -98,7 +98,7 @@ def cancel(session: Session, name: str | None, group: int | None) -> int:
     """Cancel an upgrade that is not committed yet, or a rollback whose first leader is lost."""
     store = session.own_store(name, group)
     present, view = store.read().upgrade, look(store)
-    lost = present is not None and present.phase == "back" and view.leader is None
+    lost = present is not None and present.phase == Phase.ROLLBACK and view.leader is None
     if present is None or not (present.pending or lost):
         raise click.ClickException("No upgrade is in progress that could be cancelled. To go back after it: --back")
     if lost:
@@ -118,7 +118,7 @@ def back(session: Session, name: str | None, group: int | None, wish: Wish, *, f
     """
     store = session.own_store(name, group)
     present, view = store.read().upgrade, look(store)
-    begun = present is not None and present.phase == "back"
+    begun = present is not None and present.phase == Phase.ROLLBACK
     if not begun or view.leader is None:
         _expect_no_pause(view)
     if present is not None and begun and _rollback_in_progress(view, present):
@@ -182,16 +182,16 @@ def _holders(view: View, key: Upgrade) -> list[str]:
     These are the members that keep the old data and, if the new leader is lost, those that are not upgraded yet. The
     former leader comes first, because it has the most WAL. A `nofailover` member comes last.
     """
-    if key.phase == "back" and view.leader is not None:
+    if key.phase == Phase.ROLLBACK and view.leader is not None:
         return []
     there = [s for s in view.servers if not s.problem]
     beside = sorted((s.name for s in there if s.name in key.holders), key=lambda name: name != key.leader)
-    if key.phase != "back" and not beside and key.reserve:
+    if key.phase != Phase.ROLLBACK and not beside and key.reserve:
         kept = view.server(key.reserve)
         if view.leader is not None or (kept is not None and not kept.problem):
             return [key.reserve]
     # In the phase `back`, the members with the new version count as outdated.
-    old = [s for s in there if bool(s.member.upgrade) != (key.phase == "back")] if view.leader is None else []
+    old = [s for s in there if bool(s.member.upgrade) != (key.phase == Phase.ROLLBACK)] if view.leader is None else []
     names = [*beside, *(s.name for s in sorted(old, key=lambda s: -s.position) if s.name not in beside)]
     barred = {s.name for s in there if s.tags.nofailover}
     return sorted(names, key=lambda name: name in barred)
@@ -204,7 +204,7 @@ def finish(session: Session, name: str | None, group: int | None, *, force: bool
     if view.upgrade is not None and plan.way_back(view):
         old = f"PostgreSQL {view.upgrade.from_version}"
         confirm(f"Remove the data of {old}? {view.name} cannot go back to it then", "Nothing was done", force)
-    elif view.upgrade is not None and view.upgrade.phase == "back" and view.upgrade.slots:
+    elif view.upgrade is not None and view.upgrade.phase == Phase.ROLLBACK and view.upgrade.slots:
         slots = ", ".join(view.upgrade.slots)
         question = f"Have the consumers of the slots {slots} been reset? Otherwise they will skip commits"
         confirm(question, "Nothing was done", force)
@@ -270,9 +270,9 @@ def _watch(store: Store, known: str, wish: Wish, members: Collection[str] = ()) 
                 if line not in printed:
                     printed.add(line)
                     click.echo(f"{datetime.now():%H:%M:%S} {line}", err=wish.as_json)
-            if key.phase == "given up" and not (view.settings.pause and view.leader is None):
+            if key.phase == Phase.CANCELLED and not (view.settings.pause and view.leader is None):
                 return _ended(view, key, wish, seen)
-            if key.phase in ("done", "back") and not _left(view, key):
+            if key.phase in (Phase.DONE, Phase.ROLLBACK) and not _left(view, key):
                 return _ended(view, key, wish, seen)
             time.sleep(LOOK_SECONDS)
     except KeyboardInterrupt:
@@ -284,30 +284,35 @@ def _news(view: View, key: Upgrade) -> list[str]:
     """Return lines that describe the current state of the upgrade."""
     if view.settings.pause and view.leader is None:
         return [f"Nobody leads, and in pause nobody will. To go on: patronictl resume {view.name}"]
-    if key.phase == "given up":
+    if key.phase == Phase.CANCELLED:
         return []
     words = {"to": key.to_version, "before": key.from_version, "leader": key.leader}
     standby = view.settings.standby_cluster is not None
     phase = _OF_STANDBY_CLUSTERS.get(key.phase, _PHASES[key.phase]) if standby else _PHASES[key.phase]
     lines = [f"{key.leader}: {phase.format(**words)}"]
     first = view.server(key.leader)
-    if key.phase == "follow" and not standby and not (first and first.primary and _runs_target(first.running, key)):
+    if key.phase == Phase.FOLLOW and not standby and not (first and first.primary and _runs_target(first.running, key)):
         state = first.state if first else "down"
         failed = f"PostgreSQL {key.to_version} is not running ({state}). See the log of this member"
         lines = [f"{key.leader}: {failed}"] if "failed" in state or state in ("crashed", "down") else []
-    if key.phase == "done" and key.why:
+    if key.phase == Phase.DONE and key.why:
         lines = [f"{key.leader}: {key.why}"]
     if (
-        key.phase == "back"
+        key.phase == Phase.ROLLBACK
         and (leader := view.server(view.leader))
         and leader.primary
         and _runs_target(leader.running, key)
     ):
         lines = [f"{leader.name}: leads with PostgreSQL {key.to_version} again"]
-    elif key.phase == "back" and not _rollback_in_progress(view, key):
+    elif key.phase == Phase.ROLLBACK and not _rollback_in_progress(view, key):
         text = f"No member leads: {key.leader} has the data of {key.to_version}, and gives no answer"
         return [f"{text}. If it is lost: repeat --back for another member that has them, or --cancel"]
-    if key.phase != "back" and key.committed and view.leader is None and all(s.member.upgrade for s in view.servers):
+    if (
+        key.phase != Phase.ROLLBACK
+        and key.committed
+        and view.leader is None
+        and all(s.member.upgrade for s in view.servers)
+    ):
         return [f"No member leads: only {key.leader} has {key.to_version}. If it is lost for good: --back"]
     if key.committed:
         lines += [
@@ -336,17 +341,17 @@ def _left(view: View, key: Upgrade) -> list[str]:
 
 def _ended(view: View, key: Upgrade, wish: Wish, seen: Collection[str] = ()) -> int:
     """Print the summary, and return the exit code. `seen` names the members that were in the DCS during the command."""
-    changed = key.phase != "given up"
+    changed = key.phase != Phase.CANCELLED
     pause = round(key.opened - key.stopped, 1) if key.opened else None
     down = view.absent([*key.members, *seen])
-    dropped = key.slots if key.phase == "back" else ()
+    dropped = key.slots if key.phase == Phase.ROLLBACK else ()
     if wish.as_json:
         content = {"from": key.from_version, "to": key.to_version, "ok": changed, "why": key.why}
         kept = {"seconds_without_writes": pause, "way_back": key.reserve or ", ".join(key.holders) or None}
         click.echo(json.dumps({**content, **kept, "down": down, "dropped_slots": dropped}))
     elif not changed:
         click.echo(f"Error: {view.name} still has PostgreSQL {key.from_version}: {key.why}", err=True)
-    elif key.phase == "back":
+    elif key.phase == Phase.ROLLBACK:
         running = ", ".join(server.name for server in view.servers)
         click.echo(f"{view.name} runs PostgreSQL {key.to_version} again, on {running}")
         _print_after_rollback(key)
