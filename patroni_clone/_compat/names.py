@@ -175,6 +175,7 @@ NAMES: dict[str, dict[str, str]] = {
         "somebody_has": "loop.catchup:wait_for_catchup",
     },
     "loop.known_peers": {"Fellows": "_compat.loop:Fellows", "led_elsewhere": "_compat.loop:led_elsewhere"},
+    "loop.state": {"LoopState.remember": "_compat.memory:remember_in_state"},
     "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
     "loop.procedures": {
         "hand_over": "loop.handover:release_after_catchup",
@@ -276,6 +277,7 @@ NAMES: dict[str, dict[str, str]] = {
         "GoBack": "features.upgrade.steps:GoBack",
         "ComeAlong": "features.upgrade.steps:ComeAlong",
         "Remember": "_compat.memory:Remember",
+        "remember": "_compat.memory:remember",
     },
     "rules.failover.candidates": {
         "failover_possible": "_compat.rules:failover_possible",

@@ -50,7 +50,7 @@ def test_the_released_memory_keeps_its_arguments_and_attributes() -> None:
 def test_the_released_step_accepts_the_released_field_names() -> None:
     expected = election_memory.failsafe_lsn_received(7, "n2")
     released = {"told_position": 7, "told_by": "n2"}
-    assert steps.Remember(released) == expected
+    assert steps.remember(**released) == steps.Remember(released) == expected
     assert decode({"$": "Remember", "values": released}) == expected
     assert isinstance(expected, steps.Remember)
 

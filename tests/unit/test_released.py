@@ -186,6 +186,8 @@ def test_the_state_of_a_loop_is_made_and_read_with_its_former_names() -> None:
         False,
         1000.0,
     )
+    state.remember(told_position=7)
+    assert state.memory.told_position == 7
     state.drop_lease()
     assert state.lease_until == 0.0
 
