@@ -422,7 +422,7 @@ def test_lost_answer_is_no_refusal(tmp_path: Path) -> None:
 
         def create() -> None:
             for number in range(400):
-                results.append(survivor._create(f"test/{number}", "x"))
+                results.append(survivor.backend.create(f"test/{number}", "x", survivor.timeout) is not None)
 
         thread = threading.Thread(target=create)
         thread.start()

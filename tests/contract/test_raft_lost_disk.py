@@ -23,7 +23,7 @@ def test_a_lock_has_one_holder_although_a_majority_has_lost_what_it_had_confirme
         assert n3.attempt_to_acquire_leader()
         wait_until(lambda: n2.get_cluster().leader_name == "n3", what="the first leader")
         cluster.stop(2)
-        assert n2._remove("leader", 20)  # as when its time is over
+        assert n2.backend._remove("leader", 20)  # as when its time is over
         assert n2.attempt_to_acquire_leader()
         if compacted:  # its log begins behind the end of the others'
             for number in range(20):
