@@ -175,7 +175,6 @@ NAMES: dict[str, dict[str, str]] = {
         "somebody_has": "loop.catchup:wait_for_catchup",
     },
     "loop.known_peers": {"Fellows": "_compat.loop:Fellows", "led_elsewhere": "_compat.loop:led_elsewhere"},
-    "loop.state": {"LoopState.remember": "_compat.memory:remember_in_state"},
     "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
     "loop.procedures": {
         "hand_over": "loop.handover:release_after_catchup",
@@ -266,7 +265,6 @@ NAMES: dict[str, dict[str, str]] = {
         "Checkpoint": "rules.memory.promotion_memory:Checkpoint",
     },
     "rules.steps": {
-        "remember": "_compat.memory:remember",
         "GiveUpUpgrade": "features.upgrade.steps:GiveUpUpgrade",
         "BeginAnew": "features.upgrade.steps:BeginAnew",
         "ForgoWayBack": "features.upgrade.steps:ForgoWayBack",

@@ -12,7 +12,7 @@ from .assignment import assigner
 class HealthMemory(Struct, frozen=True):
     """Whether the server can serve, and what this member has done about a fault.
 
-    The two Unix times are compared with times that other processes report. `no_successor_at` is monotonic."""
+    `outlook` and `no_successor_at` are cleared together when the server can serve again."""
 
     health: Health = Health()
     """The last assessment of whether this server can serve."""

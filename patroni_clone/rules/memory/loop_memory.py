@@ -8,7 +8,6 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from ...domain.upgrading import Upgrade
-from .assignment import assigner
 from .bootstrap_memory import BootstrapMemory
 from .election_memory import ElectionMemory
 from .handover_memory import HandoverMemory
@@ -76,6 +75,3 @@ GROUP_OF: Mapping[str, str] = {
     for name in getattr(LoopMemory(), group).__struct_fields__
 }
 """The group that contains each field."""
-
-update_upgrade = assigner(LoopMemory)
-"""Creates the step that assigns the fields that belong to no group. Only the upgrade feature owns such fields."""

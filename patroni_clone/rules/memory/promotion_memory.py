@@ -21,7 +21,7 @@ class Checkpoint(Enum):
 class PromotionMemory(Struct, frozen=True):
     """The progress of a promotion, from winning the leader lock until the first checkpoint as the primary.
 
-    `postponed_since` and `pre_promote_failed` do not outlast the leader lock under which they were set."""
+    `postponed_since` and `pre_promote_failed` are cleared once this member no longer holds the leader lock."""
 
     lock_inherited: bool = False
     """The DCS names this member as the leader, but this daemon had no lease, because it was restarted or cut off, or
