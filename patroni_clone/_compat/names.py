@@ -152,6 +152,12 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "dcs.reload_probe": {"Trial": "dcs.reload_probe:ReloadProbe"},
     # ------------------------------------------------------------------------------------ domain
+    "domain.health": {
+        "Proof": "domain.health:Probe",
+        "Room": "domain.health:DiskSpace",
+        "Tried": "domain.health:ProbeState",
+        "Trouble": "domain.health:Fault",
+    },
     "domain.key": {
         "Key.fits": "domain.key:Key.is_valid",
     },

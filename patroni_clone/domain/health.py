@@ -14,7 +14,7 @@ from msgspec import Struct, field
 from .python310 import StrEnum
 
 
-class Proof(StrEnum):
+class Probe(StrEnum):
     """A kind of probe. The values appear in the public interfaces."""
 
     COMMIT = "commit"
@@ -29,7 +29,7 @@ class Proof(StrEnum):
     """The server stays up. This is not probed; crashes are counted instead."""
 
 
-class Trouble(StrEnum):
+class Fault(StrEnum):
     """The reason why a probe has failed. The values appear in the public interfaces."""
 
     NO_ROOM = "full"
@@ -48,14 +48,14 @@ class Trouble(StrEnum):
     @property
     def certain(self) -> bool:
         """True if high load cannot cause this fault."""
-        return self is not Trouble.SILENT
+        return self is not Fault.SILENT
 
 
-class Tried(Struct, frozen=True):
+class ProbeState(Struct, frozen=True):
     """The state of one probe. Times are monotonic seconds.
 
     An attempt counts as failed once it has returned an error or has not returned for 5 seconds, and the failure is
-    dated from its start. Any success, however late, clears the fault. For `Proof.COMMIT`, so does any advance of the
+    dated from its start. Any success, however late, clears the fault. For `Probe.COMMIT`, so does any advance of the
     flush position.
     """
 
@@ -63,7 +63,7 @@ class Tried(Struct, frozen=True):
     """When the last success was observed, or None if this daemon has seen none."""
     failing_since: float | None = None
     """The start of the first failed attempt since the last success, or None if none has failed."""
-    trouble: Trouble | None = None
+    trouble: Fault | None = None
     """Why the latest attempt has failed, or None if it has not."""
     certain: bool = False
     """No failure since the last success could have been caused by high load."""
@@ -75,7 +75,7 @@ class Tried(Struct, frozen=True):
     """When the first of those successes was observed."""
 
 
-class Room(Struct, frozen=True):
+class DiskSpace(Struct, frozen=True):
     """The space on a file system that is available to the server's OS user, in bytes."""
 
     free: int
@@ -85,10 +85,10 @@ class Room(Struct, frozen=True):
 class Vitals(Struct, frozen=True):
     """All measurements of the server's health at one instant. An empty value leads to no action."""
 
-    tried: Mapping[Proof, Tried] = field(default_factory=dict)
+    tried: Mapping[Probe, ProbeState] = field(default_factory=dict)
     """The probes that apply. `WAL` is missing unless pg_wal has its own file system, `COMMIT` is missing on a standby,
     and `COMMIT` and `CONNECT` are missing while no postmaster runs."""
-    rooms: Mapping[str, Room] = field(default_factory=dict)
+    rooms: Mapping[str, DiskSpace] = field(default_factory=dict)
     """The disk space of `data`, of `wal` (even on the same file system), and of each `tablespace PLACE` on another one.
     A full tablespace does not cause a failover, because everything else can still be written."""
     wal_segment: int = 16 * 1024 * 1024
@@ -118,16 +118,16 @@ class Ability(StrEnum):
 
 CRASH_LOOP = "the server crashes again and again"
 """What a member reports after too many recent crashes. Other members recognize this string, so it must not change."""
-_WORDS = {Trouble.STOPPED: "the postmaster was stopped by a signal", Trouble.CRASHES: CRASH_LOOP}
-_SILENT = {Proof.COMMIT: "commits do not return", Proof.CONNECT: "the postmaster does not answer"}
+_WORDS = {Fault.STOPPED: "the postmaster was stopped by a signal", Fault.CRASHES: CRASH_LOOP}
+_SILENT = {Probe.COMMIT: "commits do not return", Probe.CONNECT: "the postmaster does not answer"}
 
 
 class Health(Struct, frozen=True):
     """The assessment of a server. `since`, `proof` and `trouble` are None while the server is healthy."""
 
     ability: Ability = Ability.ABLE
-    proof: Proof | None = None
-    trouble: Trouble | None = None
+    proof: Probe | None = None
+    trouble: Fault | None = None
     since: float | None = None
     """When the fault began, in monotonic seconds."""
     unable_at: float | None = None
@@ -142,7 +142,7 @@ class Health(Struct, frozen=True):
         healthy."""
         if self.proof is None or self.trouble is None:
             return ""
-        if self.trouble is Trouble.SILENT:
+        if self.trouble is Fault.SILENT:
             return _SILENT.get(self.proof, f"the {self.proof} does not answer")
         return _WORDS.get(self.trouble, f"{self.proof} {self.trouble}")
 
@@ -157,7 +157,7 @@ class Health(Struct, frozen=True):
 
     @property
     def no_room(self) -> bool:
-        return self.trouble is Trouble.NO_ROOM
+        return self.trouble is Fault.NO_ROOM
 
 
 class Outlook(Struct, frozen=True):
@@ -190,7 +190,7 @@ def sizes(vitals: Vitals, field: str) -> dict[str, Any]:
     return {where: getattr(room, field) for where, room in vitals.rooms.items()}
 
 
-DISKS = (Proof.DATA, Proof.WAL)
+DISKS = (Probe.DATA, Probe.WAL)
 FRESH_SECONDS = 90.0
 """The maximum age of the last successful disk probe."""
 
@@ -202,7 +202,7 @@ def told(health: Health, vitals: Vitals, now: float) -> bool | None:
     member may be promoted without its commits.
     """
     if health.unable:
-        return None if health.trouble is Trouble.CRASHES else False
+        return None if health.trouble is Fault.CRASHES else False
     return True if health.proof is None and _disks_probed_recently(vitals, now) else None
 
 

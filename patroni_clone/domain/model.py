@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from .health import Room
+from .health import DiskSpace
 from .python310 import StrEnum
 
 
@@ -436,7 +436,7 @@ class PeerAnswer(Struct, frozen=True):
     """The known or suspected fault of its server."""
     no_room: bool = False
     """The fault is a full disk, so the member could still be promoted if no other one can."""
-    rooms: Mapping[str, Room] = field(default_factory=dict)
+    rooms: Mapping[str, DiskSpace] = field(default_factory=dict)
     """The disk space of its `data` and `wal`. Empty if it does not report them."""
     system_identifier: str = ""
     """Empty if the member does not report it."""

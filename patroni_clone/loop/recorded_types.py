@@ -74,7 +74,14 @@ _MEMORY_PATHS |= {old: _MEMORY_PATHS[new] for old, new in RENAMED_MEMORY_FIELDS.
 
 CORE = RecordedTypes(
     roots=(Observation, Decision, Phase),
-    classes={"Memory": "LoopMemory", "Remember": "UpdateMemory"},
+    classes={
+        "Proof": "Probe",
+        "Room": "DiskSpace",
+        "Tried": "ProbeState",
+        "Trouble": "Fault",
+        "Memory": "LoopMemory",
+        "Remember": "UpdateMemory",
+    },
     fields={f"LoopMemory.{name}": path for name, path in _MEMORY_PATHS.items()},
     members={},
     converters={"UpdateMemory.values": with_current_names},

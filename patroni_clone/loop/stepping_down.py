@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from ..domain.cluster import Status
-from ..domain.health import Trouble
+from ..domain.health import Fault
 from ..domain.model import Role, ShutdownLsns, StartResult, StopMode
 from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
@@ -78,7 +78,7 @@ def _cancel(state: LoopState, why: str) -> bool:
 def _record_step_down(state: LoopState, why: str, position: int) -> None:
     text = f"{why}: the lock is released, and another member leads"
     # If no other member can take over, a server that crashes now and then is better than none.
-    usable = state.memory.fitness.health.trouble is Trouble.CRASHES
+    usable = state.memory.fitness.health.trouble is Fault.CRASHES
     again = state.parts.runtime.monotonic() if usable else None
     state.apply(
         health_memory.READ_ONLY_ENDED

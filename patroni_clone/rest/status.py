@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any, Protocol
 
 from .. import RELEASE, __version__
-from ..domain.health import Trouble, sizes, told
+from ..domain.health import Fault, sizes, told
 from ..domain.model import PgState, Role, ServerSnapshot
 from ..domain.node import NodeStatus
 from ..domain.python310 import UTC
@@ -126,7 +126,7 @@ class Facts:
         """
         health, outlook = self.status.health, self.status.outlook
         acts = self.status.dynamic.unable_mode == "on" and not self.paused
-        useful = health.trouble in (Trouble.NO_ROOM, Trouble.CRASHES)
+        useful = health.trouble in (Fault.NO_ROOM, Fault.CRASHES)
         return not (acts and health.failing) or (useful and not outlook.better)
 
     @property

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
-from ..domain.health import Proof, Room, Trouble, Vitals, Watch
+from ..domain.health import DiskSpace, Fault, Probe, Vitals, Watch
 from ..postgresql.fitness.trial import Trial
 from .ports import Node
 
@@ -43,7 +43,7 @@ class SimDisk:
 
     def forget(self) -> None:
         """Clear the probe results and the crashes, as when a new daemon starts."""
-        self._trials: dict[Proof, Trial] = {}
+        self._trials: dict[Probe, Trial] = {}
         self.crashes: list[float] = []
 
     # ------------------------------------------------------------------------------ for the world and the server
@@ -80,16 +80,16 @@ class SimDisk:
         if watch is None:
             return Vitals()
         server, now = self._node.server, self._node.runtime.monotonic()
-        applies = [Proof.DATA, *((Proof.CONNECT,) if server.alive else ())]
+        applies = [Probe.DATA, *((Probe.CONNECT,) if server.alive else ())]
         if server.alive and server.accepting and not server.recovering:
-            applies.append(Proof.COMMIT)
+            applies.append(Probe.COMMIT)
         for proof in applies:
             self._run_probe(proof, watch, now)
         tried = {proof: self._trials[proof].look(now) for proof in applies}
-        room = Room(_FREE.get(self.kind, 500) * _SEGMENT, 1000 * _SEGMENT)
+        room = DiskSpace(_FREE.get(self.kind, 500) * _SEGMENT, 1000 * _SEGMENT)
         return Vitals(tried, {"data": room, "wal": room}, _SEGMENT, tuple(self.crashes), self.reserve)
 
-    def _run_probe(self, proof: Proof, watch: Watch, now: float) -> None:
+    def _run_probe(self, proof: Probe, watch: Watch, now: float) -> None:
         trial = self._trials.setdefault(proof, Trial())
         known = trial.look(now)
         young = known.row_since is not None and now - known.row_since < _AGAIN_SECONDS
@@ -102,22 +102,22 @@ class SimDisk:
         trouble = self._result(proof, now - trial.begun)
         if trouble is None:
             trial.succeeded(now)
-        elif trouble is not Trouble.SILENT:
+        elif trouble is not Fault.SILENT:
             trial.failed(now, trouble)
 
-    def _result(self, proof: Proof, elapsed: float) -> Trouble | None:
+    def _result(self, proof: Probe, elapsed: float) -> Fault | None:
         """Return the fault that the probe finds, or None if it succeeds."""
-        if proof is Proof.CONNECT:
-            return Trouble.STOPPED if self.kind == "stopped" else None
+        if proof is Probe.CONNECT:
+            return Fault.STOPPED if self.kind == "stopped" else None
         match self.kind:
             case "hanging":
-                return Trouble.SILENT
+                return Fault.SILENT
             case "slow":
-                return None if elapsed >= _SLOW_SECONDS else Trouble.SILENT
+                return None if elapsed >= _SLOW_SECONDS else Fault.SILENT
             case "failing":
-                return Trouble.BROKEN
+                return Fault.BROKEN
             case "full":
-                return Trouble.NO_ROOM if proof is Proof.DATA else None
+                return Fault.NO_ROOM if proof is Probe.DATA else None
         return None
 
     # ------------------------------------------------------------------------------ actions

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from ..domain.cluster import Member, primary_role
-from ..domain.health import PLACES, Room
+from ..domain.health import PLACES, DiskSpace
 from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState, Role
 from ..domain.upgrading import Examination, read_examination, unexamined
 from ..domain.values import is_true, parse_int
@@ -303,7 +303,7 @@ def _health_fields(document: Mapping[str, Any]) -> dict[str, Any]:
     free, size = document.get("free"), document.get("size")
     rooms = {}
     if isinstance(free, Mapping) and isinstance(size, Mapping):
-        rooms = {where: Room(_number(free[where]), _number(size.get(where))) for where in PLACES if where in free}
+        rooms = {where: DiskSpace(_number(free[where]), _number(size.get(where))) for where in PLACES if where in free}
     return {
         "able": is_true(document["able"]) if "able" in document else None,
         "trouble": str(trouble.get("why") or "it cannot serve") if isinstance(trouble, Mapping) else "",

@@ -18,7 +18,7 @@ from queue import Queue
 import psycopg2
 import pytest
 
-from patroni_clone.domain.health import Proof, Tried, Trouble, Vitals, Watch
+from patroni_clone.domain.health import Fault, Probe, ProbeState, Vitals, Watch
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.directory import ballast
 from patroni_clone.postgresql.fitness import Fitness
@@ -49,8 +49,8 @@ class Probed:
         self.member.server.observe()
         return self.fitness.look(watch)
 
-    def tried(self, proof: Proof, watch: Watch = LEADER) -> Tried:
-        return self.look(watch).tried.get(proof, Tried())
+    def tried(self, proof: Probe, watch: Watch = LEADER) -> ProbeState:
+        return self.look(watch).tried.get(proof, ProbeState())
 
 
 @pytest.fixture(scope="module")
@@ -97,9 +97,9 @@ class Writer:
 
 def test_a_server_at_rest_proves_everything_and_keeps_a_reserve(shared: Probed) -> None:
     data_dir = Path(shared.member.settings.data_dir)
-    for proof in (Proof.DATA, Proof.CONNECT, Proof.COMMIT):
+    for proof in (Probe.DATA, Probe.CONNECT, Probe.COMMIT):
         assert eventually(lambda proof=proof: shared.tried(proof).row), proof
-    assert Proof.WAL not in shared.look().tried
+    assert Probe.WAL not in shared.look().tried
     found = shared.look()
     assert found.wal_segment == 16 << 20
     assert 0 < found.rooms["data"].free < found.rooms["data"].total
@@ -113,13 +113,13 @@ def test_a_server_at_rest_proves_everything_and_keeps_a_reserve(shared: Probed) 
 
 def test_a_try_that_is_running_is_no_news_for_the_loop(shared: Probed) -> None:
     """The tries keep time with the cycles. Each would wake the loop for one more cycle."""
-    assert eventually(lambda: shared.tried(Proof.DATA).row)
+    assert eventually(lambda: shared.tried(Probe.DATA).row)
     prober, now = shared.fitness._prober, time.monotonic()
     with prober._lock:
         before = prober._picture(now)
-        prober._trials[Proof.DATA].begin(now)
+        prober._trials[Probe.DATA].begin(now)
         assert prober._picture(now) == before
-        prober._trials[Proof.DATA].succeeded(now)
+        prober._trials[Probe.DATA].succeeded(now)
 
 
 def test_a_server_that_is_not_up_yet_does_not_lack_room_for_a_reserve(tmp_path: Path) -> None:
@@ -156,22 +156,22 @@ def storm(port: int) -> Iterator[None]:
 
 def test_used_up_connections_are_an_answer_and_so_is_a_queue_that_moves(shared: Probed) -> None:
     """While that queue is full the kernel refuses a connection, and tries it again ever more rarely."""
-    eventually(lambda: shared.tried(Proof.CONNECT).row)
+    eventually(lambda: shared.tried(Probe.CONNECT).row)
     sessions = []
     assert shared.member.server.connections()[0] > 0  # these clients are superusers: they leave none for a new session
     try:
         with contextlib.suppress(psycopg2.OperationalError):
             while True:
                 sessions.append(connect(shared.member.settings))
-        before = shared.tried(Proof.CONNECT).succeeded_at or 0.0
-        assert eventually(lambda: (shared.tried(Proof.CONNECT).succeeded_at or 0.0) > before)
+        before = shared.tried(Probe.CONNECT).succeeded_at or 0.0
+        assert eventually(lambda: (shared.tried(Probe.CONNECT).succeeded_at or 0.0) > before)
         eventually(lambda: not any(tried.trouble for tried in shared.look().tried.values()))
         used, limit = shared.member.server.connections()
         assert used >= limit > 20
         with storm(shared.member.settings.port):
             began = time.monotonic()
             shared.fitness.resume()  # asks the postmaster at once
-            while ((tried := shared.tried(Proof.CONNECT)).succeeded_at or 0.0) < began:
+            while ((tried := shared.tried(Probe.CONNECT)).succeeded_at or 0.0) < began:
                 assert tried.trouble is None
                 shared.woken.wait(0.1)
     finally:
@@ -180,15 +180,15 @@ def test_used_up_connections_are_an_answer_and_so_is_a_queue_that_moves(shared: 
 
 
 def test_a_postmaster_that_ends_sessions_needs_no_question(shared: Probed) -> None:
-    assert eventually(lambda: shared.tried(Proof.CONNECT).row)
+    assert eventually(lambda: shared.tried(Probe.CONNECT).row)
     prober = shared.fitness._prober
     with prober._lock:
         address, prober._address = prober._address, {}  # it asks nobody
     try:
-        assert eventually(lambda: prober._trials[Proof.CONNECT].begun is None)
-        before = shared.tried(Proof.CONNECT).succeeded_at or 0.0
+        assert eventually(lambda: prober._trials[Probe.CONNECT].begun is None)
+        before = shared.tried(Probe.CONNECT).succeeded_at or 0.0
         connect(shared.member.settings).close()
-        assert eventually(lambda: (shared.tried(Proof.CONNECT).succeeded_at or 0.0) > before)
+        assert eventually(lambda: (shared.tried(Probe.CONNECT).succeeded_at or 0.0) > before)
     finally:
         prober._address = address
 
@@ -218,7 +218,7 @@ def test_the_question_to_the_postmaster_leaves_no_line_in_the_log(
 
 def test_wal_that_waits_has_a_message_committed(shared: Probed) -> None:
     """What a failed statement leaves is not flushed before the next commit."""
-    eventually(lambda: shared.tried(Proof.COMMIT).row)
+    eventually(lambda: shared.tried(Probe.COMMIT).row)
     runtime = shared.member.server.runtime
     with connect(shared.member.settings) as session, session.cursor() as cursor:
         cursor.execute("BEGIN; CREATE TABLE IF NOT EXISTS big AS SELECT generate_series(1, 10) AS n")
@@ -233,7 +233,7 @@ def test_wal_that_waits_has_a_message_committed(shared: Probed) -> None:
         eventually(
             lambda: shared.look() and runtime.positions and runtime.positions.inserted == runtime.positions.flushed
         )
-        assert shared.tried(Proof.COMMIT).trouble is None
+        assert shared.tried(Probe.COMMIT).trouble is None
         cursor.execute("ROLLBACK")
 
 
@@ -263,7 +263,7 @@ def test_neither_a_read_only_default_nor_a_missing_synchronous_standby_is_a_reas
         for _ in range(3):
             shared.fitness.resume()
             began = time.monotonic()
-            eventually(lambda began=began: (shared.tried(Proof.CONNECT).succeeded_at or 0.0) > began)
+            eventually(lambda began=began: (shared.tried(Probe.CONNECT).succeeded_at or 0.0) > began)
             eventually(lambda: not any(tried.trouble for tried in shared.look().tried.values()))
     finally:
         for name in names:
@@ -288,7 +288,7 @@ def test_a_lock_that_keeps_new_sessions_out_is_no_reason(shared: Probed) -> None
             eventually(waiting, what="the session of the message waits")
             began = time.monotonic()
             while time.monotonic() < began + 4 * late:
-                assert shared.tried(Proof.COMMIT).trouble is None
+                assert shared.tried(Probe.COMMIT).trouble is None
             cursor.execute("COMMIT")
 
 
@@ -314,14 +314,14 @@ def test_transaction_ids_that_are_used_up_are_an_answer(tmp_path: Path) -> None:
 
 
 def test_a_postmaster_in_state_t(shared: Probed) -> None:
-    eventually(lambda: shared.tried(Proof.CONNECT).row)
+    eventually(lambda: shared.tried(Probe.CONNECT).row)
     os.kill(shared.member.pid(), signal.SIGSTOP)
     try:
-        tried = eventually(lambda: (t := shared.tried(Proof.CONNECT)).trouble and t)
-        assert (tried.trouble, tried.certain) == (Trouble.STOPPED, True)
+        tried = eventually(lambda: (t := shared.tried(Probe.CONNECT)).trouble and t)
+        assert (tried.trouble, tried.certain) == (Fault.STOPPED, True)
     finally:
         shared.fitness.resume()
-    eventually(lambda: shared.tried(Proof.CONNECT).trouble is None)
+    eventually(lambda: shared.tried(Probe.CONNECT).trouble is None)
 
 
 def test_a_postmaster_that_waits_for_its_logger_does_not_answer(tmp_path: Path) -> None:
@@ -329,21 +329,21 @@ def test_a_postmaster_that_waits_for_its_logger_does_not_answer(tmp_path: Path) 
     config = member_config(tmp_path, parameters={"logging_collector": "on", "log_min_messages": "log"})
     with primary(config, NO_SLOTS) as member:
         probed = Probed(member)
-        eventually(lambda: probed.tried(Proof.CONNECT).row)
+        eventually(lambda: probed.tried(Probe.CONNECT).row)
         logger = next(p for p in processes.children(member.pid()) if "logger" in processes.title(p.pid))
         os.kill(logger.pid, signal.SIGSTOP)
         try:
             text = "DO $$BEGIN RAISE LOG '%', repeat('x', 100000); END$$"
             threading.Thread(target=member.query, args=(text,), daemon=True).start()
 
-            def trouble() -> Trouble | None:
+            def trouble() -> Fault | None:
                 os.kill(member.pid(), signal.SIGHUP)
-                return probed.tried(Proof.CONNECT).trouble
+                return probed.tried(Probe.CONNECT).trouble
 
-            assert eventually(trouble) is Trouble.SILENT
+            assert eventually(trouble) is Fault.SILENT
         finally:
             os.kill(logger.pid, signal.SIGCONT)
-        eventually(lambda: probed.tried(Proof.CONNECT).trouble is None)
+        eventually(lambda: probed.tried(Probe.CONNECT).trouble is None)
         probed.fitness.close()
 
 
@@ -364,7 +364,7 @@ def test_a_frozen_server_acknowledges_nothing_and_goes_on(shared: Probed) -> Non
             eventually(lambda: follower.server.observe().position >= end, what="the standby receives all of it")
             assert shared.fitness.flushed() == end
             assert writer.acknowledged <= done + 1  # one answer may have been on its way
-            assert shared.look().tried[Proof.CONNECT].trouble is not Trouble.STOPPED
+            assert shared.look().tried[Probe.CONNECT].trouble is not Fault.STOPPED
         finally:
             shared.fitness.thaw()
         eventually(lambda: writer.acknowledged > done + 10)
@@ -408,7 +408,7 @@ def test_a_disk_that_hangs_holds_up_nobody_but_the_child(in_memory: Path) -> Non
             thread.join(30)
         assert len(results) == 3
         assert results[-1] is None
-        assert eventually(lambda: probed.tried(Proof.DATA).trouble) is Trouble.SILENT
+        assert eventually(lambda: probed.tried(Probe.DATA).trouble) is Fault.SILENT
         open(control, "wb").close()
         eventually(lambda: not member.server.runtime.disk_silent())
     finally:
@@ -447,7 +447,7 @@ def test_a_disk_that_completes_writes_of_others_is_only_busy(on_a_device: Path) 
     (control := data_dir / "global" / "pg_control").touch()
     probed = Probed(member)
     try:
-        eventually(lambda: probed.tried(Proof.DATA).row)
+        eventually(lambda: probed.tried(Probe.DATA).row)
         control.unlink()
         os.mkfifo(control)  # its reader waits, as the probe does behind many others
         eventually(lambda: probed.look() and member.server.runtime.disk_silent())
@@ -460,8 +460,8 @@ def test_a_disk_that_completes_writes_of_others_is_only_busy(on_a_device: Path) 
             return probed.look()
 
         while time.monotonic() < began + LATE_SECONDS + 1:
-            assert busy().tried[Proof.DATA].trouble is None
-        eventually(lambda: busy().tried[Proof.COMMIT].trouble is None, what="commits on a busy disk count as busy")
+            assert busy().tried[Probe.DATA].trouble is None
+        eventually(lambda: busy().tried[Probe.COMMIT].trouble is None, what="commits on a busy disk count as busy")
         assert member.server.runtime.disk_silent(), "nobody else waits for it"
         open(control, "wb").close()
     finally:
@@ -470,8 +470,8 @@ def test_a_disk_that_completes_writes_of_others_is_only_busy(on_a_device: Path) 
 
 def test_a_disk_that_takes_wal_does_not_hang(shared: Probed) -> None:
     """A file system without a device of its own tells of no writes, and a small file may wait there for minutes."""
-    eventually(lambda: shared.tried(Proof.DATA).row)
-    prover = shared.fitness._prober._disks[Proof.DATA]
+    eventually(lambda: shared.tried(Probe.DATA).row)
+    prover = shared.fitness._prober._disks[Probe.DATA]
     assert prover._child
     writer = Writer(shared.member)
     device, prover.device = prover.device, 0
@@ -479,7 +479,7 @@ def test_a_disk_that_takes_wal_does_not_hang(shared: Probed) -> None:
 
     def silent() -> float:
         """Seconds."""
-        found = shared.tried(Proof.DATA)
+        found = shared.tried(Probe.DATA)
         return time.monotonic() - found.failing_since if found.trouble and found.failing_since else 0.0
 
     try:
@@ -494,7 +494,7 @@ def test_a_disk_that_takes_wal_does_not_hang(shared: Probed) -> None:
         prover.device = device
         prover._child.send_signal(signal.SIGCONT)
         writer.stop()
-    eventually(lambda: shared.tried(Proof.DATA).trouble is None)
+    eventually(lambda: shared.tried(Probe.DATA).trouble is None)
 
 
 def test_less_than_a_wal_segment_is_no_room_for_a_server_that_does_not_start(tmp_path: Path) -> None:
@@ -507,10 +507,10 @@ def test_less_than_a_wal_segment_is_no_room_for_a_server_that_does_not_start(tmp
     os.truncate(data_dir / name, 1 << 42)
     probed = Probed(member)
     try:
-        eventually(lambda: probed.tried(Proof.DATA).row)
+        eventually(lambda: probed.tried(Probe.DATA).row)
         member.server.runtime.set_state(PgState.START_FAILED)
         member.server.runtime.crashed()
-        eventually(lambda: probed.tried(Proof.DATA).trouble is Trouble.NO_ROOM)
+        eventually(lambda: probed.tried(Probe.DATA).trouble is Fault.NO_ROOM)
     finally:
         probed.fitness.close()
 
@@ -571,20 +571,20 @@ def test_a_quota_keeps_no_reserve_from_the_last_checkpoint(probed: Probed, monke
 def test_a_stop_that_a_client_holds_up_proves_that_commits_hang(probed: Probed) -> None:
     """A backend that waits for a lock inside the server, as here for SIGCONT, does not end by a signal."""
     client = connect(probed.member.settings)
-    assert eventually(lambda: probed.tried(Proof.COMMIT).row)
+    assert eventually(lambda: probed.tried(Probe.COMMIT).row)
     os.kill(client.get_backend_pid(), signal.SIGSTOP)
     stopping = threading.Thread(target=probed.member.server.stop)
     stopping.start()
     try:
-        assert eventually(lambda: probed.tried(Proof.COMMIT).trouble) is Trouble.SILENT
+        assert eventually(lambda: probed.tried(Probe.COMMIT).trouble) is Fault.SILENT
     finally:
         os.kill(client.get_backend_pid(), signal.SIGCONT)
     stopping.join(60)
-    assert probed.tried(Proof.COMMIT) == Tried()
+    assert probed.tried(Probe.COMMIT) == ProbeState()
 
 
 def test_crashes_are_counted_and_orderly_stops_are_not(probed: Probed) -> None:
-    eventually(lambda: probed.tried(Proof.CONNECT).row)
+    eventually(lambda: probed.tried(Probe.CONNECT).row)
     for count in (1, 2):
         # its session may be from before the crash
         eventually(lambda: probed.member.server.live_status().in_recovery is False)
@@ -596,7 +596,7 @@ def test_crashes_are_counted_and_orderly_stops_are_not(probed: Probed) -> None:
         eventually(lambda: probed.look() and probed.member.server.observe().state is PgState.RUNNING)
     for _ in range(3):
         assert probed.member.server.restart() is StartResult.UP
-        eventually(lambda: probed.tried(Proof.CONNECT).row)
+        eventually(lambda: probed.tried(Probe.CONNECT).row)
         assert len(probed.look().crashes) == 2
     os.kill(probed.member.pid(), signal.SIGINT)  # as by pg_ctl
     eventually(lambda: probed.member.server.observe().state is PgState.CRASHED)

@@ -17,7 +17,7 @@ from selenium.webdriver.common.by import By
 from patroni_clone.dcs import DcsError
 from patroni_clone.demo.members import wait_until
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, SyncState
-from patroni_clone.domain.health import Ability, Health, Proof, Trouble
+from patroni_clone.domain.health import Ability, Fault, Health, Probe
 from patroni_clone.domain.model import PgState, Progress, Role
 from patroni_clone.domain.node import Answer
 from patroni_clone.rest import forward
@@ -199,7 +199,7 @@ def test_the_status_of_a_member(shown: Shown) -> None:
 def test_a_leader_that_cannot_write_is_marked(shown: Shown) -> None:
     shown.show(view())
     shown.has("running", '[data-member="n0"]')
-    full = Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM)
+    full = Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM)
     shown.node.current = replace(shown.node.current, health=full, serial=2)
     shown.has("Cannot serve, although it runs: data disk full", '[data-member="n0"] .notice')
     shown.has("n0 is unable to serve: data disk full", "#leading")

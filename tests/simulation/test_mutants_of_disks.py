@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.health import Trouble
+from patroni_clone.domain.health import Fault
 from patroni_clone.loop import stepping_down
 from patroni_clone.postgresql.fitness.trial import Trial
 from patroni_clone.rules.health import assessment
@@ -74,7 +74,7 @@ def a_late_success_does_not_count(patch: Patch) -> None:
     def succeeded(trial: Trial, now: float) -> None:
         before = trial.tried
         original(trial, now)
-        if before.trouble is Trouble.SILENT:
+        if before.trouble is Fault.SILENT:
             trial.tried = before
 
     patch.setattr(Trial, "succeeded", succeeded)

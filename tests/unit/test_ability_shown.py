@@ -14,7 +14,7 @@ from patroni_clone.cli.doctor.facts import MemberFacts, ServerFacts
 from patroni_clone.cli.doctor.results import Severity
 from patroni_clone.cli.members import remarks, render
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.health import Ability, Health, Outlook, Proof, Room, Tried, Trouble, Vitals
+from patroni_clone.domain.health import Ability, DiskSpace, Fault, Health, Outlook, Probe, ProbeState, Vitals
 from patroni_clone.domain.model import Role
 from patroni_clone.domain.node import NodeStatus
 from patroni_clone.rest.checks import health
@@ -26,15 +26,15 @@ from patroni_clone.system.peers import parse_answer
 from tests.support.api import node_status
 from tests.support.rules import cluster, member
 
-ROOMS = {"data": Room(5 << 30, 10 << 30), "wal": Room(1 << 30, 2 << 30)}
+ROOMS = {"data": DiskSpace(5 << 30, 10 << 30), "wal": DiskSpace(1 << 30, 2 << 30)}
 
 
 def status(**more: Any) -> NodeStatus:
     """Of a leader that was looked at just now."""
     found = node_status(Role.PRIMARY, lock=True)
     now = found.published_at
-    tried = {Proof.DATA: Tried(now - 60, now - 50, Trouble.NO_ROOM, True, "No space left on device")}
-    full = Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, now - 50, now - 20)
+    tried = {Probe.DATA: ProbeState(now - 60, now - 50, Fault.NO_ROOM, True, "No space left on device")}
+    full = Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM, now - 50, now - 20)
     on = Dynamic({**found.dynamic.data, "unable_primary": {"mode": "on"}})
     return replace(found, **{"vitals": Vitals(tried, ROOMS), "health": full, "dynamic": on, **more})
 
@@ -50,9 +50,9 @@ def test_a_leader_that_cannot_write_is_no_primary_for_clients_but_stays_the_lead
 
 def test_one_that_still_does_something_goes_on_while_nobody_is_better() -> None:
     alone = status(outlook=Outlook("nobody is better: n2 full"))
-    crashes = replace(alone, health=Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES, 0.0, 1.0))
+    crashes = replace(alone, health=Health(Ability.UNABLE, Probe.SERVER, Fault.CRASHES, 0.0, 1.0))
     assert code("/primary", crashes) == 200
-    hangs = replace(alone, health=Health(Ability.UNABLE, Proof.COMMIT, Trouble.SILENT, 0.0, 1.0))
+    hangs = replace(alone, health=Health(Ability.UNABLE, Probe.COMMIT, Fault.SILENT, 0.0, 1.0))
     assert (code("/primary", alone), code("/primary", hangs)) == (200, 503)
     works = replace(hangs, health=replace(hangs.health, healing=True))
     assert code("/primary", works) == 200
@@ -68,7 +68,7 @@ def test_members_read_what_a_member_tells() -> None:
     found = status()
     sick = parse_answer("n1", 200, Facts(found, found.published_at).document())
     assert (sick.able, sick.trouble, sick.rooms) == (False, "data disk full", ROOMS)
-    well = replace(found, health=Health(), vitals=Vitals({Proof.DATA: Tried(found.published_at)}, ROOMS))
+    well = replace(found, health=Health(), vitals=Vitals({Probe.DATA: ProbeState(found.published_at)}, ROOMS))
     answer = parse_answer("n1", 200, Facts(well, well.published_at).document())
     assert (answer.able, answer.trouble) == (True, "")
     old = parse_answer("n1", 200, Facts(replace(well, vitals=Vitals()), well.published_at).document())

@@ -14,7 +14,7 @@ from patroni_clone.dcs import DcsError
 from patroni_clone.domain.cluster import CleanStop, Cluster, Failover, History, Status, SyncState
 from patroni_clone.domain.demotion import Demotion
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.health import Room
+from patroni_clone.domain.health import DiskSpace
 from patroni_clone.domain.model import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.rules.reporting.explain import Explanation, Facts, _timeline_ends, explain, text
@@ -83,7 +83,7 @@ def test_a_refusal_tells_value_limit_and_age() -> None:
 def test_a_candidate_with_little_room_would_yield() -> None:
     told = answers(n0=100 * MB, n1=100 * MB, n2=100 * MB)
     for name, free in (("n1", 31 * MB), ("n2", 9000 * MB)):
-        told[name] = replace(told[name], rooms={"data": Room(free, 10000 * MB)})
+        told[name] = replace(told[name], rooms={"data": DiskSpace(free, 10000 * MB)})
     found = explained(told=told)
     assert found.able == ("n2",)
     assert next(c for c in found.candidates if c.name == "n1").verdict == "would yield to n2"

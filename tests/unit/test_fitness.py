@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.health import Trouble
+from patroni_clone.domain.health import Fault
 from patroni_clone.domain.model import StopMode
 from patroni_clone.domain.timing import Timing
 from patroni_clone.postgresql.fitness import Fitness, disk_program
@@ -42,7 +42,7 @@ def test_a_late_answer_is_a_silence_that_counts_from_the_beginning_and_ends_with
     trial.begin(100.0)
     assert trial.look(104.9).trouble is None
     late = trial.look(105.0)
-    assert (late.trouble, late.failing_since, late.certain) == (Trouble.SILENT, 100.0, False)
+    assert (late.trouble, late.failing_since, late.certain) == (Fault.SILENT, 100.0, False)
     trial.succeeded(131.0)
     after = trial.look(200.0)
     assert (after.trouble, after.failing_since, after.row, after.row_since) == (None, None, 1, 131.0)
@@ -52,11 +52,11 @@ def test_failures_are_certain_only_if_all_are() -> None:
     trial = Trial()
     for begun in (10.0, 20.0):
         trial.begin(begun)
-        trial.failed(begun + 1, Trouble.NO_ROOM, "full")
+        trial.failed(begun + 1, Fault.NO_ROOM, "full")
     assert (trial.tried.failing_since, trial.tried.certain) == (10.0, True)
     trial.begin(30.0)
     assert trial.look(36.0).certain is False
-    trial.failed(40.0, Trouble.BROKEN, "Input/output error")
+    trial.failed(40.0, Fault.BROKEN, "Input/output error")
     assert (trial.tried.failing_since, trial.tried.certain) == (10.0, False)
 
 
@@ -67,7 +67,7 @@ def test_a_try_that_could_not_be_made_leaves_no_silence() -> None:
     trial.succeeded(2.0)
     before = trial.tried
     trial.begin(10.0)
-    assert trial.look(20.0).trouble is Trouble.SILENT
+    assert trial.look(20.0).trouble is Fault.SILENT
     trial.skipped(21.0)
     assert trial.look(90.0) == before
 
@@ -87,11 +87,11 @@ def test_a_sign_of_work_starts_the_time_of_a_late_try_again_and_hides_no_full_di
         trial.goes_on(float(now))
         assert trial.look(now + 4.9).trouble is None
     assert trial.look(600.0).failing_since == 595.0, "there was no sign since"
-    trial.failed(601.0, Trouble.NO_ROOM, "full")
+    trial.failed(601.0, Fault.NO_ROOM, "full")
     trial.begin(610.0)
     trial.look(620.0)
     trial.goes_on(620.0)
-    assert (trial.tried.trouble, trial.tried.failing_since) == (Trouble.NO_ROOM, 595.0)
+    assert (trial.tried.trouble, trial.tried.failing_since) == (Fault.NO_ROOM, 595.0)
 
 
 def test_only_completed_writes_are_a_sign_of_a_disk() -> None:
@@ -136,16 +136,16 @@ def test_a_connection_waits_until_it_is_accepted() -> None:
 @pytest.mark.parametrize(
     ("number", "trouble"),
     [
-        (errno.ENOSPC, Trouble.NO_ROOM),
-        (errno.EDQUOT, Trouble.NO_ROOM),
-        (errno.EROFS, Trouble.READ_ONLY),
-        (errno.EIO, Trouble.BROKEN),
-        (errno.ESTALE, Trouble.BROKEN),
+        (errno.ENOSPC, Fault.NO_ROOM),
+        (errno.EDQUOT, Fault.NO_ROOM),
+        (errno.EROFS, Fault.READ_ONLY),
+        (errno.EIO, Fault.BROKEN),
+        (errno.ESTALE, Fault.BROKEN),
         (errno.EACCES, None),
         (errno.EMFILE, None),
     ],
 )
-def test_what_an_error_says_of_a_disk(number: int, trouble: Trouble | None) -> None:
+def test_what_an_error_says_of_a_disk(number: int, trouble: Fault | None) -> None:
     assert trouble_of(number) is trouble
 
 
@@ -343,7 +343,7 @@ def test_a_file_system_that_refuses_every_look_is_broken(tmp_path: Path, monkeyp
         raise OSError(errno.EIO, os.strerror(errno.EIO), path)
 
     monkeypatch.setattr(os, "stat", refused)
-    assert trouble_of(attempt(str(tmp_path))) is Trouble.BROKEN
+    assert trouble_of(attempt(str(tmp_path))) is Fault.BROKEN
 
 
 @pytest.mark.parametrize(("free", "told"), [(0, "0 0 0"), (5, "0 20480 40960")])

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import History
-from patroni_clone.domain.health import Ability, Health, Proof, Room, Tried, Trouble, Vitals
+from patroni_clone.domain.health import Ability, DiskSpace, Fault, Health, Probe, ProbeState, Vitals
 from patroni_clone.rules.health import assessment
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.model import Observation
@@ -17,18 +17,18 @@ from patroni_clone.rules.reporting.member_key import Identity, record
 from tests.support.rules import NOON, cluster, member, memory_with, observation, peer
 
 ON = {"unable_primary": {"mode": "on"}}
-ROOMY, FULL = Room(500 << 24, 1000 << 24), Room(0, 1000 << 24)
+ROOMY, FULL = DiskSpace(500 << 24, 1000 << 24), DiskSpace(0, 1000 << 24)
 
 
-def seen(tried: dict[Proof, Tried], *, ago: float = 0.0, **more: Any) -> Observation:
+def seen(tried: dict[Probe, ProbeState], *, ago: float = 0.0, **more: Any) -> Observation:
     """At 1000 + `ago` monotonic seconds."""
     rooms = {"data": ROOMY, "wal": ROOMY}
     vitals = Vitals(tried, rooms)
     return replace(observation(dynamic=ON, **more), vitals=vitals, now=1000.0 + ago, wall=NOON + timedelta(seconds=ago))
 
 
-def failed(trouble: Trouble, since: float = 1000.0) -> Tried:
-    return Tried(since - 30, since, trouble, trouble.certain)
+def failed(trouble: Fault, since: float = 1000.0) -> ProbeState:
+    return ProbeState(since - 30, since, trouble, trouble.certain)
 
 
 def led_by(*leaders: str, minutes_ago: int = 5) -> History:
@@ -43,27 +43,27 @@ def test_nothing_known_is_able() -> None:
 @pytest.mark.parametrize(
     ("trouble", "seconds", "expected"),
     [
-        (Trouble.SILENT, 59, Ability.DOUBTFUL),
-        (Trouble.SILENT, 60, Ability.UNABLE),
-        (Trouble.NO_ROOM, 29, Ability.DOUBTFUL),
-        (Trouble.NO_ROOM, 30, Ability.UNABLE),
-        (Trouble.BROKEN, 30, Ability.UNABLE),
+        (Fault.SILENT, 59, Ability.DOUBTFUL),
+        (Fault.SILENT, 60, Ability.UNABLE),
+        (Fault.NO_ROOM, 29, Ability.DOUBTFUL),
+        (Fault.NO_ROOM, 30, Ability.UNABLE),
+        (Fault.BROKEN, 30, Ability.UNABLE),
     ],
 )
-def test_patience_is_half_for_what_load_cannot_cause(trouble: Trouble, seconds: float, expected: Ability) -> None:
-    assert assessment.health(seen({Proof.DATA: failed(trouble)}, ago=seconds)).ability is expected
+def test_patience_is_half_for_what_load_cannot_cause(trouble: Fault, seconds: float, expected: Ability) -> None:
+    assert assessment.health(seen({Probe.DATA: failed(trouble)}, ago=seconds)).ability is expected
 
 
 def test_one_silent_try_among_certain_failures_gives_the_whole_patience() -> None:
-    mixed = Tried(970.0, 1000.0, Trouble.NO_ROOM, certain=False)
-    assert assessment.health(seen({Proof.DATA: mixed}, ago=59)).ability is Ability.DOUBTFUL
+    mixed = ProbeState(970.0, 1000.0, Fault.NO_ROOM, certain=False)
+    assert assessment.health(seen({Probe.DATA: mixed}, ago=59)).ability is Ability.DOUBTFUL
 
 
 def test_a_late_success_starts_the_time_again() -> None:
     """A disk that needs 8 seconds for each write is slow, not broken."""
     for ago in range(0, 600, 8):
-        late = Tried(1000.0 + ago, 1000.0 + ago, Trouble.SILENT)
-        assert not assessment.health(seen({Proof.COMMIT: late}, ago=ago + 8)).unable
+        late = ProbeState(1000.0 + ago, 1000.0 + ago, Fault.SILENT)
+        assert not assessment.health(seen({Probe.COMMIT: late}, ago=ago + 8)).unable
 
 
 def test_each_change_of_leader_doubles_the_patience_up_to_an_hour() -> None:
@@ -78,8 +78,8 @@ def test_each_change_of_leader_doubles_the_patience_up_to_an_hour() -> None:
 
 def test_changes_of_leader_hardly_delay_the_takeover_from_a_full_disk() -> None:
     """Two switchovers by people, and writes stopped for over two minutes."""
-    for trouble, expected in ((Trouble.NO_ROOM, Ability.UNABLE), (Trouble.SILENT, Ability.DOUBTFUL)):
-        obs = seen({Proof.DATA: failed(trouble)}, ago=60, view=cluster(history=led_by("n2", "n1", "n2")))
+    for trouble, expected in ((Fault.NO_ROOM, Ability.UNABLE), (Fault.SILENT, Ability.DOUBTFUL)):
+        obs = seen({Probe.DATA: failed(trouble)}, ago=60, view=cluster(history=led_by("n2", "n1", "n2")))
         assert assessment.health(obs).ability is expected
 
 
@@ -99,30 +99,30 @@ def test_a_time_that_cannot_be_read_doubles_nothing() -> None:
 
 
 def test_back_from_unable_after_three_successes_over_30_seconds() -> None:
-    before = memory_with(health=Health(Ability.UNABLE, Proof.DATA, Trouble.BROKEN, 900.0, 930.0))
+    before = memory_with(health=Health(Ability.UNABLE, Probe.DATA, Fault.BROKEN, 900.0, 930.0))
 
     def after(row: int, seconds: float) -> bool:
-        tried = Tried(1000.0, row=row, row_since=1000.0 - seconds)
-        return assessment.health(seen({Proof.DATA: tried}, memory=before)).unable
+        tried = ProbeState(1000.0, row=row, row_since=1000.0 - seconds)
+        return assessment.health(seen({Probe.DATA: tried}, memory=before)).unable
 
     assert [after(1, 40), after(3, 29), after(3, 30)] == [True, True, False]
 
 
 def test_the_room_that_a_removed_reserve_leaves_is_no_room() -> None:
-    before = memory_with(health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
-    obs = seen({Proof.DATA: Tried(1000.0, row=9, row_since=900.0)}, memory=before)
-    left = replace(obs, vitals=replace(obs.vitals, rooms={"data": Room(40 << 20, 1 << 30)}))
+    before = memory_with(health=Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM, 900.0, 930.0))
+    obs = seen({Probe.DATA: ProbeState(1000.0, row=9, row_since=900.0)}, memory=before)
+    left = replace(obs, vitals=replace(obs.vitals, rooms={"data": DiskSpace(40 << 20, 1 << 30)}))
     assert (assessment.health(obs).unable, assessment.health(left).unable) == (False, True)
 
 
 def test_crashes_do_not_hide_the_full_disk_that_causes_them() -> None:
     """Else the server would be promoted on that disk, and crash again."""
-    before = memory_with(health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
-    obs = seen({Proof.DATA: Tried(1000.0, row=1, row_since=1000.0)}, memory=before)
+    before = memory_with(health=Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM, 900.0, 930.0))
+    obs = seen({Probe.DATA: ProbeState(1000.0, row=1, row_since=1000.0)}, memory=before)
     noon = NOON.timestamp()
     obs = replace(obs, vitals=replace(obs.vitals, crashes=(noon - 40, noon - 30, noon - 20, noon - 10)))
-    assert assessment.health(obs).trouble is Trouble.NO_ROOM
-    assert assessment.health(replace(obs, memory=LoopMemory())).trouble is Trouble.CRASHES
+    assert assessment.health(obs).trouble is Fault.NO_ROOM
+    assert assessment.health(replace(obs, memory=LoopMemory())).trouble is Fault.CRASHES
 
 
 def test_crashes_count_on_under_the_next_daemon() -> None:
@@ -137,18 +137,18 @@ def test_crashes_count_on_under_the_next_daemon() -> None:
 
 
 def test_a_healthy_member_publishes_nothing_new() -> None:
-    well = record(seen({Proof.DATA: Tried(990.0, row=1, row_since=990.0)}), Identity("", ""))
+    well = record(seen({Probe.DATA: ProbeState(990.0, row=1, row_since=990.0)}), Identity("", ""))
     assert well.keys() == record(observation(), Identity("", "")).keys()
 
 
 def test_off_is_never_unable() -> None:
-    obs = seen({Proof.DATA: failed(Trouble.BROKEN)}, ago=600)
+    obs = seen({Probe.DATA: failed(Fault.BROKEN)}, ago=600)
     off = replace(obs, dynamic=type(obs.dynamic)({"unable_primary": {"mode": False}}))
     assert (assessment.health(off), assessment.watch(off)) == (Health(), None)
 
 
 def test_only_the_disk_counts_for_the_leader_of_a_standby_cluster() -> None:
-    obs = seen({Proof.CONNECT: failed(Trouble.STOPPED)}, ago=600)
+    obs = seen({Probe.CONNECT: failed(Fault.STOPPED)}, ago=600)
     standby = replace(obs, dynamic=type(obs.dynamic)({**ON, "standby_cluster": {"host": "h"}}))
     assert (assessment.health(obs).unable, assessment.health(standby).unable) == (True, False)
     crashed = Vitals(crashes=tuple(NOON.timestamp() + at for at in range(100, 500, 100)))
@@ -162,31 +162,31 @@ def test_only_the_disk_counts_for_the_leader_of_a_standby_cluster() -> None:
         ({}, False, True),
         ({}, True, False),  # Patroni does not tell
         ({"data": ROOMY, "wal": ROOMY}, True, True),
-        ({"data": ROOMY, "wal": Room(7 << 24, 1 << 30)}, True, False),
-        ({"data": Room(8 << 24, 1 << 30)}, True, True),
-        ({"data": Room(100 << 24, 6000 << 24)}, True, False),  # less than 2 %
+        ({"data": ROOMY, "wal": DiskSpace(7 << 24, 1 << 30)}, True, False),
+        ({"data": DiskSpace(8 << 24, 1 << 30)}, True, True),
+        ({"data": DiskSpace(100 << 24, 6000 << 24)}, True, False),  # less than 2 %
     ],
 )
-def test_a_candidate_has_room_where_the_leader_has_none(rooms: dict[str, Room], for_room: bool, fit: bool) -> None:
+def test_a_candidate_has_room_where_the_leader_has_none(rooms: dict[str, DiskSpace], for_room: bool, fit: bool) -> None:
     answer = peer("n2", rooms=rooms, able=bool(rooms) or None)
     assert (assessment.unfit(observation(), answer, for_room=for_room) is None) is fit
 
 
 def test_a_candidate_that_probes_its_disks_has_proved_them_lately() -> None:
     busy, well = peer("n2", rooms={"data": ROOMY}), observation()
-    sick = observation(memory=memory_with(health=Health(Ability.UNABLE, Proof.DATA, Trouble.BROKEN, 900.0, 930.0)))
+    sick = observation(memory=memory_with(health=Health(Ability.UNABLE, Probe.DATA, Fault.BROKEN, 900.0, 930.0)))
     assert assessment.unfit(sick, busy, for_room=False) is not None
     assert assessment.unfit(sick, busy, for_room=False, again=True) is None, "nobody else has taken over"
     assert assessment.unfit(well, busy, for_room=False) is None, "a switchover that a person asks for"
 
 
 def test_a_server_that_works_again_is_healing_and_one_without_room_is_not() -> None:
-    def found(trouble: Trouble, tried: Tried) -> tuple[bool, bool]:
-        before = memory_with(health=Health(Ability.UNABLE, Proof.DATA, trouble, 900.0, 930.0))
-        health = assessment.health(seen({Proof.DATA: tried}, memory=before))
+    def found(trouble: Fault, tried: ProbeState) -> tuple[bool, bool]:
+        before = memory_with(health=Health(Ability.UNABLE, Probe.DATA, trouble, 900.0, 930.0))
+        health = assessment.health(seen({Probe.DATA: tried}, memory=before))
         return health.unable, health.failing
 
-    again = Tried(999.0, row=1, row_since=999.0)
-    assert [found(trouble, again) for trouble in (Trouble.SILENT, Trouble.NO_ROOM)] == [(True, False), (True, True)]
-    late, long = (Tried(900.0, since, Trouble.SILENT) for since in (990.0, 940.0))
-    assert [found(Trouble.SILENT, tried) for tried in (late, long)] == [(True, False), (True, True)]
+    again = ProbeState(999.0, row=1, row_since=999.0)
+    assert [found(trouble, again) for trouble in (Fault.SILENT, Fault.NO_ROOM)] == [(True, False), (True, True)]
+    late, long = (ProbeState(900.0, since, Fault.SILENT) for since in (990.0, 940.0))
+    assert [found(Fault.SILENT, tried) for tried in (late, long)] == [(True, False), (True, True)]

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, History, SyncState
-from patroni_clone.domain.health import Proof, Tried, Trouble, Vitals
+from patroni_clone.domain.health import Fault, Probe, ProbeState, Vitals
 from patroni_clone.domain.model import (
     ControlData,
     DataDir,
@@ -365,7 +365,7 @@ def test_they_do_not_grow_while_nobody_else_leads() -> None:
 
 def test_a_start_does_not_wait_when_its_reason_may_have_gone() -> None:
     assert starts(0, 0), "after a changed configuration, a request, a rewind"
-    full = Vitals({Proof.DATA: Tried(900.0, 960.0, Trouble.NO_ROOM, True)})
+    full = Vitals({Probe.DATA: ProbeState(900.0, 960.0, Fault.NO_ROOM, True)})
     obs = replace(observation(down(PgState.START_FAILED), cluster("n2")), vitals=full)
     assert {"had_disk_fault": True} in [s.values for s in steps(Decision(prepare(obs)), UpdateMemory)]
     room = replace(obs, vitals=Vitals(), memory=memory_with(had_disk_fault=True, failed_starts=4))

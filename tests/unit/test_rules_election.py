@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
-from patroni_clone.domain.health import Ability, Health, Proof, Trouble
+from patroni_clone.domain.health import Ability, Fault, Health, Probe
 from patroni_clone.domain.model import HistoryLine, PgState
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import candidates, election, manual
@@ -126,7 +126,7 @@ def test_a_member_that_could_not_be_promoted_is_not_waited_for(mode: object) -> 
 
 @pytest.mark.parametrize(
     "trouble",
-    [{"stepped_down_at": NOON.timestamp() - 9}, {"health": Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES)}],
+    [{"stepped_down_at": NOON.timestamp() - 9}, {"health": Health(Ability.UNABLE, Probe.SERVER, Fault.CRASHES)}],
 )
 def test_nobody_waits_for_a_better_member_that_could_not_be_promoted(trouble: dict[str, object]) -> None:
     """Both would wait equally long, and it would win again."""
@@ -142,7 +142,7 @@ def test_nobody_waits_for_a_better_member_that_could_not_be_promoted(trouble: di
 def test_a_member_that_cannot_serve_waits_for_a_leader_that_could(role: str, leads: bool) -> None:
     """Its daemon may only be restarting."""
     view = cluster(None, member("n1"), member("n2", role=role))
-    health = Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM)
+    health = Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM)
     memory = memory_with(
         cluster_seen=True, unlocked_since=990.0, last_led_view=cluster("n2", *view.members), health=health
     )

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import SyncState
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.health import Ability, Health, Outlook, Proof, Room, Tried, Trouble, Vitals
+from patroni_clone.domain.health import Ability, DiskSpace, Fault, Health, Outlook, Probe, ProbeState, Vitals
 from patroni_clone.domain.model import DataDir, PeerAnswer, PgState
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.rules import leading
@@ -54,16 +54,16 @@ from tests.support.rules import (
 )
 
 ON = {"unable_primary": {"mode": "on"}}
-ROOMS = {"data": Room(500 << 24, 1000 << 24), "wal": Room(500 << 24, 1000 << 24)}
+ROOMS = {"data": DiskSpace(500 << 24, 1000 << 24), "wal": DiskSpace(500 << 24, 1000 << 24)}
 ABLE = {"able": True, "rooms": ROOMS}
 BETTER = peers(peer("n2", **ABLE), peer("n3", **ABLE))
-FULL = {Proof.DATA: Tried(900.0, 960.0, Trouble.NO_ROOM, True)}
-SILENT = {Proof.COMMIT: Tried(900.0, 930.0, Trouble.SILENT)}
-BROKEN = {Proof.DATA: Tried(900.0, 960.0, Trouble.BROKEN, True)}
+FULL = {Probe.DATA: ProbeState(900.0, 960.0, Fault.NO_ROOM, True)}
+SILENT = {Probe.COMMIT: ProbeState(900.0, 930.0, Fault.SILENT)}
+BROKEN = {Probe.DATA: ProbeState(900.0, 960.0, Fault.BROKEN, True)}
 
 
 def leader(
-    tried: dict[Proof, Tried],
+    tried: dict[Probe, ProbeState],
     *,
     server: Any = PRIMARY,
     answers: dict[str, PeerAnswer] | None = None,
@@ -120,21 +120,21 @@ def outlook(obs: Observation) -> Outlook:
         (BROKEN, replace(PRIMARY, state=PgState.STARTING, in_recovery=None), "fence"),
     ],
 )
-def test_the_way(tried: dict[Proof, Tried], server: Any, expected: str) -> None:
+def test_the_way(tried: dict[Probe, ProbeState], server: Any, expected: str) -> None:
     found = way(leader(tried, server=server))
     assert found is not None
     assert (found.way, found.for_room) == (expected, tried is FULL)
 
 
 def test_a_server_in_doubt_stays() -> None:
-    young = {Proof.DATA: Tried(900.0, 990.0, Trouble.NO_ROOM, True)}
+    young = {Probe.DATA: ProbeState(900.0, 990.0, Fault.NO_ROOM, True)}
     assert way(leader(young)) is None
 
 
 @pytest.mark.parametrize(
     "answers",
     [
-        peers(peer("n2", rooms={"data": Room(0, 1 << 40)}), peer("n3", trouble="data disk full")),
+        peers(peer("n2", rooms={"data": DiskSpace(0, 1 << 40)}), peer("n3", trouble="data disk full")),
         peers(peer("n2", POSITION - 2**21, **ABLE), peer("n3", error="refused")),
         peers(peer("n2", POSITION - 8, **ABLE, streaming=False), peer("n3", POSITION - 8, streaming=False)),
     ],
@@ -146,12 +146,12 @@ def test_it_stays_if_nobody_is_better(answers: dict[str, PeerAnswer]) -> None:
 
 
 @pytest.mark.parametrize("tried", [FULL, SILENT])
-def test_a_member_that_has_all_wal_need_not_stream(tried: dict[Proof, Tried]) -> None:
+def test_a_member_that_has_all_wal_need_not_stream(tried: dict[Probe, ProbeState]) -> None:
     assert way(leader(tried, answers=peers(peer("n2", **ABLE, streaming=False), peer("n3", error="refused"))))
 
 
-@pytest.mark.parametrize("rooms", [{}, {"wal": Room(100 << 24, 100_000 << 24)}], ids=["unknown", "less than 2 %"])
-def test_a_member_with_less_disk_space_takes_over_after_ttl(rooms: dict[str, Room]) -> None:
+@pytest.mark.parametrize("rooms", [{}, {"wal": DiskSpace(100 << 24, 100_000 << 24)}], ids=["unknown", "less than 2 %"])
+def test_a_member_with_less_disk_space_takes_over_after_ttl(rooms: dict[str, DiskSpace]) -> None:
     answers = peers(peer("n2", able=True, rooms=rooms), peer("n3", error="refused"))
     assert way(leader(FULL, answers=answers, now=995.0)) is None
     assert way(leader(FULL, answers=answers, now=1025.0))
@@ -198,7 +198,7 @@ def test_a_member_that_cannot_serve_still_votes() -> None:
 
 
 def test_a_candidate_that_lags_will_do_only_if_allowed_and_after_a_second_patience() -> None:
-    long = {Proof.COMMIT: Tried(800.0, 870.0, Trouble.SILENT)}
+    long = {Probe.COMMIT: ProbeState(800.0, 870.0, Fault.SILENT)}
     allowed = {"unable_primary": {"mode": "on", "may_lose": True}}
     assert way(leader(SILENT, dynamic=allowed)).may_lag is False  # type: ignore[union-attr]
     assert way(leader(long, dynamic=allowed)).may_lag is True  # type: ignore[union-attr]
@@ -270,7 +270,7 @@ def test_a_failover_that_is_scheduled_for_later_allows_no_loss_today() -> None:
     assert not outlook(leader(SILENT, dynamic={**ON, "synchronous_mode": True}, view=view, answers=lost)).better
 
 
-STOPPED = {Proof.CONNECT: Tried(900.0, 999.0, Trouble.STOPPED, True)}
+STOPPED = {Probe.CONNECT: ProbeState(900.0, 999.0, Fault.STOPPED, True)}
 
 
 def test_a_stopped_postmaster_gets_sigcont_once() -> None:
@@ -283,7 +283,7 @@ def test_a_stopped_postmaster_gets_sigcont_once() -> None:
 
 def test_one_that_was_found_stopped_in_pause_gets_it_after_that() -> None:
     paused = leader(STOPPED, dynamic={**ON, "pause": True})
-    assert paused.memory.fitness.health.trouble is Trouble.STOPPED
+    assert paused.memory.fitness.health.trouble is Fault.STOPPED
     after = replace(paused, dynamic=Dynamic(ON))
     assert steps(Decision(step_down.note_health(after)), ResumeServer)
 
@@ -302,7 +302,7 @@ TRIED = memory_with(cluster_seen=True, started_once=True, recovering=True)
 
 
 def test_a_crash_is_followed_by_a_start_in_place() -> None:
-    young = {Proof.DATA: Tried(900.0, 999.0, Trouble.NO_ROOM, True)}
+    young = {Probe.DATA: ProbeState(900.0, 999.0, Fault.NO_ROOM, True)}
     decision = decided(leader(young, server=down()))
     assert isinstance(steps(decision, Begin)[0].procedure, StartPrimary)
 
@@ -324,7 +324,7 @@ def test_a_full_disk_explains_a_failed_start_and_the_others_receive_the_rest() -
 
 def test_with_full_disks_everywhere_the_leader_keeps_the_lock_and_serves_reads() -> None:
     full = peers(peer("n2", trouble="data disk full"), peer("n3", trouble="data disk full"))
-    young = {Proof.DATA: Tried(900.0, 999.0, Trouble.NO_ROOM, True)}
+    young = {Probe.DATA: ProbeState(900.0, 999.0, Fault.NO_ROOM, True)}
     obs = leader(young, server=FAILED, memory=TRIED, answers=full)
     decision = decided(obs)
     assert not steps(decision, ReleaseLock)
@@ -340,14 +340,14 @@ def test_a_leader_that_was_never_promoted_gives_way_to_the_one_before() -> None:
     """`/sync` still names that one as the leader, and it has every acknowledged commit. Found by the simulation."""
     view = cluster(sync=SyncState("n2", ("n1",), revision=3))
     kept = memory_with(cluster_seen=True, started_once=True, read_only=True, crash_recovery_done=True)
-    full = {Proof.DATA: Tried(900.0, 999.0, Trouble.NO_ROOM, True)}
+    full = {Probe.DATA: ProbeState(900.0, 999.0, Fault.NO_ROOM, True)}
     found = way(leader(full, server=STANDBY, memory=kept, view=view, dynamic={**ON, "synchronous_mode": True}))
     assert found is not None
     assert found.way == "read-only"
 
 
 NOBODY = peers(peer("n2", trouble="data disk full"), peer("n3", trouble="data disk full"))
-FOUND_FULL = {Proof.DATA: Tried(None, 999.0, Trouble.NO_ROOM, True)}
+FOUND_FULL = {Probe.DATA: ProbeState(None, 999.0, Fault.NO_ROOM, True)}
 
 
 def test_a_new_daemon_does_not_promote_a_server_on_a_full_disk() -> None:
@@ -360,7 +360,7 @@ def test_a_new_daemon_does_not_promote_a_server_on_a_full_disk() -> None:
     assert found.way == "read-only"
 
 
-def promoted(rooms: dict[str, Room], **more: Any) -> bool:
+def promoted(rooms: dict[str, DiskSpace], **more: Any) -> bool:
     obs = replace(observation(STANDBY, **more), vitals=Vitals(rooms=rooms), watchdog_running=True)
     decision = decided(answered(obs, renewed=True, announced=True, reloaded=True))
     return any(isinstance(begun.procedure, Promote) for begun in steps(decision, Begin))
@@ -368,10 +368,10 @@ def promoted(rooms: dict[str, Room], **more: Any) -> bool:
 
 def test_whoever_wins_the_lock_needs_room_for_a_wal_segment() -> None:
     """Also before its disk was tried as that of a leader, and if it may not give way. What is unknown stops nobody."""
-    scarce = {"data": Room(1 << 40, 1 << 41), "wal": Room(16 << 20, 1 << 30)}
+    scarce = {"data": DiskSpace(1 << 40, 1 << 41), "wal": DiskSpace(16 << 20, 1 << 30)}
     for more in ({}, {"dynamic": ON}, {"dynamic": {"unable_primary": {"mode": "off"}}}):
         assert not promoted(scarce, **more)
-        assert promoted({**scarce, "wal": Room(17 << 20, 1 << 30)}, **more)
+        assert promoted({**scarce, "wal": DiskSpace(17 << 20, 1 << 30)}, **more)
         assert promoted({}, **more)
     new = memory_with(cluster_seen=True, started_once=True, started_at=997.0)
     assert not promoted({}, memory=new), "the first look at the disk takes a moment"
@@ -379,7 +379,7 @@ def test_whoever_wins_the_lock_needs_room_for_a_wal_segment() -> None:
 
 
 def test_a_leader_that_does_not_even_start_read_only_leaves_the_lead_to_one_with_little_room() -> None:
-    little = {"data": Room(4 << 24, 1 << 40)}
+    little = {"data": DiskSpace(4 << 24, 1 << 40)}
     kept = memory_with(cluster_seen=True, started_once=True, recovering=True, read_only=True, crash_recovery_done=True)
     others = peers(peer("n2", able=True, rooms=little), peer("n3", trouble="data disk full"))
     assert way(leader(FULL, server=FAILED, memory=memory_with(kept, read_only=False), answers=others)) is None
@@ -392,7 +392,7 @@ def test_a_server_that_is_down_with_its_disk_is_given_up_for_a_member_that_lacks
     None
 ):
     behind = peers(peer("n2", POSITION - 100, **ABLE), peer("n3", error="refused"))
-    long = {Proof.DATA: Tried(800.0, 870.0, Trouble.BROKEN, True)}
+    long = {Probe.DATA: ProbeState(800.0, 870.0, Fault.BROKEN, True)}
     assert way(leader(BROKEN, server=down(), answers=behind)) is None
     found = way(leader(long, server=down(), answers=behind))
     assert found is not None
@@ -400,14 +400,14 @@ def test_a_server_that_is_down_with_its_disk_is_given_up_for_a_member_that_lacks
 
 
 def test_a_failed_start_on_a_good_disk_releases_the_lock_as_ever() -> None:
-    fine = {Proof.DATA: Tried(1000.0, row=1, row_since=1000.0)}
+    fine = {Probe.DATA: ProbeState(1000.0, row=1, row_since=1000.0)}
     assert steps(decided(leader(fine, server=FAILED, memory=TRIED)), ReleaseLock)
-    stale = {Proof.DATA: Tried(980.0, row=1, row_since=980.0)}
+    stale = {Probe.DATA: ProbeState(980.0, row=1, row_since=980.0)}
     assert "looking at its disks" in str(decided(leader(stale, server=FAILED, memory=TRIED)).message)
 
 
 def test_no_standby_is_started_on_a_disk_that_hangs() -> None:
-    hangs = {Proof.DATA: Tried(900.0, 990.0, Trouble.SILENT)}
+    hangs = {Probe.DATA: ProbeState(900.0, 990.0, Fault.SILENT)}
     obs = leader(hangs, server=down(), view=cluster("n2"))
     assert "not started while its disk fails" in str(decided(obs).message)
 
@@ -416,7 +416,7 @@ def test_no_standby_is_started_on_a_disk_that_hangs() -> None:
 
 
 def test_a_member_that_cannot_serve_lets_others_go_first_for_ttl_seconds() -> None:
-    sick = memory_with(cluster_seen=True, health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
+    sick = memory_with(cluster_seen=True, health=Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM, 900.0, 930.0))
 
     def free(since: float) -> Observation:
         obs = observation(STANDBY, cluster(None), memory=memory_with(sick, unlocked_since=since))
@@ -427,9 +427,9 @@ def test_a_member_that_cannot_serve_lets_others_go_first_for_ttl_seconds() -> No
 
 
 def test_a_member_with_little_room_lets_an_equal_one_with_more_go_first() -> None:
-    little = {"data": Room(31 << 20, 1 << 34)}
+    little = {"data": DiskSpace(31 << 20, 1 << 34)}
 
-    def ok(mine: dict[str, Room], theirs: dict[str, Room], **more: Any) -> bool:
+    def ok(mine: dict[str, DiskSpace], theirs: dict[str, DiskSpace], **more: Any) -> bool:
         free = cluster(None, member("n1"), member("n2", tags={"failover_priority": 2}))
         obs = replace(observation(STANDBY, free), vitals=Vitals(rooms=mine))
         return election.evaluate(answered(obs, peers=peers(peer("n2", rooms=theirs, **more)))).ok
@@ -441,7 +441,7 @@ def test_a_member_with_little_room_lets_an_equal_one_with_more_go_first() -> Non
 
 def test_it_also_waits_for_those_that_do_not_answer() -> None:
     """Perhaps only this member does not reach them."""
-    sick = memory_with(cluster_seen=True, health=Health(Ability.UNABLE, Proof.DATA, Trouble.NO_ROOM, 900.0, 930.0))
+    sick = memory_with(cluster_seen=True, health=Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM, 900.0, 930.0))
     silent = peers(peer("n2", error="timeout"), peer("n3", error="timeout"))
 
     def ok(memory: LoopMemory, since: float) -> bool:
@@ -456,14 +456,14 @@ def test_it_also_waits_for_those_that_do_not_answer() -> None:
 
 @pytest.mark.parametrize(
     ("proof", "trouble"),
-    [(Proof.COMMIT, Trouble.SILENT), (Proof.CONNECT, Trouble.SILENT), (Proof.DATA, Trouble.BROKEN)],
+    [(Probe.COMMIT, Fault.SILENT), (Probe.CONNECT, Fault.SILENT), (Probe.DATA, Fault.BROKEN)],
 )
-def test_a_server_that_works_again_is_not_killed_while_it_proves_itself(proof: Proof, trouble: Trouble) -> None:
+def test_a_server_that_works_again_is_not_killed_while_it_proves_itself(proof: Probe, trouble: Fault) -> None:
     """A storage that all members share has hung, and a standby has proved itself a moment earlier."""
     sick = memory_with(
         cluster_seen=True, started_once=True, health=Health(Ability.UNABLE, proof, trouble, 900.0, 960.0)
     )
-    healed = {proof: Tried(998.0, row=3, row_since=985.0)}
+    healed = {proof: ProbeState(998.0, row=3, row_since=985.0)}
     assert way(leader(healed, memory=sick)) is None
 
 
@@ -477,7 +477,7 @@ def test_a_requested_switchover_does_not_wait_for_a_server_that_cannot_stop() ->
 @pytest.mark.parametrize("procedure", [StartPrimary(300), RestartServer(None)])
 def test_a_start_in_place_is_not_cancelled_if_nobody_is_better(procedure: Any) -> None:
     """As that of a single member after the fourth crash, or when somebody restarts it with less work_mem."""
-    crashes = Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES, 900.0, 900.0)
+    crashes = Health(Ability.UNABLE, Probe.SERVER, Fault.CRASHES, 900.0, 900.0)
     alone = cluster("n1", member("n1", role="primary"))
     obs = observation(down(), alone, memory=memory_with(cluster_seen=True, started_once=True, health=crashes))
     running = replace(obs, action=RunningAction("start", 999.0, procedure))
@@ -485,7 +485,7 @@ def test_a_start_in_place_is_not_cancelled_if_nobody_is_better(procedure: Any) -
 
 
 def test_a_start_in_place_is_cancelled_for_a_better_member_and_what_people_order_after_crashes_is_not() -> None:
-    crashes = Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES, 900.0, 900.0)
+    crashes = Health(Ability.UNABLE, Probe.SERVER, Fault.CRASHES, 900.0, 900.0)
 
     def cancelled(procedure: Any, health: Health, **memory: Any) -> bool:
         known = memory_with(cluster_seen=True, started_once=True, health=health, **memory)
@@ -493,7 +493,7 @@ def test_a_start_in_place_is_cancelled_for_a_better_member_and_what_people_order
         found = decide(answered(running, renewed=True, peers=BETTER))
         return bool(steps(found, CancelAction) or steps(found, Fence))
 
-    broken = replace(crashes, proof=Proof.DATA, trouble=Trouble.BROKEN)
+    broken = replace(crashes, proof=Probe.DATA, trouble=Fault.BROKEN)
     assert [cancelled(each, crashes) for each in (StartPrimary(300), RestartServer(None))] == [True, False]
     assert [cancelled(each, broken) for each in (StartPrimary(300), RestartServer(None))] == [True, True]
     assert not cancelled(StartPrimary(300), broken, no_successor_at=990.0), "nobody had all WAL a moment ago"
@@ -511,7 +511,7 @@ def test_a_start_in_place_is_cancelled_for_a_better_member_and_what_people_order
     ],
 )
 def test_a_stop_that_hangs_ends_in_the_fence(procedure: Any, lag: int, fenced: bool) -> None:
-    silent = Health(Ability.UNABLE, Proof.DATA, Trouble.SILENT, 900.0, 960.0)
+    silent = Health(Ability.UNABLE, Probe.DATA, Fault.SILENT, 900.0, 960.0)
     memory = memory_with(cluster_seen=True, started_once=True, health=silent)
     stopping = replace(PRIMARY, state=PgState.STOPPING, in_recovery=None)
     obs = replace(observation(stopping, memory=memory), action=RunningAction("stop", 950.0, procedure))
@@ -523,8 +523,8 @@ def test_a_stop_that_hangs_ends_in_the_fence(procedure: Any, lag: int, fenced: b
 def test_a_read_only_leader_leaves_the_lead_to_a_member_with_less_than_2_percent_free() -> None:
     """That has 150 GB, and this server cannot be promoted at all. A member that tells nothing is taken by then."""
     kept = memory_with(cluster_seen=True, started_once=True, read_only=True, crash_recovery_done=True)
-    long = {Proof.DATA: Tried(800.0, 870.0, Trouble.NO_ROOM, True)}
-    some = {"data": Room(150 << 30, 10 << 40), "wal": Room(150 << 30, 10 << 40)}
+    long = {Probe.DATA: ProbeState(800.0, 870.0, Fault.NO_ROOM, True)}
+    some = {"data": DiskSpace(150 << 30, 10 << 40), "wal": DiskSpace(150 << 30, 10 << 40)}
     for second in (peer("n2"), peer("n2", able=True, rooms=some)):
         answers = peers(second, peer("n3", trouble="data disk full"))
         found = way(leader(long, server=STANDBY, memory=kept, answers=answers))

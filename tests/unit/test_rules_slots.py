@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Member, Status
-from patroni_clone.domain.health import Room, Vitals
+from patroni_clone.domain.health import DiskSpace, Vitals
 from patroni_clone.domain.model import PgState, Role, SlotInfo, SlotPlan
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide
@@ -238,11 +238,11 @@ def test_a_member_that_does_not_stream_fills_nobodys_disk() -> None:
     roomy = replace(
         obs,
         server=replace(PRIMARY, flush_lsn=size, slots=slots),
-        vitals=Vitals(rooms={"wal": Room(51 << 30, size)}),
+        vitals=Vitals(rooms={"wal": DiskSpace(51 << 30, size)}),
     )
     assert (set(plan(roomy).physical), plan(roomy).retained) == ({"backup", "n2", "n3", "n4"}, {"n5"})
     assert complaints(roomy) == []
-    scarce = replace(roomy, vitals=Vitals(rooms={"wal": Room(49 << 30, size)}))
+    scarce = replace(roomy, vitals=Vitals(rooms={"wal": DiskSpace(49 << 30, size)}))
     assert (set(plan(scarce).physical), plan(scarce).retained) == ({"backup", "n3", "n4"}, frozenset())
     assert [text.split(" retains")[0] for text in complaints(scarce)] == [
         "The inactive replication slot n2",
@@ -258,10 +258,10 @@ def test_a_standby_that_only_restarts_keeps_its_slot_on_a_disk_that_is_nearly_fu
 
     def dropped(free: int, seconds: float, stood: int | None = slot.restart_lsn) -> bool:
         memory = memory_with(slots_idle={"n2": (stood or 0, 1000.0 - seconds)})
-        obs = replace(scarce, memory=memory, vitals=Vitals(rooms={"wal": Room(free << 30, size)}))
+        obs = replace(scarce, memory=memory, vitals=Vitals(rooms={"wal": DiskSpace(free << 30, size)}))
         return "n2" not in plan(obs).physical
 
-    assert "n2" in plan(replace(scarce, vitals=Vitals(rooms={"wal": Room(1 << 30, size)}))).physical, "just seen"
+    assert "n2" in plan(replace(scarce, vitals=Vitals(rooms={"wal": DiskSpace(1 << 30, size)}))).physical, "just seen"
     assert [dropped(49, 299), dropped(49, 300)] == [False, True]
     assert [dropped(24, 29), dropped(24, 30)] == [False, True], "there is less time left"
     assert not dropped(24, 300, stood=1), "it was in use since"
@@ -276,7 +276,9 @@ def test_a_disk_that_never_has_much_room_is_not_filled_by_a_slot_either(rest: in
         slot = SlotInfo("n2", "physical", restart_lsn=size - (retained << 30))
         memory = memory_with(slots_idle={"n2": (slot.restart_lsn or 0, 600.0)})
         obs = replace(leader(memory=memory), server=replace(PRIMARY, flush_lsn=size, slots={"n2": slot}))
-        return "n2" in plan(replace(obs, vitals=Vitals(rooms={"wal": Room((rest - retained) << 30, size)}))).physical
+        return (
+            "n2" in plan(replace(obs, vitals=Vitals(rooms={"wal": DiskSpace((rest - retained) << 30, size)}))).physical
+        )
 
     assert kept(5)
     assert not kept(rest - 2)
@@ -289,11 +291,11 @@ def test_a_slow_standby_does_not_fill_the_disks_of_those_that_could_take_over() 
     server = replace(STANDBY, replay_lsn=size, receive_lsn=size, slots=slots)
     members = [member("n1"), member("n2", role="primary"), member("n3", xlog_location=size - (60 << 30))]
     obs = replace(standby(*members), server=server)
-    assert "n3" in plan(replace(obs, vitals=Vitals(rooms={"wal": Room(51 << 30, size)}))).physical
-    assert "n3" not in plan(replace(obs, vitals=Vitals(rooms={"wal": Room(49 << 30, size)}))).physical
+    assert "n3" in plan(replace(obs, vitals=Vitals(rooms={"wal": DiskSpace(51 << 30, size)}))).physical
+    assert "n3" not in plan(replace(obs, vitals=Vitals(rooms={"wal": DiskSpace(49 << 30, size)}))).physical
     cascading = [*members[:2], member("n3", tags={"replicatefrom": "n1"})]
     obs = replace(standby(*cascading), server=server)
-    assert "n3" in plan(replace(obs, vitals=Vitals(rooms={"wal": Room(49 << 30, size)}))).physical
+    assert "n3" in plan(replace(obs, vitals=Vitals(rooms={"wal": DiskSpace(49 << 30, size)}))).physical
 
 
 @pytest.mark.parametrize("replayed", [1000, 940], ids=["a new slot", "replay that lags"])
@@ -304,7 +306,7 @@ def test_a_slot_that_is_about_to_be_moved_is_not_given_up(replayed: int) -> None
     slots = {"n3": SlotInfo("n3", "physical", restart_lsn=940 << 30)}
     server = replace(STANDBY, replay_lsn=replayed << 30, receive_lsn=size, slots=slots)
     obs = replace(standby(member("n1"), member("n2", role="primary"), member("n3", xlog_location=size)), server=server)
-    scarce = replace(obs, vitals=Vitals(rooms={"wal": Room(49 << 30, size)}))
+    scarce = replace(obs, vitals=Vitals(rooms={"wal": DiskSpace(49 << 30, size)}))
     assert "n3" in plan(scarce).physical
     assert complaints(scarce) == []
 
@@ -320,7 +322,7 @@ def test_a_standby_keeps_the_slot_of_a_member_that_restarts_as_long_as_the_leade
 
     def kept(seconds: float) -> bool:
         memory = memory_with(slots_seen={"n3": 1000.0}, slots_idle={"n3": (slot.restart_lsn or 0, 1000.0 - seconds)})
-        found = plan(replace(obs, memory=memory, vitals=Vitals(rooms={"wal": Room(49 << 30, size)})))
+        found = plan(replace(obs, memory=memory, vitals=Vitals(rooms={"wal": DiskSpace(49 << 30, size)})))
         return "n3" in {*found.physical, *found.retained}
 
     assert [kept(299), kept(300)] == [True, False]

@@ -23,7 +23,7 @@ from patroni_clone import RELEASE, __version__
 from patroni_clone.config.schema import STORES
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
-from patroni_clone.domain.health import Proof, Room, Tried, Vitals
+from patroni_clone.domain.health import DiskSpace, Probe, ProbeState, Vitals
 from patroni_clone.domain.model import Role
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
@@ -144,7 +144,7 @@ def served() -> dict[str, set[str]]:
     found: dict[str, set[str]] = {}
     for role in (Role.PRIMARY, Role.REPLICA):
         status = node_status(role, lock=role is Role.PRIMARY)
-        tried, rooms = {Proof.DATA: Tried(status.published_at)}, {"data": Room(1, 2)}
+        tried, rooms = {Probe.DATA: ProbeState(status.published_at)}, {"data": DiskSpace(1, 2)}
         status = replace(status, vitals=Vitals(tried, rooms), gave_way={"data disk full": 1})
         text = metrics(Facts(status, status.published_at))
         for family in text_string_to_metric_families(text):

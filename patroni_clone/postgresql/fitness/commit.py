@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ...domain.health import Trouble
+from ...domain.health import Fault
 from ...system.threads import start_thread
 from ..server.connection import Connection, QueryError, Unreachable
 
 _MESSAGE = "SELECT pg_catalog.pg_logical_emit_message(true, 'patroni', '')"
 _LOCAL = "SET synchronous_commit TO local"  # the probe must not wait for standbys
-_TROUBLES = {"53100": Trouble.NO_ROOM, "58030": Trouble.BROKEN}
+_TROUBLES = {"53100": Fault.NO_ROOM, "58030": Fault.BROKEN}
 _APART_SECONDS = 1.0  # the minimum time between two observations that are compared
 _PAGE, _HEADER = 1024, 40  # the WAL page size is a multiple of the first; a page header is at most the second
 
@@ -49,7 +49,7 @@ class WalProgress:
 
 def commit(
     kwargs: Mapping[str, Any],
-    ended: Callable[[Trouble | None, str], None],
+    ended: Callable[[Fault | None, str], None],
     skipped: Callable[[], None],
     sent: Callable[[], None] = lambda: None,
 ) -> Connection:
@@ -72,7 +72,7 @@ def commit(
         try:
             session.query(_MESSAGE, timeout=None)
         except Unreachable as error:
-            trouble, text = _TROUBLES.get(error.sqlstate, Trouble.SILENT), str(error)
+            trouble, text = _TROUBLES.get(error.sqlstate, Fault.SILENT), str(error)
         except QueryError as error:
             trouble, text = _TROUBLES.get(error.sqlstate), str(error)
         session.close()

@@ -10,7 +10,7 @@ import subprocess
 
 from msgspec import Struct
 
-from ...domain.health import SCARCE, Room
+from ...domain.health import SCARCE, DiskSpace
 from ...system import helper
 from ...system.log_once import LogOnce
 from . import disk_program
@@ -49,7 +49,7 @@ class DiskProver:
         self.looking_since: float | None = None
         """When the unanswered read check was requested, if there is one."""
         self._looked, self._look_done = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        self.tablespaces: dict[str, Room] = {}
+        self.tablespaces: dict[str, DiskSpace] = {}
         """The disk space of the tablespaces on other file systems, by directory."""
         self.reserved: bool | None = None
         """True if the ballast file exists, False if there is no space for it, and None if it is pending or not
@@ -143,7 +143,7 @@ class DiskProver:
                 continue
             if kind == b"s":
                 places = [os.fsdecode(bytes.fromhex(word.decode())) for word in words[::3]]
-                rooms = [Room(int(free), int(total)) for free, total in zip(words[1::3], words[2::3], strict=True)]
+                rooms = [DiskSpace(int(free), int(total)) for free, total in zip(words[1::3], words[2::3], strict=True)]
                 self.tablespaces = dict(zip(places, rooms, strict=True))
                 continue
             error, *numbers = map(int, words)

@@ -25,7 +25,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ...domain.health import DISKS, SCARCE, Proof, Room, Trouble, Vitals, Watch, segment_fits
+from ...domain.health import DISKS, SCARCE, DiskSpace, Fault, Probe, Vitals, Watch, segment_fits
 from ...domain.model import PgState, Role
 from ...system.threads import start_thread
 from ..directory import ballast
@@ -61,14 +61,14 @@ class Prober:
         self._asking = threading.Lock()
         self._watch: Watch | None = None
         self._trials = {
-            proof: Trial(lambda: runtime.settings.limits) for proof in (Proof.COMMIT, *DISKS, Proof.CONNECT)
+            proof: Trial(lambda: runtime.settings.limits) for proof in (Probe.COMMIT, *DISKS, Probe.CONNECT)
         }
-        self._disks = {Proof.DATA: DiskProver(runtime.settings.data_dir, watch_space=True)}
-        self._answers: dict[Proof, DiskAnswer] = {}
+        self._disks = {Probe.DATA: DiskProver(runtime.settings.data_dir, watch_space=True)}
+        self._answers: dict[Probe, DiskAnswer] = {}
         # A separate process, because a hanging tablespace is no fault.
         self._spaces = DiskProver(runtime.settings.data_dir)
         self._connect = ConnectProver()
-        self._signs: dict[Proof, Writes | Children] = {}  # signs of progress for the running probes
+        self._signs: dict[Probe, Writes | Children] = {}  # signs of progress for the running probes
         self._progress = WalProgress()
         self._commit_number = 0  # serial number of the last commit probe
         self._session: Connection | None = None  # the session of that probe
@@ -78,7 +78,7 @@ class Prober:
         self._checkpointer_of = 0  # pid of the postmaster
         self._crashed_at: float | None = None  # Unix time; the server has no new checkpointer yet
         self._crash_seen = 0.0  # monotonic time; the rules need a disk probe that began after it
-        self._answered_after: dict[Proof, float] = {}  # the last crash after which each disk has answered
+        self._answered_after: dict[Probe, float] = {}  # the last crash after which each disk has answered
         self._stopped = False  # the postmaster is in state T
         self._to_promote = False  # a standby that holds the leader lock
         self.frozen = False
@@ -108,7 +108,7 @@ class Prober:
 
     def disk_full(self) -> bool:
         """Return True if the last probe of a disk found it full. Takes no lock."""
-        return any(self._trials[proof].tried.trouble is Trouble.NO_ROOM for proof in tuple(self._disks))
+        return any(self._trials[proof].tried.trouble is Fault.NO_ROOM for proof in tuple(self._disks))
 
     def ask_disk(self) -> None:
         """Let the child process read the data directory before the caller does, so that only the child can hang.
@@ -148,7 +148,7 @@ class Prober:
                 self._check_wal(now)
             else:
                 self._check_shutdown()
-                self._trials[Proof.CONNECT].forget()
+                self._trials[Probe.CONNECT].forget()
             self._check_progress(now)
             if changed or self._picture(now) != self._reported:
                 self._wake_thread()
@@ -164,14 +164,15 @@ class Prober:
         return Vitals()
 
     def _vitals(self, now: float) -> Vitals:
-        data = self._answers.get(Proof.DATA)
-        answers = {"data": data, "wal": self._answers.get(Proof.WAL) if data and data.apart else data}
+        data = self._answers.get(Probe.DATA)
+        answers = {"data": data, "wal": self._answers.get(Probe.WAL) if data and data.apart else data}
         wanted = self._watch is not None and self._watch.reserve
         reserves = {prover.reserved for prover in self._disks.values()} if wanted else {None}
         spaces = {f"tablespace {place}": room for place, room in self._spaces.tablespaces.items()}
         return Vitals(
             tried={proof: trial.look(now) for proof, trial in self._trials.items() if trial.known or trial.begun},
-            rooms={where: Room(a.free, a.total) for where, a in answers.items() if a is not None and a.total} | spaces,
+            rooms={where: DiskSpace(a.free, a.total) for where, a in answers.items() if a is not None and a.total}
+            | spaces,
             wal_segment=self._segment,
             crashes=tuple(self._runtime.crashes),
             reserved=False if False in reserves else None if None in reserves else True,
@@ -179,7 +180,7 @@ class Prober:
 
     @property
     def _segment(self) -> int:
-        data = self._answers.get(Proof.DATA)
+        data = self._answers.get(Probe.DATA)
         return data.segment if data and data.segment else Vitals().wal_segment
 
     def _check_processes(self, pid: int, now: float) -> None:
@@ -188,12 +189,12 @@ class Prober:
             self._address = self._runtime.conn_kwargs()
         if self._checkpointer is None:
             self._find_checkpointer(pid)
-        connect, process = self._trials[Proof.CONNECT], processes.read(pid)
+        connect, process = self._trials[Probe.CONNECT], processes.read(pid)
         if process is not None:
             self._check_reaped_children(process, now)
         stopped = process is not None and process.state == "T" and not self.frozen
-        if stopped and connect.tried.trouble is not Trouble.STOPPED:
-            connect.failed(now, Trouble.STOPPED)
+        if stopped and connect.tried.trouble is not Fault.STOPPED:
+            connect.failed(now, Fault.STOPPED)
             self._connect.close()
         if self._stopped and not stopped:
             self._probe_connection_now()
@@ -201,7 +202,7 @@ class Prober:
 
     def _check_reaped_children(self, postmaster: processes.Process, now: float) -> None:
         """Count it as a successful connection probe if the postmaster has reaped a child; see `Children`."""
-        connect, (pid, before) = self._trials[Proof.CONNECT], self._collected
+        connect, (pid, before) = self._trials[Probe.CONNECT], self._collected
         self._collected = postmaster.pid, postmaster.collected
         at_rest = connect.begun is None and connect.tried.trouble is None
         if at_rest and pid == postmaster.pid and postmaster.collected > before:
@@ -214,13 +215,13 @@ class Prober:
             self._probe_connection_now()
 
     def _probe_connection_now(self) -> None:
-        self._trials[Proof.CONNECT].ended = float("-inf")
+        self._trials[Probe.CONNECT].ended = float("-inf")
         self._wake_thread()
 
     def _check_wal(self, now: float) -> None:
         """Check that a primary flushes WAL. One that does not answer the monitoring statement gets a commit probe,
         too."""
-        trial, seen = self._trials[Proof.COMMIT], self._runtime.positions
+        trial, seen = self._trials[Probe.COMMIT], self._runtime.positions
         if self._watch is None or not self._watch.leads or seen is None:
             trial.forget()
             return
@@ -236,19 +237,19 @@ class Prober:
     def _check_shutdown(self) -> None:
         """Treat a fast shutdown as a commit probe. Sessions exit within a moment, unless they wait for a disk or a
         lock."""
-        trial, since = self._trials[Proof.COMMIT], self._runtime.held_up_since
+        trial, since = self._trials[Probe.COMMIT], self._runtime.held_up_since
         if since is None or self._watch is None or not self._watch.leads:
             trial.forget()
         elif trial.begun is None or self._session is not None:
             self._commit_number += 1  # the last probe's session is terminated with the others
             self._session = None
-            self._signs.pop(Proof.COMMIT, None)
+            self._signs.pop(Probe.COMMIT, None)
             trial.begin(since)
 
     def _start_commit_probe(self, number: int) -> None:
-        trial = self._trials[Proof.COMMIT]
+        trial = self._trials[Probe.COMMIT]
 
-        def ended(trouble: Trouble | None, error: str) -> None:
+        def ended(trouble: Fault | None, error: str) -> None:
             with self._lock:
                 if number != self._commit_number or trial.begun is None:
                     return
@@ -270,7 +271,7 @@ class Prober:
                     trial.goes_on(time.monotonic())
 
         if self._runtime.known_major >= 90600:
-            self._watch_children(Proof.COMMIT)
+            self._watch_children(Probe.COMMIT)
             self._session = commit(self._runtime.long_conn_kwargs(), ended, skipped, sent)
         else:
             trial.skipped(time.monotonic())
@@ -283,7 +284,7 @@ class Prober:
         for proof, trial in self._trials.items():
             if now < trial.late_at or proof not in self._signs:
                 continue
-            if proof is Proof.CONNECT and self._connect.waits and self._signs[proof].seen():
+            if proof is Probe.CONNECT and self._connect.waits and self._signs[proof].seen():
                 self._connect.close()
                 trial.succeeded(now)  # the postmaster accepts connections; this one was unlucky
             elif proof in DISKS and self._signs[proof].seen():
@@ -291,18 +292,18 @@ class Prober:
                 busy = True
             elif proof in DISKS and self._takes_wal(proof, trial.silent_since):
                 trial.goes_on(now - self._runtime.settings.limits.probe_late)  # it still counts as late
-            elif proof is Proof.COMMIT and self._session is not None:
+            elif proof is Probe.COMMIT and self._session is not None:
                 socket = self._session.descriptor  # nothing is sent before the connection is accepted
                 if socket is not None and waits(socket) and self._signs[proof].seen():
                     trial.goes_on(now)
-        commits = self._trials[Proof.COMMIT]
+        commits = self._trials[Probe.COMMIT]
         if now >= commits.late_at and (busy or self._only_logins_blocked()):
             commits.goes_on(now)
 
-    def _takes_wal(self, proof: Proof, since: float) -> bool:
+    def _takes_wal(self, proof: Probe, since: float) -> bool:
         """Return True if WAL was flushed to this disk after `since`. Not every file system has a device with write
         statistics."""
-        return self._progress.moved_after >= since and (proof is Proof.WAL or Proof.WAL not in self._disks)
+        return self._progress.moved_after >= since and (proof is Probe.WAL or Probe.WAL not in self._disks)
 
     def _only_logins_blocked(self) -> bool:
         """Return True if only new sessions are blocked, as by a lock on a catalog (REINDEX TABLE pg_class in a
@@ -313,7 +314,7 @@ class Prober:
         seen = self._runtime.positions
         return self._session is not None and self._sent != self._commit_number and seen is not None and seen.answered
 
-    def _watch_children(self, proof: Proof) -> None:
+    def _watch_children(self, proof: Probe) -> None:
         postmaster = self._runtime.held_postmaster
         if postmaster is not None:
             self._signs[proof] = Children(postmaster.pid)
@@ -425,7 +426,7 @@ class Prober:
         assert self._watch is not None
         tried = [trial.look(now) for trial in self._trials.values()]
         young = any(t.row_since is not None and now - t.row_since < SETTLED_SECONDS for t in tried)
-        unknown = not self._trials[Proof.DATA].known  # the data directory may be under construction
+        unknown = not self._trials[Probe.DATA].known  # the data directory may be under construction
         doubt = young or unknown or any(t.trouble is not None for t in tried)
         limits = self._runtime.settings.limits
         disk_period = min(LEADER_SECONDS, self._watch.after / 2) if self._watch.leads else limits.probe_interval
@@ -443,7 +444,7 @@ class Prober:
                 if not prover.begin():
                     trial.skipped(now)
             times.append(trial.due(disk_period))
-        connect = self._trials[Proof.CONNECT]
+        connect = self._trials[Probe.CONNECT]
         if self._address and self._runtime.state is PgState.RUNNING and not self._stopped:
             full = connect.begun is not None and self._connect.descriptor is None
             if full or connect.due(connect_period) <= now:
@@ -461,29 +462,29 @@ class Prober:
             return
         for prover in (*self._disks.values(), self._spaces):
             prover.close()
-        self._disks, self._spaces = {Proof.DATA: DiskProver(place, watch_space=True)}, DiskProver(place)
+        self._disks, self._spaces = {Probe.DATA: DiskProver(place, watch_space=True)}, DiskProver(place)
         self._answers.clear()
         for proof in DISKS:
             self._trials[proof].forget()
             self._trials[proof].skipped(now)
 
     def _begin_connect(self, now: float) -> None:
-        trial = self._trials[Proof.CONNECT]
+        trial = self._trials[Probe.CONNECT]
         if trial.begun is None:
             trial.begin(now)
-            self._watch_children(Proof.CONNECT)
+            self._watch_children(Probe.CONNECT)
         if self._connect.begin(self._address) is False:
             trial.skipped(now)
 
     def _connect_answered(self, now: float) -> None:
         answered = self._connect.proceed()
-        trial = self._trials[Proof.CONNECT]
+        trial = self._trials[Probe.CONNECT]
         if answered:
             trial.succeeded(now)
         elif answered is False:
-            trial.failed(now, Trouble.SILENT, "the connection was closed without an answer")
+            trial.failed(now, Fault.SILENT, "the connection was closed without an answer")
 
-    def _disk_answered(self, proof: Proof, now: float) -> None:
+    def _disk_answered(self, proof: Probe, now: float) -> None:
         prover, trial = self._disks[proof], self._trials[proof]
         answer = prover.answer()
         if answer is None:
@@ -495,7 +496,7 @@ class Prober:
         self._answers[proof] = answer
         trouble = trouble_of(answer.error)
         if trouble is None and answer.total and self._is_full(proof, answer):
-            trial.failed(now, Trouble.NO_ROOM, f"{answer.free >> 10} kB free")
+            trial.failed(now, Fault.NO_ROOM, f"{answer.free >> 10} kB free")
         elif trouble is not None:
             trial.failed(now, trouble, words(answer.error))
         elif answer.error:
@@ -504,30 +505,30 @@ class Prober:
         else:
             trial.succeeded(now)
             self._maintain_ballast(prover, answer)
-        if proof is Proof.DATA:
+        if proof is Probe.DATA:
             self._update_wal_prober(answer.apart)
             if answer.spaces:
                 self._spaces.ask_tablespaces(now)
 
-    def _is_full(self, proof: Proof, answer: DiskAnswer) -> bool:
+    def _is_full(self, proof: Probe, answer: DiskAnswer) -> bool:
         """Return True if the disk counts as full.
 
         Without space for the next WAL segment, a primary PANICs and cannot start again, and a standby cannot be
         promoted. Almost a whole segment may still be free then, so small files do fit.
         """
-        holds_wal = proof is Proof.WAL or not answer.apart
+        holds_wal = proof is Probe.WAL or not answer.apart
         needs_segment = holds_wal and (self._to_promote or self._runtime.state in _FAILED)
         return answer.free < SCARCE or (needs_segment and not segment_fits(answer.free, self._segment))
 
     def _update_wal_prober(self, apart: bool) -> None:
-        if apart and Proof.WAL not in self._disks:
+        if apart and Probe.WAL not in self._disks:
             runtime = self._runtime
             directory = controldata.wal_dir(runtime.settings.data_dir, runtime.known_major)
-            self._disks[Proof.WAL] = DiskProver(directory, watch_space=True)
-        elif not apart and Proof.WAL in self._disks:
-            self._disks.pop(Proof.WAL).close()
-            self._answers.pop(Proof.WAL, None)
-            self._trials[Proof.WAL].forget()
+            self._disks[Probe.WAL] = DiskProver(directory, watch_space=True)
+        elif not apart and Probe.WAL in self._disks:
+            self._disks.pop(Probe.WAL).close()
+            self._answers.pop(Probe.WAL, None)
+            self._trials[Probe.WAL].forget()
 
     def _maintain_ballast(self, prover: DiskProver, answer: DiskAnswer) -> None:
         """Maintain the ballast file at a tenth of the free space, up to the size that a shutdown checkpoint needs.

@@ -8,17 +8,17 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from ...domain.health import Tried, Trouble
+from ...domain.health import Fault, ProbeState
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 
 _TROUBLES = {
-    **dict.fromkeys((errno.ENOSPC, errno.EDQUOT), Trouble.NO_ROOM),
-    errno.EROFS: Trouble.READ_ONLY,
-    **dict.fromkeys((errno.EIO, errno.ESTALE, errno.ENODEV, errno.ENXIO), Trouble.BROKEN),
+    **dict.fromkeys((errno.ENOSPC, errno.EDQUOT), Fault.NO_ROOM),
+    errno.EROFS: Fault.READ_ONLY,
+    **dict.fromkeys((errno.EIO, errno.ESTALE, errno.ENODEV, errno.ENXIO), Fault.BROKEN),
 }
 
 
-def trouble_of(number: int) -> Trouble | None:
+def trouble_of(number: int) -> Fault | None:
     """Classify an errno as a disk fault. Return None if it is none, such as a missing directory or a denied access."""
     return _TROUBLES.get(number)
 
@@ -32,7 +32,7 @@ class Trial:
 
     def __init__(self, limits: Callable[[], TimeLimits] = lambda: DEFAULT_LIMITS) -> None:
         self._limits = limits
-        self.tried = Tried()
+        self.tried = ProbeState()
         self.begun: float | None = None
         """When the running attempt began, or None if no attempt is running."""
         self.ended = float("-inf")
@@ -46,7 +46,7 @@ class Trial:
 
     @property
     def known(self) -> bool:
-        return self.tried != Tried()
+        return self.tried != ProbeState()
 
     def due(self, period: float) -> float:
         """Return when the next attempt is due, or infinity while one is running."""
@@ -64,15 +64,15 @@ class Trial:
     def goes_on(self, now: float) -> None:
         """Restart the timeout of the running attempt, because the probed resource was seen to make progress."""
         self.silent_since, self.tried = now, self._before
-        if self.tried.trouble is Trouble.SILENT:
+        if self.tried.trouble is Fault.SILENT:
             self.tried = replace(self.tried, failing_since=None, trouble=None, error="")
 
     def succeeded(self, now: float) -> None:
         self.begun, self.ended, old = None, now, self.tried
         since = old.row_since if old.row_since is not None else now
-        self.tried = Tried(succeeded_at=now, row=old.row + 1, row_since=since)
+        self.tried = ProbeState(succeeded_at=now, row=old.row + 1, row_since=since)
 
-    def failed(self, now: float, trouble: Trouble, error: str = "") -> None:
+    def failed(self, now: float, trouble: Fault, error: str = "") -> None:
         """Record the failure of the running attempt, or a fault that was found without an attempt."""
         begun, self.begun, self.ended = self.begun, None, now
         self._fail(now if begun is None else begun, trouble, error)
@@ -85,9 +85,9 @@ class Trial:
 
     def forget(self) -> None:
         """Reset the state, because the probe does not apply."""
-        self.begun, self.tried = None, Tried()
+        self.begun, self.tried = None, ProbeState()
 
-    def look(self, now: float) -> Tried:
+    def look(self, now: float) -> ProbeState:
         """Return the current state. An attempt without an answer counts as failed after `TimeLimits.probe_late`.
 
         It may still succeed, so it does not end the run of successes. Otherwise a slow disk could never count as
@@ -95,11 +95,11 @@ class Trial:
         """
         if now >= self.late_at:
             old = self.tried
-            self._fail(self.silent_since, Trouble.SILENT, "")
+            self._fail(self.silent_since, Fault.SILENT, "")
             self.tried = replace(self.tried, row=old.row, row_since=old.row_since)
         return self.tried
 
-    def _fail(self, begun: float, trouble: Trouble, error: str) -> None:
+    def _fail(self, begun: float, trouble: Fault, error: str) -> None:
         old = self.tried
         first = old.failing_since is None
         self.tried = replace(

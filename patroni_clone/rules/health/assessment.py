@@ -25,11 +25,11 @@ from ...domain.health import (
     DISKS,
     PLACES,
     Ability,
+    DiskSpace,
+    Fault,
     Health,
-    Proof,
-    Room,
-    Tried,
-    Trouble,
+    Probe,
+    ProbeState,
     Vitals,
     Watch,
     segment_fits,
@@ -119,7 +119,7 @@ def health(obs: Observation) -> Health:
     found = [_assess_probe(obs, proof, tried) for proof, tried in obs.vitals.tried.items() if _applies(obs, proof)]
     worst = min((h for h in (*found, _crash_loop(obs)) if h.proof is not None), key=_severity, default=Health())
     before = obs.memory.fitness.health
-    explained = before.no_room and worst.trouble is Trouble.CRASHES
+    explained = before.no_room and worst.trouble is Fault.CRASHES
     if before.unable and (explained or not worst.unable) and not _proved_again(obs, before):
         return replace(before, healing=not before.no_room)
     return worst
@@ -129,20 +129,20 @@ def _severity(health: Health) -> tuple[bool, bool, float]:
     """Return the sort key that puts the worst fault first.
 
     A failed probe goes before crashes, because it explains them and shows what a better member needs."""
-    return not health.unable, health.trouble is Trouble.CRASHES, health.unable_at or 0.0
+    return not health.unable, health.trouble is Fault.CRASHES, health.unable_at or 0.0
 
 
-def _applies(obs: Observation, proof: Proof) -> bool:
+def _applies(obs: Observation, proof: Probe) -> bool:
     """Return True if the probe matters. A standby cluster accepts no writes, so only its disks matter."""
     return proof in DISKS or not remote.configured(obs)
 
 
-def _assess_probe(obs: Observation, proof: Proof, tried: Tried) -> Health:
+def _assess_probe(obs: Observation, proof: Probe, tried: ProbeState) -> Health:
     since = tried.failing_since
     if since is None or tried.trouble is None:
         return Health()
     seconds = patience(obs) * (0.5 if tried.certain else 1.0)
-    if tried.trouble is Trouble.NO_ROOM:
+    if tried.trouble is Fault.NO_ROOM:
         # The timeout is not doubled. Only a member with free space is promoted, so failovers cannot go back and forth.
         seconds = min(seconds, obs.dynamic.unable_after)
     at = since + seconds
@@ -153,16 +153,16 @@ def _assess_probe(obs: Observation, proof: Proof, tried: Tried) -> Health:
 def _crash_loop(obs: Observation) -> Health:
     seen, allowed = crashes(obs), crashes_allowed(obs)
     explained = obs.memory.recovery.failed_starts > 0 and disk_fails(obs)  # The disk's own timeout applies.
-    if len(seen) < allowed or explained or not _applies(obs, Proof.SERVER):
+    if len(seen) < allowed or explained or not _applies(obs, Probe.SERVER):
         return Health()
     since = obs.now - (obs.wall.timestamp() - seen[0])
     text = f"{len(seen)} crashes within {obs.dynamic.unable_within} seconds: see the server's log"
-    return Health(Ability.UNABLE, Proof.SERVER, Trouble.CRASHES, since, since, text)
+    return Health(Ability.UNABLE, Probe.SERVER, Fault.CRASHES, since, since, text)
 
 
 def _proved_again(obs: Observation, before: Health) -> bool:
     """Return True if the probe that made the server unable has succeeded often enough since."""
-    if before.proof is Proof.SERVER:
+    if before.proof is Probe.SERVER:
         return True
     tried = obs.vitals.tried.get(before.proof) if before.proof else None
     if tried is None or before.proof is None or not _applies(obs, before.proof):
@@ -173,15 +173,15 @@ def _proved_again(obs: Observation, before: Health) -> bool:
     return tried.row >= _ROW and since is not None and obs.now - since >= _ROW_SECONDS
 
 
-def _has_room(vitals: Vitals, proof: Proof) -> bool:
+def _has_room(vitals: Vitals, proof: Probe) -> bool:
     """Return True if the free space exceeds what deleting the ballast file has freed by more than one segment."""
-    room = vitals.rooms.get("data" if proof is Proof.DATA else "wal")
+    room = vitals.rooms.get("data" if proof is Probe.DATA else "wal")
     return room is None or room.free > (_RESERVE_SEGMENTS + 1) * vitals.wal_segment
 
 
 def full(vitals: Vitals) -> bool:
     """Return True if a disk was full at its last probe, so that the next checkpoint or WAL segment may fail."""
-    return any(proof in DISKS and tried.trouble is Trouble.NO_ROOM for proof, tried in vitals.tried.items())
+    return any(proof in DISKS and tried.trouble is Fault.NO_ROOM for proof, tried in vitals.tried.items())
 
 
 def promotable(vitals: Vitals) -> bool:
@@ -202,7 +202,7 @@ def disk_fails(obs: Observation) -> str:
     A full disk does not count, because a standby can start on it and space may be freed."""
     for proof in DISKS:
         tried = obs.vitals.tried.get(proof)
-        if tried is not None and tried.trouble not in (None, Trouble.NO_ROOM):
+        if tried is not None and tried.trouble not in (None, Fault.NO_ROOM):
             return f"{proof}: {tried.trouble}{f' ({tried.error})' if tried.error else ''}"
     return ""
 
@@ -216,14 +216,14 @@ def disk_lost(obs: Observation) -> bool:
 # ------------------------------------------------------------------------------------------ candidates
 
 
-def roomy(rooms: Mapping[str, Room], wal_segment: int) -> bool:
+def roomy(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
     """Return True if a member has enough disk space to replace a primary whose disk is full."""
     return bool(rooms) and all(
         r.free >= _ROOMY_SEGMENTS * wal_segment and r.free >= _ROOMY_SHARE * r.total for r in rooms.values()
     )
 
 
-def _some_room(rooms: Mapping[str, Room], wal_segment: int) -> bool:
+def _some_room(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
     """Return True if the disk space that a member reports lets it write for a while.
 
     This is weaker than `roomy`, because 2% of a large disk is a lot, and a full tablespace leaves the rest writable."""
@@ -236,7 +236,7 @@ def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool =
     A member that reports nothing, such as Patroni, counts as able. A running server is better than none, so a member's
     past counts against it only while this server is up. `again` means that no better member was found in time."""
     health, server = obs.memory.fitness.health, obs.server
-    writes_between_crashes = health.trouble is Trouble.CRASHES and server.running
+    writes_between_crashes = health.trouble is Fault.CRASHES and server.running
     if answer.trouble and (answer.trouble != CRASH_LOOP or writes_between_crashes):
         return answer.trouble
     choosy = server.running and not again
@@ -264,7 +264,7 @@ def _lacks_disk_space(obs: Observation, answer: PeerAnswer, again: bool) -> str 
     return "too little room on its disks" if answer.rooms else "it does not tell its free space"
 
 
-def cramped(rooms: Mapping[str, Room], wal_segment: int) -> bool:
+def cramped(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
     """Return True if a member reports so little disk space that it would soon run out as the primary."""
     return not _some_room(rooms, wal_segment)
 
@@ -285,7 +285,7 @@ class Rank(IntEnum):
 
 def own_rank(obs: Observation) -> Rank:
     health = obs.memory.fitness.health
-    if health.unable and health.trouble is not Trouble.CRASHES:
+    if health.unable and health.trouble is not Fault.CRASHES:
         return Rank.UNABLE
     if obs.server.collation_mismatch:
         return Rank.COLLATION

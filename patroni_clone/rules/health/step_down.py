@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from ...domain.health import DISKS, PLACES, SCARCE, Ability, Health, Outlook, Proof, Trouble
+from ...domain.health import DISKS, PLACES, SCARCE, Ability, Fault, Health, Outlook, Probe
 from ...domain.model import DataDir, Role, ServerSnapshot
 from ...domain.node import NodeStatus
 from ..asking import asks
@@ -106,7 +106,7 @@ def _resume_stopped_server(obs: Observation, now: Health) -> tuple[Step, ...]:
 
     A primary without the lock stays stopped, because it would accept writes beside the new primary until it is demoted.
     """
-    if now.trouble is not Trouble.STOPPED:
+    if now.trouble is not Fault.STOPPED:
         return (health_memory.PROCESSES_RUNNING,) if obs.memory.fitness.resumed else ()
     gives_way = obs.action is not None and obs.action.gives_way
     if obs.memory.fitness.resumed or gives_way or obs.pause or obs.dynamic.unable_mode != "on":
@@ -203,7 +203,7 @@ def way_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) ->
     """Return the method of stepping down; see the table at the top of this module."""
     if standby_cluster:
         return RELEASE
-    if not health.no_room and health.proof is not Proof.SERVER:
+    if not health.no_room and health.proof is not Probe.SERVER:
         return FENCE if server.postmaster_alive else ABANDON
     return CLEAN if server.running and server.postmaster_alive and server.in_recovery is not True else READ_ONLY
 
@@ -219,7 +219,7 @@ def _check_better_member(obs: Observation, health: Health, way: str) -> Verdict:
     )
     must_stream = way == CLEAN or (way == FENCE and not _may_lag(obs, health))
     possible = judge(planned=must_stream, at_least=_required_position(obs, health, way))
-    if possible.ok or not must_stream or health.trouble is Trouble.CRASHES:
+    if possible.ok or not must_stream or health.trouble is Fault.CRASHES:
         return possible
     # Such a candidate has nothing left to stream.
     complete = judge(at_least=max(obs.server.flush_lsn, obs.cluster.status.optime))
@@ -234,7 +234,7 @@ def _required_position(obs: Observation, health: Health, way: str) -> int | None
     that crashes now and then can serve meanwhile, and does not wait for a candidate that lacks much."""
     if way == ABANDON and not _waited_twice(obs, health) and not sync.covered(obs):
         return obs.cluster.status.optime
-    return 0 if way == READ_ONLY and health.trouble is not Trouble.CRASHES else None
+    return 0 if way == READ_ONLY and health.trouble is not Fault.CRASHES else None
 
 
 def _second_timeout(obs: Observation) -> float:
@@ -291,9 +291,9 @@ def _begin(obs: Observation, health: Health, way: str, reasons: tuple[Reason, ..
 
 
 def _procedure(obs: Observation, health: Health, way: str, *, may_lag: bool) -> GiveWay:
-    separate = Proof.WAL in obs.vitals.tried
-    hangs = health.trouble is Trouble.SILENT
-    still = hangs and (health.proof in (Proof.COMMIT, Proof.WAL) or (health.proof is Proof.DATA and not separate))
+    separate = Probe.WAL in obs.vitals.tried
+    hangs = health.trouble is Fault.SILENT
+    still = hangs and (health.proof in (Probe.COMMIT, Probe.WAL) or (health.proof is Probe.DATA and not separate))
     return GiveWay(way, health.why, health.no_room, may_lag, still)
 
 
@@ -338,7 +338,7 @@ def _is_stuck(health: Health, running: RunningAction, way: str) -> bool:
     if way == FENCE:
         stepping_down = isinstance(running.procedure, GiveWay) and running.procedure.way == CLEAN
         return stepping_down or running.kind in (GracefulDemote, RestartServer, DemoteCluster)
-    return way == ABANDON and health.trouble is not Trouble.CRASHES and _start_is_futile(health, running)
+    return way == ABANDON and health.trouble is not Fault.CRASHES and _start_is_futile(health, running)
 
 
 def _requested_stop_hangs(obs: Observation, running: RunningAction) -> bool:
@@ -355,7 +355,7 @@ def _start_is_futile(health: Health, running: RunningAction) -> bool:
     """Return True if the action starts a server that will not be able to serve.
 
     A server may start read-only on a full disk, and a restart that the operator requested may cure crashes."""
-    if health.trouble is Trouble.CRASHES:
+    if health.trouble is Fault.CRASHES:
         return running.kind is StartPrimary
     reads = running.kind is StartStandby and (health.no_room or health.proof not in DISKS)
     return (running.starts_primary or running.kind is StartStandby) and not reads
@@ -441,10 +441,10 @@ def _wait_for_probes(obs: Observation) -> Decision | None:
     return ask(renewal(obs)) if obs.answers.renewed is None else done("failed to start postgres, looking at its disks")
 
 
-def _full_disk(obs: Observation) -> tuple[Proof, Trouble]:
+def _full_disk(obs: Observation) -> tuple[Probe, Fault]:
     disks = [proof for proof in DISKS if proof in obs.vitals.tried]
-    proof = next((p for p in disks if obs.vitals.tried[p].trouble is Trouble.NO_ROOM), Proof.DATA)
-    return proof, Trouble.NO_ROOM
+    proof = next((p for p in disks if obs.vitals.tried[p].trouble is Fault.NO_ROOM), Probe.DATA)
+    return proof, Fault.NO_ROOM
 
 
 def kept_down(obs: Observation) -> Decision | None:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import CleanStop, Cluster, Failover, Member
 from ...domain.dynamic import Dynamic
-from ...domain.health import Ability, Health, Proof, Trouble, Vitals
+from ...domain.health import Ability, Fault, Health, Probe, Vitals
 from ...domain.model import DataDir, HistoryLine, PeerAnswer, PgState, Role, ServerSnapshot
 from ...domain.values import format_lsn
 from .. import data_version
@@ -278,7 +278,7 @@ def _health(answer: PeerAnswer) -> Health:
     """Return the health that the member reports. A member that cannot serve lets others go first."""
     if answer.able is not False:
         return Health()
-    return Health(Ability.UNABLE, Proof.SERVER, Trouble.SILENT, error=answer.trouble)
+    return Health(Ability.UNABLE, Probe.SERVER, Fault.SILENT, error=answer.trouble)
 
 
 def _candidacy(facts: Facts, member: Member) -> Candidacy:

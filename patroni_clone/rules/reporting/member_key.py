@@ -7,7 +7,7 @@ from typing import Any
 from msgspec import Struct
 
 from ... import __version__
-from ...domain.health import Trouble
+from ...domain.health import Fault
 from ...domain.model import PendingChange, PgState, Role
 from .. import data_version
 from ..health import assessment
@@ -90,7 +90,7 @@ def _add_trouble(data: dict[str, Any], obs: Observation) -> None:
         trouble: dict[str, Any] = {"why": health.why, "since": round(wall - (obs.now - health.since))}
         if not health.unable and health.unable_at is not None:
             trouble["unable_at"] = round(wall - (obs.now - health.unable_at))
-            if health.trouble is Trouble.SILENT:
+            if health.trouble is Fault.SILENT:
                 trouble["late"] = True  # It may only be slow.
         if health.no_room:
             trouble["room"] = True
