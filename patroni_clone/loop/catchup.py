@@ -13,6 +13,7 @@ from ..domain.ports import Runtime
 from ..rules.failover import candidates
 from ..rules.health import assessment
 from ..rules.model import Answers, Observation
+from ..system.backoff import Backoff
 from .state import LoopState
 
 _CONFIRM_SECONDS = 3.0  # the write outage that a slightly lagging standby may add
@@ -50,13 +51,12 @@ class _Polling:
         return self._runtime.monotonic() >= min(self._deadline, self._progressed_at + self._idle)
 
     def __iter__(self) -> Iterator[None]:
-        pause = self._first_pause
+        backoff = Backoff(self._first_pause, self._longest_pause)
         while self._final_attempt or not self._expired():
             yield
             if self._final_attempt and self._expired():
                 return
-            self._runtime.sleep(pause)
-            pause = min(2 * pause, self._longest_pause)
+            self._runtime.sleep(backoff.next_pause())
 
 
 def wait_for_catchup(state: LoopState, lsn: int, *, seconds: float = _CONFIRM_SECONDS) -> tuple[str, ...]:
