@@ -263,8 +263,9 @@ def explain(
 @pass_session
 def doctor(session: Session, /, cluster_name: str | None, group: int | None, output: str) -> None:
     from .cli.doctor import run
+    from .features.upgrade.cli import doctor as upgrade_checks
 
-    sys.exit(run(session, cluster_name, group, output))
+    sys.exit(run(session, cluster_name, group, output, features=upgrade_checks.CHECKS))
 
 
 # ---------------------------------------------------------------- switchover and failover

@@ -320,6 +320,10 @@ NAMES: dict[str, dict[str, str]] = {
     "system.log": {"FILE": "system.log_file:FILE"},
     "system.worker_pool": {"Lane": "system.worker_pool:WorkerPool"},
     # ------------------------------------------------------------------------------------ features
+    "domain.upgrading": {
+        "CHECKSUMS": "features.upgrade.comparison:CHECKSUMS",
+        "differences": "features.upgrade.comparison:differences",
+    },
     "domain.node": {
         "StartUpgrade": "features.upgrade.requests:StartUpgrade",
         "CancelUpgrade": "features.upgrade.requests:CancelUpgrade",
@@ -367,6 +371,11 @@ NAMES: dict[str, dict[str, str]] = {
 
 FEATURES: dict[str, dict[str, str]] = {
     "api": {"RestApi.__init__": "features.upgrade.rest:ENDPOINTS"},
+    "cli.doctor.cluster": {"replication": "features.upgrade.cli.doctor:CHECKS"},
+    "cli.doctor.command": {
+        "examine": "features.upgrade.cli.doctor:CHECKS",
+        "run": "features.upgrade.cli.doctor:CHECKS",
+    },
     "ha": {"HaLoop.__init__": "_compat.features:LOOP"},
     "loop.executor": {"Executor.__init__": "_compat.features:LOOP"},
     "loop.procedures": {"run": "_compat.features:LOOP"},

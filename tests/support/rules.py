@@ -20,7 +20,8 @@ from patroni_clone.domain.model import (
     ServerOptions,
     ServerSnapshot,
 )
-from patroni_clone.rules.cycle import decide
+from patroni_clone.features.upgrade.attachments import UPGRADE
+from patroni_clone.rules import cycle
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.model import Answers, DivergenceFacts, Observation
 from patroni_clone.rules.steps import (
@@ -175,6 +176,11 @@ ANSWERED_BY = {
     AnnouncePromotion: "announced",
     StopNow: "stopped",
 }
+
+
+def decide(obs: Observation) -> Decision:
+    """Evaluate the decision table with the daemon's features."""
+    return cycle.decide(obs, features=(UPGRADE.rules,))
 
 
 def all_steps(obs: Observation, answers: Mapping[str, Any]) -> list[Step]:

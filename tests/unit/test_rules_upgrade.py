@@ -30,12 +30,12 @@ from patroni_clone.features.upgrade.steps import (
     RestoreUpgrade,
     TidyUpgrade,
 )
-from patroni_clone.rules import cycle, data_version
+from patroni_clone.rules import data_version
 from patroni_clone.rules.model import Answers, Observation, RunningAction
 from patroni_clone.rules.replication import following, slots
 from patroni_clone.rules.startup import bootstrap
 from patroni_clone.rules.steps import Acquire, Begin, Clone, Demote, Log, ReleaseLock, ReloadView, UpdateMemory
-from tests.support.rules import PRIMARY, STANDBY, cluster, member, memory_with, observation
+from tests.support.rules import PRIMARY, STANDBY, cluster, decide, member, memory_with, observation
 
 OLD, NEW = PRIMARY.system_identifier, "7999999999999999999"
 
@@ -50,7 +50,7 @@ def seen(phase: str, server: Any, leader: str | None, key: Any = None, **changes
 
 
 def steps(obs: Observation) -> list[type]:
-    return [type(step) for step in cycle.decide(obs).steps]
+    return [type(step) for step in decide(obs).steps]
 
 
 @pytest.mark.parametrize("phase", ["prepare", "stop", "convert"])
@@ -72,7 +72,7 @@ def test_nobody_is_promoted_while_the_cancelling_is_refused() -> None:
 def test_a_member_with_old_data_never_leads(phase: str) -> None:
     assert steps(seen(phase, STANDBY, None)) == []
     assert steps(seen(phase, STANDBY, "n1")) == [ReleaseLock]
-    demoted = cycle.decide(seen(phase, PRIMARY, "n1"))
+    demoted = decide(seen(phase, PRIMARY, "n1"))
     assert Demote in [type(step) for step in demoted.steps]
     assert UpdateMemory({"led": True}) in demoted.steps, "what it has written since is kept when it gets the other data"
     earlier = {"old": "7555555555555555555", "earlier": (OLD,)}
@@ -80,7 +80,7 @@ def test_a_member_with_old_data_never_leads(phase: str) -> None:
 
 
 def test_it_gets_the_new_version_from_the_leader() -> None:
-    [begun] = cycle.decide(seen("done", STANDBY, "n2")).steps
+    [begun] = decide(seen("done", STANDBY, "n2")).steps
     assert isinstance(begun, Begin)
     assert isinstance(begun.procedure, ComeAlong)
     assert begun.procedure.leader.name == "n2"
@@ -104,7 +104,7 @@ def test_a_replica_at_work_keeps_the_others_waiting_as_long_as_it_gets_on() -> N
         copying = member("n3", upgrade="in progress", progress=progress)
         members = copying, member("n0", upgrade="waiting"), member("n1"), member("n2", role="primary")
         seen_now = replace(obs, now=now, memory=memory, cluster=replace(obs.cluster, members=members))
-        decision = cycle.decide(seen_now)
+        decision = decide(seen_now)
         for step in decision.steps:
             memory = memory.updated(step.values) if isinstance(step, UpdateMemory) else memory
         return [type(step) for step in decision.steps] != [Begin], memory
@@ -144,7 +144,7 @@ def test_what_a_member_shows_of_its_way_to_the_new_version() -> None:
 def test_the_way_back_is_not_given_up_because_its_data_are_away() -> None:
     """Perhaps a disk is not mounted. The member must not go on asking itself without a pause."""
     away = replace(ServerSnapshot(), installed_version=150018)
-    decision = cycle.decide(seen("done", away, "n2", {"reserve": "n1"}))
+    decision = decide(seen("done", away, "n2", {"reserve": "n1"}))
     assert (decision.steps, "patronictl upgrade --finish" in str(decision.message)) == ((), True)
     assert steps(seen("done", away, "n2")) == [Begin], "an operator has given them up"
 
@@ -153,7 +153,7 @@ def test_until_the_upgrade_is_complete_new_members_get_no_backup() -> None:
     """Backups are from before."""
 
     def copied(phase: str) -> Any:
-        decision = cycle.decide(seen(phase, replace(ServerSnapshot(), installed_version=180006), "n2"))
+        decision = decide(seen(phase, replace(ServerSnapshot(), installed_version=180006), "n2"))
         [begun] = [step for step in decision.steps if isinstance(step, Begin)]
         return begun.procedure
 
@@ -237,7 +237,7 @@ def test_without_a_leader_the_old_server_serves_readers() -> None:
     down = replace(
         STANDBY, postmaster_alive=False, control=ControlData({"Database cluster state": "shut down in recovery"})
     )
-    begun = cycle.decide(seen("follow", down, None)).steps
+    begun = decide(seen("follow", down, None)).steps
     assert [type(step) for step in begun] == [UpdateMemory, Begin]
     waiting = seen("follow", down, None)
     waiting = replace(waiting, memory=memory_with(waiting.memory, outdated_since=waiting.now + 30))
@@ -262,7 +262,7 @@ def test_a_member_that_has_them_beside_its_present_data_brings_the_old_data_back
     back = {"old": NEW, "new": OLD, "holders": ("n1", "n2")}
     upgraded = replace(STANDBY, system_identifier=NEW)
     obs = seen("back", upgraded, "n2", back, initialize=NEW)
-    [begun] = cycle.decide(obs).steps
+    [begun] = decide(obs).steps
     assert isinstance(begun, Begin)
     assert isinstance(begun.procedure, GoBack)
     failed = memory_with(obs.memory, outdated_since=obs.now + 30)
@@ -337,7 +337,7 @@ def test_data_from_before_an_upgrade_never_lead_because_the_store_is_older() -> 
     assert Demote in steps(restored(PRIMARY, "n1"))
     obs = seen("follow", STANDBY, "n2")
     unaware = replace(obs, memory=memory_with(obs.memory, upgrade=None))
-    assert cycle.decide(unaware).steps == (UpdateMemory({"upgrade": obs.cluster.upgrade}),)
+    assert decide(unaware).steps == (UpdateMemory({"upgrade": obs.cluster.upgrade}),)
 
 
 def test_the_upgraded_leader_goes_on_with_an_older_store() -> None:
@@ -355,7 +355,7 @@ def test_the_upgraded_leader_goes_on_with_an_older_store() -> None:
 def test_after_a_later_upgrade_by_hand_a_new_member_copies_the_leader(now: str, way: type) -> None:
     """`/upgrade` is about the one before. Under Patroni only the initialize key is removed for the next one."""
     empty = ServerSnapshot(data_dir=DataDir.EMPTY, installed_version=190001)
-    decided = cycle.decide(seen("done", empty, "n2", initialize=now))
+    decided = decide(seen("done", empty, "n2", initialize=now))
     [begun] = [step for step in decided.steps if isinstance(step, Begin)]
     assert isinstance(begun.procedure, way)
 

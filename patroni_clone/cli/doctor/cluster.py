@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from ...config.checks.fatal import refusal_reason
@@ -18,6 +18,9 @@ from ...domain.values import join_host_port, split_host_port
 from ..members import dynamic, pending_upgrade
 from ..session import Store
 from .results import CheckResult, error, hint, ok, warning
+
+MemberCheck = Callable[[Cluster, Member], CheckResult | None]
+"""A feature's check. It returns a result if the feature keeps the member down, which replaces the usual checks."""
 
 NO_DELAYS: Mapping[str, int] = {}
 _READS = 3
@@ -136,14 +139,19 @@ def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterato
         yield ok("ttl rule", f"{text}: loop_wait + 2*retry_timeout <= ttl")
 
 
-def replication(cluster: Cluster, delays: Mapping[str, int] = NO_DELAYS) -> Iterator[CheckResult]:
+def down_on_purpose(cluster: Cluster, member: Member | None, features: Iterable[MemberCheck]) -> CheckResult | None:
+    """Return a feature's explanation of why this member is stopped, or None."""
+    return None if member is None else next(filter(None, (check(cluster, member) for check in features)), None)
+
+
+def replication(
+    cluster: Cluster, delays: Mapping[str, int] = NO_DELAYS, *, features: Iterable[MemberCheck]
+) -> Iterator[CheckResult]:
     """Check the state, timeline and lag of each member. `delays` holds their apply delays in seconds."""
     leader = cluster.leader_member
     for member in cluster.members:
-        upgrade = cluster.upgrade
-        if upgrade is not None and upgrade.kept_by == member.name and not member.running:
-            text = f"is down on purpose: it keeps the data of PostgreSQL {upgrade.from_version}, the way back"
-            yield hint("members", text, "If nobody needs that any more: patronictl upgrade --finish", member.name)
+        if result := down_on_purpose(cluster, member, features):
+            yield result
             continue
         if not member.running:
             remedy = "See the logs of its daemon and server"

@@ -19,13 +19,14 @@ from ...domain.cluster import Member
 from ...domain.model import Role, ServerSnapshot, ShutdownLsns
 from ...domain.ports import CriticalTask
 from ...domain.upgrade_port import UpgradeError
-from ...domain.upgrading import DAEMON_RESTARTED, Examination, Phase, Upgrade, differences
+from ...domain.upgrading import DAEMON_RESTARTED, Examination, Phase, Upgrade
 from ...loop import catchup, following, handover
 from ...loop.log import DEFECT, logger
 from ...loop.state import LoopState
 from ...rules.failover import candidates
 from ...rules.memory import bootstrap_memory, recovery_memory, rewind_memory
 from ...rules.steps import StartAfterDemotion
+from .comparison import differences
 from .steps import FollowUpgrade, UpgradeServer
 
 LAG_SECONDS = 10.0

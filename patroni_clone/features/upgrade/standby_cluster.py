@@ -17,13 +17,14 @@ from ...dcs import DcsError
 from ...domain.model import StopMode, Upstream
 from ...domain.ports import CriticalTask
 from ...domain.upgrade_port import UpgradeError
-from ...domain.upgrading import Examination, Finding, Phase, differences
+from ...domain.upgrading import Examination, Finding, Phase
 from ...loop import following
 from ...loop.log import logger
 from ...loop.state import LoopState
 from ...rules.memory import bootstrap_memory, rewind_memory
 from ...rules.remote_cluster import remote
 from . import primary
+from .comparison import differences
 from .standby import replay_old_wal
 from .steps import FollowUpgrade
 

@@ -14,9 +14,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ....cli.session import ApiError, Session, Store
-from ....domain.upgrading import Examination, Finding, differences, read_examination, unexamined
+from ....domain.upgrading import Examination, Finding, read_examination, unexamined
 from ....domain.values import format_major, slot_name
 from ....system.worker_pool import map_in_parallel
+from ..comparison import differences
 from . import plan
 from .look import Server, View, look
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ....domain.upgrading import CHECKSUMS
 from ....postgresql.server.controldata import parse_control_data, run_tool
+from ..comparison import CHECKSUMS
 
 _LABELS = (
     CHECKSUMS,
