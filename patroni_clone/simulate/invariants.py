@@ -10,7 +10,7 @@ from ..domain.cluster import LEADER, STATUS, SYNC, UPGRADE, Cluster, parse_statu
 from ..domain.dynamic import Dynamic
 from ..domain.model import Role
 from ..domain.upgrading import Phase
-from ..features.upgrade.steps import ComeAlong, GoBack
+from ..features.upgrade.steps import Rollback, UpgradeReplica
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import Observation
 from ..rules.steps import (
@@ -268,7 +268,7 @@ def decided(world: World, node: Node, obs: Observation, decision: Decision) -> N
             # A bootstrap that began before the pause is completed, because the cluster has no leader until then.
             completes = isinstance(begun, AfterBootstrap) and obs.memory.bootstrap.bootstrapping
             allowed = begun is None or completes or isinstance(begun, (GracefulDemote, RewindFrom, RecoverCrash))
-            allowed = allowed or isinstance(begun, (ComeAlong, GoBack))  # an operator has begun the upgrade
+            allowed = allowed or isinstance(begun, (UpgradeReplica, Rollback))  # an operator has begun the upgrade
         upgrade = getattr(obs.cluster, "upgrade", None)  # the views of earlier releases lack this field
         replaced = upgrade is not None and upgrade.outdated(obs.server.system_identifier)
         # The member abandons a promotion, which an earlier daemon may already have requested.

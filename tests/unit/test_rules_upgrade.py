@@ -22,13 +22,13 @@ from patroni_clone.domain.model import (
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.steps import (
-    BeginAnew,
-    ComeAlong,
-    ForgoWayBack,
+    FinalizeUpgrade,
+    GiveUpRollback,
     GiveUpUpgrade,
-    GoBack,
+    ResetClusterKeys,
     RestoreUpgrade,
-    TidyUpgrade,
+    Rollback,
+    UpgradeReplica,
 )
 from patroni_clone.rules import data_version
 from patroni_clone.rules.model import Answers, Observation, RunningAction
@@ -82,7 +82,7 @@ def test_a_member_with_old_data_never_leads(phase: str) -> None:
 def test_it_gets_the_new_version_from_the_leader() -> None:
     [begun] = decide(seen("done", STANDBY, "n2")).steps
     assert isinstance(begun, Begin)
-    assert isinstance(begun.procedure, ComeAlong)
+    assert isinstance(begun.procedure, UpgradeReplica)
     assert begun.procedure.leader.name == "n2"
 
 
@@ -133,7 +133,7 @@ def test_two_replicas_that_notice_the_upgrade_together_do_not_begin_together() -
 def test_what_a_member_shows_of_its_way_to_the_new_version() -> None:
     obs = seen("follow", STANDBY, "n2")
     assert data_version.published_state(obs) == "waiting"
-    copying = RunningAction("upgrade", 0.0, ComeAlong(Upstream("n2", {})))
+    copying = RunningAction("upgrade", 0.0, UpgradeReplica(Upstream("n2", {})))
     assert data_version.published_state(replace(obs, action=copying, server=ServerSnapshot())) == "in progress", (
         "its data are gone"
     )
@@ -217,7 +217,7 @@ def test_no_standby_releases_wal_by_positions_of_another_major_version() -> None
 def test_a_reinitialized_member_keeps_no_old_data() -> None:
     """As long as the key names it, the leader has no slot for it."""
     upgraded = replace(STANDBY, system_identifier=NEW)
-    assert steps(seen("done", upgraded, "n2", {"reserve": "n1"})) == [Log, ForgoWayBack, ReloadView]
+    assert steps(seen("done", upgraded, "n2", {"reserve": "n1"})) == [Log, GiveUpRollback, ReloadView]
 
 
 def test_the_way_back_is_given_up_after_its_time() -> None:
@@ -227,7 +227,7 @@ def test_the_way_back_is_given_up_after_its_time() -> None:
     since = datetime.fromtimestamp(1000.0).astimezone()
     assert steps(replace(obs, wall=since + timedelta(days=13))) == []
     over = replace(obs, wall=since + timedelta(days=15))
-    assert steps(over) == [Log, ForgoWayBack, ReloadView]
+    assert steps(over) == [Log, GiveUpRollback, ReloadView]
     assert steps(replace(over, options=ServerOptions())) == [], "0 days: no limit"
     assert steps(replace(over, answers=Answers(upgrade_settled=False))) == [], "the store has refused it"
 
@@ -254,7 +254,7 @@ def test_only_the_member_that_has_kept_them_brings_the_old_data_back() -> None:
     other = seen("back", down, None, back, initialize=NEW)
     assert steps(replace(other, name="n3")) == []
     won = Answers(acquired=True, reloaded=True)
-    assert steps(seen("back", down, "n1", back, initialize=NEW, answers=won)) == [BeginAnew, ReloadView]
+    assert steps(seen("back", down, "n1", back, initialize=NEW, answers=won)) == [ResetClusterKeys, ReloadView]
 
 
 def test_a_member_that_has_them_beside_its_present_data_brings_the_old_data_back() -> None:
@@ -264,7 +264,7 @@ def test_a_member_that_has_them_beside_its_present_data_brings_the_old_data_back
     obs = seen("back", upgraded, "n2", back, initialize=NEW)
     [begun] = decide(obs).steps
     assert isinstance(begun, Begin)
-    assert isinstance(begun.procedure, GoBack)
+    assert isinstance(begun.procedure, Rollback)
     failed = memory_with(obs.memory, outdated_since=obs.now + 30)
     assert steps(replace(obs, memory=failed)) == []
     assert steps(seen("back", replace(PRIMARY, system_identifier=NEW), "n1", back))[-1] is Demote, "it leads as yet"
@@ -284,24 +284,24 @@ def test_data_that_are_kept_beside_the_new_ones_go_after_their_time() -> None:
     upgraded, days = replace(PRIMARY, system_identifier=NEW), ServerOptions(keep_days=14)
     obs = replace(seen("done", upgraded, "n1", {"holders": ("n1",), "opened": 1000.0}), options=days)
     since = datetime.fromtimestamp(1000.0).astimezone()
-    assert ForgoWayBack not in steps(replace(obs, wall=since + timedelta(days=13)))
-    assert steps(replace(obs, wall=since + timedelta(days=15))) == [Log, ForgoWayBack, ReloadView]
+    assert GiveUpRollback not in steps(replace(obs, wall=since + timedelta(days=13)))
+    assert steps(replace(obs, wall=since + timedelta(days=15))) == [Log, GiveUpRollback, ReloadView]
 
 
 def test_the_leader_brings_the_keys_in_line_after_an_interruption() -> None:
     upgraded = replace(PRIMARY, system_identifier=NEW)
-    assert steps(seen("follow", upgraded, "n1", initialize=OLD)) == [BeginAnew, ReloadView]
-    assert steps(seen("follow", upgraded, "n1")) == [TidyUpgrade]
-    assert TidyUpgrade not in steps(seen("done", upgraded, "n1"))
+    assert steps(seen("follow", upgraded, "n1", initialize=OLD)) == [ResetClusterKeys, ReloadView]
+    assert steps(seen("follow", upgraded, "n1")) == [FinalizeUpgrade]
+    assert FinalizeUpgrade not in steps(seen("done", upgraded, "n1"))
 
 
 def test_the_leader_prepares_the_archive_until_that_has_succeeded() -> None:
     """WAL waits meanwhile, on every member with data of the other version, and after a way back, too."""
     upgraded, script = replace(PRIMARY, system_identifier=NEW), ServerOptions(prepares_archive=True)
     waits = replace(seen("done", upgraded, "n1", {"archive": "15"}), options=script)
-    assert steps(waits) == [TidyUpgrade]
-    assert TidyUpgrade not in steps(replace(waits, options=ServerOptions())), "there is no script for it"
-    assert TidyUpgrade not in steps(replace(seen("done", upgraded, "n1", {"archive": "18"}), options=script))
+    assert steps(waits) == [FinalizeUpgrade]
+    assert FinalizeUpgrade not in steps(replace(waits, options=ServerOptions())), "there is no script for it"
+    assert FinalizeUpgrade not in steps(replace(seen("done", upgraded, "n1", {"archive": "18"}), options=script))
     key = Upgrade("a", "15", "18", "n1", "done", old=OLD, new=NEW, archive="15")
     assert (key.wal_waits(NEW), key.wal_waits(OLD)) == (True, False)
     prepared = replace(key, archive="18")
@@ -313,10 +313,10 @@ def test_the_leader_prepares_the_archive_until_that_has_succeeded() -> None:
 def test_after_a_cancelled_upgrade_the_poolers_are_told_that_writes_go_on() -> None:
     """`postgresql.upgrade.before` may have paused them. Whoever leads says so, once."""
     paused = {"stopped": 5.0}
-    assert steps(seen("given up", PRIMARY, "n1", paused)) == [TidyUpgrade]
-    assert TidyUpgrade not in steps(seen("given up", PRIMARY, "n2", paused))
-    assert TidyUpgrade not in steps(seen("given up", PRIMARY, "n1", {**paused, "opened": 9.0}))
-    assert TidyUpgrade not in steps(seen("given up", PRIMARY, "n1")), "writes had not ended"
+    assert steps(seen("given up", PRIMARY, "n1", paused)) == [FinalizeUpgrade]
+    assert FinalizeUpgrade not in steps(seen("given up", PRIMARY, "n2", paused))
+    assert FinalizeUpgrade not in steps(seen("given up", PRIMARY, "n1", {**paused, "opened": 9.0}))
+    assert FinalizeUpgrade not in steps(seen("given up", PRIMARY, "n1")), "writes had not ended"
 
 
 def test_a_store_that_has_lost_its_keys_gets_this_one_back() -> None:
@@ -351,7 +351,7 @@ def test_the_upgraded_leader_goes_on_with_an_older_store() -> None:
     assert steps(restored(replace(STANDBY, system_identifier=NEW), "n2")) == []
 
 
-@pytest.mark.parametrize(("now", "way"), [(NEW, ComeAlong), ("7444444444444444444", Clone)])
+@pytest.mark.parametrize(("now", "way"), [(NEW, UpgradeReplica), ("7444444444444444444", Clone)])
 def test_after_a_later_upgrade_by_hand_a_new_member_copies_the_leader(now: str, way: type) -> None:
     """`/upgrade` is about the one before. Under Patroni only the initialize key is removed for the next one."""
     empty = ServerSnapshot(data_dir=DataDir.EMPTY, installed_version=190001)

@@ -28,4 +28,13 @@ UPGRADE = Feature(
     reason_to_stay_down=requests.reason_to_stay_down,
 )
 
-RECORDED_TYPES = RecordedTypes(roots=(*handlers.HANDLERS, *handlers.PROCEDURES))
+RECORDED_TYPES = RecordedTypes(
+    roots=(*handlers.HANDLERS, *handlers.PROCEDURES),
+    classes={
+        "BeginAnew": "ResetClusterKeys",
+        "ForgoWayBack": "GiveUpRollback",
+        "TidyUpgrade": "FinalizeUpgrade",
+        "GoBack": "Rollback",
+        "ComeAlong": "UpgradeReplica",
+    },
+)

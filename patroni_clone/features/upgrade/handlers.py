@@ -21,8 +21,8 @@ from .standby_cluster import follow_upgrade
 PROCEDURES: dict[type[Procedure], Callable[..., bool]] = {
     s.UpgradeServer: primary.upgrade,
     s.FollowUpgrade: follow_upgrade,
-    s.ComeAlong: upgrade_replica,
-    s.GoBack: roll_back,
+    s.UpgradeReplica: upgrade_replica,
+    s.Rollback: roll_back,
 }
 HANDLERS = Handlers()
 
@@ -38,8 +38,8 @@ def _give_up_upgrade(loop: Context, step: s.GiveUpUpgrade, obs: m.Observation) -
     return answered(obs, upgrade_settled=written is not None)
 
 
-@HANDLERS.add(s.ForgoWayBack, needs_dcs=True)
-def _forgo_way_back(loop: Context, _: s.ForgoWayBack, obs: m.Observation) -> m.Observation:
+@HANDLERS.add(s.GiveUpRollback, needs_dcs=True)
+def _give_up_rollback(loop: Context, _: s.GiveUpRollback, obs: m.Observation) -> m.Observation:
     found = obs.cluster.upgrade
     assert found is not None
     try:
@@ -49,8 +49,8 @@ def _forgo_way_back(loop: Context, _: s.ForgoWayBack, obs: m.Observation) -> m.O
     return answered(obs, upgrade_settled=written is not None)
 
 
-@HANDLERS.add(s.BeginAnew, needs_dcs=True)
-def _begin_anew(loop: Context, _: s.BeginAnew, obs: m.Observation) -> m.Observation:
+@HANDLERS.add(s.ResetClusterKeys, needs_dcs=True)
+def _reset_cluster_keys(loop: Context, _: s.ResetClusterKeys, obs: m.Observation) -> m.Observation:
     try:
         loop.parts.dcs.reset_for_new_system(obs.server.system_identifier, obs.server.position)
     except DcsError as error:
@@ -68,8 +68,8 @@ def _restore_upgrade(loop: Context, step: s.RestoreUpgrade, obs: m.Observation) 
     return answered(obs, upgrade_settled=True)
 
 
-@HANDLERS.add(s.TidyUpgrade)
-def _tidy_upgrade(loop: Context, _: s.TidyUpgrade, obs: m.Observation) -> m.Observation:
+@HANDLERS.add(s.FinalizeUpgrade)
+def _finalize_upgrade(loop: Context, _: s.FinalizeUpgrade, obs: m.Observation) -> m.Observation:
     state = loop.state
 
     def work() -> None:

@@ -38,7 +38,15 @@ from ...rules.steps import (
     done,
 )
 from . import memory
-from .steps import BeginAnew, ComeAlong, ForgoWayBack, GiveUpUpgrade, GoBack, RestoreUpgrade, TidyUpgrade
+from .steps import (
+    FinalizeUpgrade,
+    GiveUpRollback,
+    GiveUpUpgrade,
+    ResetClusterKeys,
+    RestoreUpgrade,
+    Rollback,
+    UpgradeReplica,
+)
 
 RETRY_SECONDS = 60.0
 """A standby that has failed to get the new version serves readers for this long before it tries again."""
@@ -220,12 +228,12 @@ def _begin_rollback(obs: Observation, to: str) -> Decision:
     since = obs.memory.outdated_since
     if since is not None and obs.now < since:
         return done(f"trying again in {since - obs.now:.0f} seconds to go back to {to}")
-    return done(f"going back to {to}", Begin(f"way back to {to}", GoBack()))
+    return done(f"going back to {to}", Begin(f"way back to {to}", Rollback()))
 
 
 def _give_up_rollback(obs: Observation, upgrade: Upgrade) -> Decision:
     text = f"The data of PostgreSQL {upgrade.from_version} were kept for {obs.options.keep_days} days: no way back"
-    return ask(Log(text), ForgoWayBack(), ReloadView())
+    return ask(Log(text), GiveUpRollback(), ReloadView())
 
 
 def _retention_expired(obs: Observation, upgrade: Upgrade) -> bool:
@@ -268,7 +276,7 @@ def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
     before = [m.name for m in _other_standbys(obs) if m.upgrade == WAITING and _ranks_before(obs, upgrade, m)]
     if before and obs.now < since + TURN_SECONDS * len(before):
         return done(f"waiting for {', '.join(before)} to get {to} first")
-    return done(f"getting {to} from {leader.name}", Begin(f"upgrade to {to}", ComeAlong(upstream_of(leader))))
+    return done(f"getting {to} from {leader.name}", Begin(f"upgrade to {to}", UpgradeReplica(upstream_of(leader))))
 
 
 def _being_upgraded(obs: Observation) -> list[Member]:
@@ -302,14 +310,14 @@ def _current_data(obs: Observation, upgrade: Upgrade) -> Decision | None:
         return ask(memory.key_seen(upgrade) | memory.WAIT_ENDED)
     if obs.owner and obs.cluster.initialize != upgrade.new:
         if obs.answers.upgrade_settled is None:
-            return ask(BeginAnew(), ReloadView())
+            return ask(ResetClusterKeys(), ReloadView())
         return done("cannot write the keys of the upgraded cluster yet: trying again")
     if obs.cluster.initialize != upgrade.new and upgrade.phase == Phase.ROLLBACK:
         return _first_leader_after_rollback(obs, upgrade)
     if upgrade.reserve == obs.name and upgrade.phase != Phase.ROLLBACK and obs.answers.upgrade_settled is None:
         text = f"This member has PostgreSQL {upgrade.to_version}, and no data from before any more: no way back"
         # It was reinitialized, and the leader keeps no slot for a rollback member.
-        return ask(Log(text), ForgoWayBack(), ReloadView())
+        return ask(Log(text), GiveUpRollback(), ReloadView())
     held = obs.owner and upgrade.phase == Phase.DONE and bool(upgrade.holders) and obs.answers.upgrade_settled is None
     if held and _retention_expired(obs, upgrade):
         return _give_up_rollback(obs, upgrade)
@@ -322,7 +330,7 @@ def _finalize(obs: Observation) -> Decision | None:
     """Let the leader finish the upgrade once clients can write again, for example by resuming the connection
     poolers."""
     leads = obs.owner and (obs.server.primary or remote.configured(obs))
-    return ask(TidyUpgrade()) if leads and obs.answers.upgrade_settled is None else None
+    return ask(FinalizeUpgrade()) if leads and obs.answers.upgrade_settled is None else None
 
 
 def _first_leader_after_rollback(obs: Observation, upgrade: Upgrade) -> Decision:

@@ -19,7 +19,7 @@ from ...rules.memory import rewind_memory
 from ...rules.steps import StartAfterDemotion
 from . import memory
 from .rules import RETRY_SECONDS, must_yield
-from .steps import ComeAlong, GoBack
+from .steps import Rollback, UpgradeReplica
 
 _POLL_SECONDS = 2.0
 _PRIMARY_START_SECONDS = 5.0
@@ -32,7 +32,7 @@ _NO_UPSTREAM = Upstream("", {}, recovery_min_apply_delay="0")
 _STANDBY_STATES = ("shut down in recovery", "in archive recovery")
 
 
-def upgrade_replica(procedure: ComeAlong, state: LoopState, task: CriticalTask) -> bool:
+def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalTask) -> bool:
     """Upgrade this standby, by hard links if it has replayed the mark and otherwise by a new base backup."""
     parts, leader, key = state.parts, procedure.leader, state.view.upgrade
     if key is None or not key.outdated(parts.server.observe().system_identifier or key.old):
@@ -77,7 +77,7 @@ def _remove_old_data(state: LoopState) -> bool:
     return True
 
 
-def roll_back(_: GoBack, state: LoopState, task: CriticalTask) -> bool:
+def roll_back(_: Rollback, state: LoopState, task: CriticalTask) -> bool:
     """Prepare this member to be the first primary of a rollback: restore its old data, or drop their logical slots."""
     parts, key = state.parts, state.view.upgrade
     if key is None or key.phase != Phase.ROLLBACK:

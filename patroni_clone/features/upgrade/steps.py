@@ -16,11 +16,11 @@ class GiveUpUpgrade(Step, frozen=True):
     why: str
 
 
-class BeginAnew(Step, frozen=True):
+class ResetClusterKeys(Step, frozen=True):
     """Write the system identifier and the timeline of the upgraded cluster to the DCS. Sets `upgrade_settled`."""
 
 
-class ForgoWayBack(Step, frozen=True):
+class GiveUpRollback(Step, frozen=True):
     """Record that no member keeps the data from before the upgrade any more. Sets `upgrade_settled`."""
 
 
@@ -30,7 +30,7 @@ class RestoreUpgrade(Step, frozen=True):
     upgrade: Upgrade
 
 
-class TidyUpgrade(Step, frozen=True):
+class FinalizeUpgrade(Step, frozen=True):
     """Begin the part of an upgrade that can wait until clients are served again, unless it is already running. Sets
     `upgrade_settled`."""
 
@@ -62,13 +62,13 @@ class FollowUpgrade(Procedure, frozen=True):
     bin_dir: str | None = None
 
 
-class GoBack(Procedure, frozen=True):
+class Rollback(Procedure, frozen=True):
     """Begin a rollback by switching to the data from before the upgrade, which are stored beside the current data."""
 
     replaces_outdated_data: ClassVar[bool] = True
 
 
-class ComeAlong(Procedure, frozen=True):
+class UpgradeReplica(Procedure, frozen=True):
     """Bring this standby to the leader's major version."""
 
     replaces_outdated_data: ClassVar[bool] = True
