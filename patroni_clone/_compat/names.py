@@ -263,6 +263,7 @@ NAMES: dict[str, dict[str, str]] = {
         f"LoopMemory.{name}": f"_compat.memory:Attributes.{name}" for name in _UNGROUPED.split()
     },
     "rules.model": {
+        "RunningAction.gives_way": "rules.model:RunningAction.is_step_down",
         "Memory": "_compat.memory:Memory",
         "PostBootstrap": "rules.memory.bootstrap_memory:PostBootstrap",
         "Rewind": "rules.memory.rewind_memory:Rewind",
@@ -271,6 +272,8 @@ NAMES: dict[str, dict[str, str]] = {
         "Checkpoint": "rules.memory.promotion_memory:Checkpoint",
     },
     "rules.steps": {
+        "GiveWay": "rules.steps:StepDown",
+        "Fence": "rules.steps:KillHungPrimary",
         "GiveUpUpgrade": "features.upgrade.steps:GiveUpUpgrade",
         "BeginAnew": "features.upgrade.steps:ResetClusterKeys",
         "ForgoWayBack": "features.upgrade.steps:GiveUpRollback",
@@ -312,6 +315,21 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "rules.health.step_down": {"noticed": "rules.health.step_down:note_health"},
     "rules.replication.sync_standbys": {"noticed": "rules.replication.sync_standbys:update_memory"},
+    "rules.replication.following": {
+        "whom": "rules.replication.following:choose_upstream",
+    },
+    "rules.replication.sync": {
+        "look": "rules.replication.sync:next_change",
+        "at_birth": "rules.replication.sync:names_for_new_cluster",
+    },
+    "rules.replication.cascade": {
+        "in_circle": "rules.replication.cascade:forms_cycle",
+    },
+    "rules.health.assessment": {
+        "roomy": "rules.health.assessment:has_ample_space",
+        "cramped": "rules.health.assessment:is_low_on_space",
+        "first_look": "rules.health.assessment:awaits_first_probe",
+    },
     "rules.startup.bootstrap": {"awaited": "rules.startup.bootstrap:wait_for_creator"},
     "rules.startup.divergence": {"armed": "rules.startup.divergence:request_check"},
     # ------------------------------------------------------------------------------------ simulate

@@ -7,7 +7,7 @@ from ..domain.model import Role
 from ..domain.ports import CriticalTask
 from ..rules.memory import handover_memory, recovery_memory
 from ..rules.replication import sync
-from ..rules.replication.following import role_for, whom
+from ..rules.replication.following import choose_upstream, role_for
 from ..rules.steps import StartAfterDemotion
 from .log import logger
 from .state import LoopState
@@ -61,7 +61,7 @@ def wait_for_leader(state: LoopState) -> None:
 def follow_current_leader(state: LoopState, task: CriticalTask) -> bool:
     """Start the server as a standby of the current leader."""
     obs = state.latest_observation()
-    target = whom(obs) if obs else None
+    target = choose_upstream(obs) if obs else None
     state.apply(recovery_memory.START_AFTER_DEMOTION_BEGUN)
     state.parts.server.follow(target, role_for(obs, target) if obs else Role.REPLICA, task=task)
     return True
@@ -72,7 +72,7 @@ def start_after_demotion(procedure: StartAfterDemotion, state: LoopState, task: 
     obs = None if procedure.alone else state.latest_observation()
     if obs and obs.owner and obs.dynamic.standby_cluster is None:
         obs = None
-    target = whom(obs) if obs else None
+    target = choose_upstream(obs) if obs else None
     remember_clean_stop(state)
     forget_sync_names(state)
     state.apply(recovery_memory.START_AFTER_DEMOTION_BEGUN)

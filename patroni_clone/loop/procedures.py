@@ -29,7 +29,6 @@ from ..rules.steps import (
     Clone,
     CopySlots,
     DemoteCluster,
-    GiveWay,
     GracefulDemote,
     Procedure,
     Promote,
@@ -40,6 +39,7 @@ from ..rules.steps import (
     StartAfterDemotion,
     StartPrimary,
     StartStandby,
+    StepDown,
 )
 from .demotion import demote_cluster, graceful_demote
 from .feature import Feature
@@ -262,6 +262,6 @@ _PROCEDURES: dict[type[Procedure], Callable[..., bool]] = {
     RewindFrom: _rewind,
     Promote: _promote,
     GracefulDemote: graceful_demote,
-    GiveWay: give_way,
+    StepDown: give_way,
     DemoteCluster: demote_cluster,
 }

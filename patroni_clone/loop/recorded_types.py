@@ -81,6 +81,8 @@ CORE = RecordedTypes(
         "Trouble": "Fault",
         "Memory": "LoopMemory",
         "Remember": "UpdateMemory",
+        "GiveWay": "StepDown",
+        "Fence": "KillHungPrimary",
     },
     fields={f"LoopMemory.{name}": path for name, path in _MEMORY_PATHS.items()},
     members={},

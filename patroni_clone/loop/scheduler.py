@@ -96,7 +96,7 @@ class Scheduler:
         snapshot = parts.server.observe()
         if snapshot.in_recovery is not False or self._action.current is not None:
             return False, False
-        plan = sync.look(
+        plan = sync.next_change(
             replace(state.last, server=snapshot, now=parts.runtime.monotonic(), memory=state.memory, answers=_UNASKED)
         )
         if plan.memory is not state.memory.replication.sync:

@@ -14,7 +14,7 @@ from ..rules.health import assessment, step_down
 from ..rules.memory import handover_memory, health_memory
 from ..rules.model import Answers, RunningAction
 from ..rules.replication import sync
-from ..rules.steps import Fence, GiveWay, GracefulDemote, Reason, ReleaseLock, WriteSync, done
+from ..rules.steps import GracefulDemote, KillHungPrimary, Reason, ReleaseLock, StepDown, WriteSync, done
 from .catchup import wait_for_catchup
 from .following import leave_sync
 from .handover import SHUTDOWN, HandOver
@@ -212,12 +212,12 @@ class Shutdown:
         if decision is None:
             return
         for step in decision.steps:
-            if isinstance(step, Fence):
+            if isinstance(step, KillHungPrimary):
                 logger.warning("%s", decision.reasons[0].text)
                 state.note(decision)
                 self._action.begin_beside("giving way", partial(self._kill_hung_server, step.procedure))
 
-    def _kill_hung_server(self, procedure: GiveWay) -> None:
+    def _kill_hung_server(self, procedure: StepDown) -> None:
         self._killed = fence_beside(procedure, self._state, self._action)
 
     def _hold_lock(self) -> None:

@@ -20,7 +20,7 @@ from ..rules.health import assessment, step_down
 from ..rules.memory import health_memory, recovery_memory, rewind_memory
 from ..rules.model import Answers
 from ..rules.replication import sync
-from ..rules.steps import GiveWay, GracefulDemote, Reason, StartAfterDemotion, done
+from ..rules.steps import GracefulDemote, Reason, StartAfterDemotion, StepDown, done
 from .catchup import wait_for_catchup, wait_for_remaining_wal
 from .demotion import graceful_demote
 from .following import remember_clean_stop, start_after_demotion, wait_for_leader
@@ -37,7 +37,7 @@ _STOP_SECONDS = 10.0
 _PAUSED = "the cluster was paused, and no other member would take over"
 
 
-def give_way(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
+def give_way(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
     """Step down, or cancel the attempt. Return True if the loop should run a cycle at once."""
     try:
         return _WAYS[procedure.way](procedure, state, task)
@@ -59,7 +59,7 @@ class _ParallelTask(CriticalTask):
         self._other.outrun()  # otherwise it might start the server again
 
 
-def fence_beside(procedure: GiveWay, state: LoopState, other: LongAction) -> bool:
+def fence_beside(procedure: StepDown, state: LoopState, other: LongAction) -> bool:
     """Kill a hung server that the long action `other`, or the shutdown, is trying to stop. Return True if killed.
 
     The stop would otherwise wait until the disk responds."""
@@ -92,7 +92,7 @@ def _record_step_down(state: LoopState, why: str, position: int) -> None:
 # ------------------------------------------------------------------------------------------ the server runs
 
 
-def _stop_cleanly(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
+def _stop_cleanly(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
     """Step down as in a switchover. On a full disk, the shutdown checkpoint fails unless space was reserved."""
     state.lease.begin_hand_over()
     look = graceful_demote(GracefulDemote(None, for_good=True), state, task)
@@ -114,7 +114,7 @@ def _stop_cleanly(procedure: GiveWay, state: LoopState, task: CriticalTask) -> b
 # ------------------------------------------------------------------------------------------ the server is down
 
 
-def _restart_read_only(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
+def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
     """Start a primary that cannot start as a standby without an upstream, so that it can send its remaining WAL."""
     parts = state.parts
     state.forget_checkpoint()
@@ -156,7 +156,7 @@ def _restart_read_only(procedure: GiveWay, state: LoopState, task: CriticalTask)
     return _release(procedure, state, task, status)
 
 
-def _sync_standby_suffices(procedure: GiveWay, state: LoopState) -> bool:
+def _sync_standby_suffices(procedure: StepDown, state: LoopState) -> bool:
     """Return True if a synchronous standby can replace a leader without disk space although it lacks some WAL."""
     planned = candidates.requested(state.view) is not None
     covered = state.last is not None and sync.covered(state.last)
@@ -196,7 +196,7 @@ def _wait_for_replay(state: LoopState, task: CriticalTask) -> bool:
 # ------------------------------------------------------------------------------------------ the server hangs
 
 
-def _freeze_and_kill(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
+def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
     """Freeze the client backends, wait for a standby, and only then decide whether to kill the server.
 
     While the backends are frozen, no commit is acknowledged. Standbys can still receive the flushed WAL, because
@@ -233,7 +233,7 @@ def _freeze_and_kill(procedure: GiveWay, state: LoopState, task: CriticalTask) -
     return _release(procedure, state, task, status)
 
 
-def _may_lag(procedure: GiveWay, state: LoopState) -> bool:
+def _may_lag(procedure: StepDown, state: LoopState) -> bool:
     """Return True if a candidate that lacks some WAL is acceptable by now, and there is one."""
     obs = state.latest_observation() if procedure.may_lag else None
     if obs is None:
@@ -279,7 +279,7 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
     return True
 
 
-def _abandon(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
+def _abandon(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
     """Give up a server that is down and does not start. WAL that no other member has is lost."""
     if not _kill_server(state, task):
         return True
@@ -289,7 +289,7 @@ def _abandon(procedure: GiveWay, state: LoopState, task: CriticalTask) -> bool:
     return _release(procedure, state, task, Status(state.view.status.optime) if converts else None)
 
 
-def _release(procedure: GiveWay, state: LoopState, task: CriticalTask, status: Status | None) -> bool:
+def _release(procedure: StepDown, state: LoopState, task: CriticalTask, status: Status | None) -> bool:
     state.apply(rewind_memory.CHECK_REQUIRED)
     state.lease.release(status)
     _record_step_down(state, procedure.why, status.optime if status else 0)
@@ -299,7 +299,7 @@ def _release(procedure: GiveWay, state: LoopState, task: CriticalTask, status: S
     return True  # the loop starts it as soon as its disk responds
 
 
-_WAYS: Mapping[str, Callable[[GiveWay, LoopState, CriticalTask], bool]] = {
+_WAYS: Mapping[str, Callable[[StepDown, LoopState, CriticalTask], bool]] = {
     "clean": _stop_cleanly,
     "read-only": _restart_read_only,
     "fence": _freeze_and_kill,

@@ -178,7 +178,7 @@ def _missed_promotion(obs: Observation) -> Decision | None:
 
 def _promote(obs: Observation, promote_message: str) -> Decision:
     """Prepare the promotion of this standby, and begin it once every precondition holds."""
-    if assessment.first_look(obs):
+    if assessment.awaits_first_probe(obs):
         return _postpone(obs, done("Postponing promotion because the disk was not looked at yet"))
     if not assessment.promotable(obs.vitals):
         # The next cycle finds this server unable to serve, if the mode allows acting on that.

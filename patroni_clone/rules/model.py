@@ -29,7 +29,7 @@ from ..domain.model import (
 from ..domain.node import ScheduledRestart
 from ..domain.tags import Tags
 from .memory import LoopMemory
-from .steps import CopySlots, DemoteCluster, GiveWay, Procedure, Promote, RecoverCrash, RestartServer, StartPrimary
+from .steps import CopySlots, DemoteCluster, Procedure, Promote, RecoverCrash, RestartServer, StartPrimary, StepDown
 
 COPY_SLOTS = "copy_logical_slots"
 CRASH_RECOVERY = "doing crash recovery in a single user mode"
@@ -61,8 +61,8 @@ class RunningAction(Struct, frozen=True):
         return _RECORDED_AS.get(self.name, Procedure) if self.procedure is None else type(self.procedure)
 
     @property
-    def gives_way(self) -> bool:
-        return self.kind is GiveWay
+    def is_step_down(self) -> bool:
+        return self.kind is StepDown
 
     @property
     def is_promote(self) -> bool:

@@ -329,10 +329,10 @@ class Note(Step, frozen=True):
     reasons: tuple[Reason, ...]
 
 
-class Fence(Step, frozen=True):
+class KillHungPrimary(Step, frozen=True):
     """Kill the hung server that the current long action waits for, and make that action end."""
 
-    procedure: GiveWay
+    procedure: StepDown
 
 
 class ResumeServer(Step, frozen=True):
@@ -442,7 +442,7 @@ class GracefulDemote(Procedure, frozen=True):
     for_good: bool = False
 
 
-class GiveWay(Procedure, frozen=True):
+class StepDown(Procedure, frozen=True):
     """Step down because this primary cannot serve and another member can.
 
     `way` is one of:

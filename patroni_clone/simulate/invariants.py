@@ -19,13 +19,13 @@ from ..rules.steps import (
     Begin,
     Decision,
     Demote,
-    GiveWay,
     GracefulDemote,
     Promote,
     RecoverCrash,
     RewindFrom,
     StartPrimary,
     StartStandby,
+    StepDown,
 )
 from . import excuses
 from .data import Commit, Data, Promise
@@ -242,7 +242,7 @@ def giving_way(world: World, node: Node) -> None:
 
 def decided(world: World, node: Node, obs: Observation, decision: Decision) -> None:
     """Check a decision. While paused, a member may do only what an operator has requested, and what that requires."""
-    if any(isinstance(getattr(step, "procedure", None), GiveWay) for step in decision.steps):
+    if any(isinstance(getattr(step, "procedure", None), StepDown) for step in decision.steps):
         giving_way(world, node)
     for step in decision.steps:
         promotes = isinstance(step, Begin) and isinstance(step.procedure, Promote)

@@ -404,7 +404,7 @@ def slots_dropped_by_a_new_leader(patch: Patch) -> None:
 @mutant("strict")
 def strictness_ignored(patch: Patch) -> None:
     """Commits wait for nobody when there is no standby."""
-    for name in ("look", "before_promotion", "at_birth"):
+    for name in ("next_change", "before_promotion", "names_for_new_cluster"):
         patch.setattr(sync, name, _without("synchronous_mode_strict", getattr(sync, name)))
 
 

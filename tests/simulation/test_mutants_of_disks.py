@@ -46,7 +46,7 @@ def killed_although_nobody_has_the_rest(patch: Patch) -> None:
 @mutant("scarce_room")
 def room_of_the_candidate_ignored(patch: Patch) -> None:
     """The next leader has as little room as the last one."""
-    patch.setattr(assessment, "roomy", lambda rooms, wal_segment: True)
+    patch.setattr(assessment, "has_ample_space", lambda rooms, wal_segment: True)
 
 
 @mutant("disk_trouble")

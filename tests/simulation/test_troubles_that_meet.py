@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.node import Restart, WriteFailover
-from patroni_clone.rules.steps import Begin, GiveWay
+from patroni_clone.rules.steps import Begin, StepDown
 from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.process import SimProcess
 from patroni_clone.simulate.world import World
@@ -112,7 +112,7 @@ def test_a_disk_that_hangs_while_the_leader_stops_or_starts_keeps_no_lock(
         return stopped
 
     def begun(node: Any, _: Any, decision: Any) -> None:
-        if any(isinstance(step, Begin) and isinstance(step.procedure, GiveWay) for step in decision.steps):
+        if any(isinstance(step, Begin) and isinstance(step.procedure, StepDown) for step in decision.steps):
             node.disk.becomes("hanging")
             world.when_decided = None
 

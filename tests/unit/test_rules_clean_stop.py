@@ -83,7 +83,7 @@ def test_missing_commits_are_fetched_at_once_from_a_member_that_may_not_be_promo
     obs = free(SILENT[0], peer("n3", END), stop=replace(STOP, members=("n2",)), members=members)
     obs = replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now))
     assert not verdict(obs).ok
-    assert following.whom(obs).name == "n3"
+    assert following.choose_upstream(obs).name == "n3"
 
 
 def test_the_candidate_of_a_quorum_switchover_needs_no_vote_if_it_has_the_last_commit() -> None:

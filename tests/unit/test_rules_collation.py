@@ -53,4 +53,4 @@ def test_a_standby_with_the_right_versions_fetches_the_last_wal_and_goes_first()
     mismatched = answered(observation(ahead, view, memory=memory), peers=peers(peer("n2")))
     assert not election.evaluate(mismatched).ok
     behind = answered(observation(STANDBY, view, name="n2", memory=memory), peers=peers(peer("n1", POSITION + 1)))
-    assert following.whom(behind).name == "n1"
+    assert following.choose_upstream(behind).name == "n1"

@@ -378,7 +378,7 @@ def test_a_standby_that_has_replayed_everything_fetches_the_last_byte_and_is_pro
     obs = observation(replace(STANDBY, receive_lsn=end - 1, replay_lsn=end - 1), cluster(None), memory=memory)
     obs = answered(obs, peers=peers(slow, peer("n3", error="x")))
     assert not election.evaluate(obs).ok
-    assert following.whom(obs).name == "n2"
+    assert following.choose_upstream(obs).name == "n2"
     assert election.evaluate(replace(obs, server=replace(STANDBY, receive_lsn=end, replay_lsn=end))).ok
 
 

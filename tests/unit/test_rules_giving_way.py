@@ -24,9 +24,8 @@ from patroni_clone.rules.steps import (
     CancelAction,
     Decision,
     Demote,
-    Fence,
-    GiveWay,
     GracefulDemote,
+    KillHungPrimary,
     Note,
     Promote,
     ReleaseLock,
@@ -35,6 +34,7 @@ from patroni_clone.rules.steps import (
     SetRole,
     StartPrimary,
     StartStandby,
+    StepDown,
     UpdateMemory,
 )
 from tests.support.rules import (
@@ -94,9 +94,9 @@ def decided(obs: Observation) -> Decision:
     raise AssertionError("no end")
 
 
-def way(obs: Observation) -> GiveWay | None:
+def way(obs: Observation) -> StepDown | None:
     begun = steps(decided(obs), Begin)
-    return begun[0].procedure if begun and isinstance(begun[0].procedure, GiveWay) else None
+    return begun[0].procedure if begun and isinstance(begun[0].procedure, StepDown) else None
 
 
 def outlook(obs: Observation) -> Outlook:
@@ -491,7 +491,7 @@ def test_a_start_in_place_is_cancelled_for_a_better_member_and_what_people_order
         known = memory_with(cluster_seen=True, started_once=True, health=health, **memory)
         running = replace(observation(down(), memory=known), action=RunningAction("start", 999.0, procedure))
         found = decide(answered(running, renewed=True, peers=BETTER))
-        return bool(steps(found, CancelAction) or steps(found, Fence))
+        return bool(steps(found, CancelAction) or steps(found, KillHungPrimary))
 
     broken = replace(crashes, proof=Probe.DATA, trouble=Fault.BROKEN)
     assert [cancelled(each, crashes) for each in (StartPrimary(300), RestartServer(None))] == [True, False]
@@ -516,7 +516,7 @@ def test_a_stop_that_hangs_ends_in_the_fence(procedure: Any, lag: int, fenced: b
     stopping = replace(PRIMARY, state=PgState.STOPPING, in_recovery=None)
     obs = replace(observation(stopping, memory=memory), action=RunningAction("stop", 950.0, procedure))
     others = peers(peer("n2", POSITION - lag, **ABLE), peer("n3", error="refused"))
-    found = steps(decide(answered(obs, renewed=True, peers=others)), Fence)
+    found = steps(decide(answered(obs, renewed=True, peers=others)), KillHungPrimary)
     assert [(step.procedure.way, step.procedure.may_lag) for step in found] == [("fence", lag == 100)] * fenced
 
 

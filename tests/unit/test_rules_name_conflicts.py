@@ -34,7 +34,7 @@ class Primary:
         member's name, followed by `foreign` for another server, or by `stale` for a connection that is dead."""
         for _ in range(4 * seconds):
             self._observe(senders)
-            plan = sync.look(self.obs)
+            plan = sync.next_change(self.obs)
             obs, step = self.obs, plan.step
             view, server = obs.cluster, obs.server
             if isinstance(step, WriteSync):

@@ -24,7 +24,7 @@ from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.model import DEMOTE_CLUSTER, DivergenceFacts, RunningAction
 from patroni_clone.rules.remote_cluster import remote
-from patroni_clone.rules.replication.following import whom
+from patroni_clone.rules.replication.following import choose_upstream
 from patroni_clone.rules.replication.slots import plan
 from patroni_clone.rules.reporting.status import publishable
 from patroni_clone.rules.steps import (
@@ -177,7 +177,7 @@ def test_a_lost_lock_makes_the_standby_leader_a_replica_of_the_new_one() -> None
     obs = obs_of(LEADER, standby_view("n2"))
     decision = idle(obs)
     assert decision.message == "no action. I am (n1), a secondary, and following a standby leader (n2)"
-    assert decision.steps == (FollowInPlace(whom(obs), Role.REPLICA),)
+    assert decision.steps == (FollowInPlace(choose_upstream(obs), Role.REPLICA),)
 
 
 def test_switchover_works_as_in_other_clusters() -> None:
@@ -303,7 +303,7 @@ def test_a_standby_cluster_never_gets_a_primary(
     ],
 )
 def test_whom_a_member_follows(leader, pause, tags, followed) -> None:
-    found = whom(obs_of(view=standby_view(leader), dynamic=PAUSED if pause else FOLLOWS, tags=Tags(tags)))
+    found = choose_upstream(obs_of(view=standby_view(leader), dynamic=PAUSED if pause else FOLLOWS, tags=Tags(tags)))
     if followed is None:
         assert found is None
         return
@@ -318,14 +318,14 @@ def test_whom_a_member_follows(leader, pause, tags, followed) -> None:
     [({}, "n2"), ({"replicatefrom": "n3"}, "n3"), ({"replicatefrom": ME}, "n2"), ({"nostream": True}, None)],
 )
 def test_whom_a_member_of_other_clusters_follows(tags, followed) -> None:
-    found = whom(observation(STANDBY, cluster("n2"), tags=Tags(tags)))
+    found = choose_upstream(observation(STANDBY, cluster("n2"), tags=Tags(tags)))
     assert (found and found.name) == followed
 
 
 def test_cascading_falls_back_to_the_leader_when_the_source_has_no_address() -> None:
     without = member("n3")
     view = cluster("n2", member("n1"), member("n2", role="primary"), replace(without, data={"state": "stopped"}))
-    assert whom(observation(STANDBY, view, tags=Tags({"replicatefrom": "n3"}))).name == "n2"
+    assert choose_upstream(observation(STANDBY, view, tags=Tags({"replicatefrom": "n3"}))).name == "n2"
 
 
 def test_without_an_address_of_the_leader_its_replicas_stay_where_they_are() -> None:

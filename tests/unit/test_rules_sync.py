@@ -76,7 +76,7 @@ def looking(
 
 
 def step(obs: Observation):
-    return sync.look(obs).step
+    return sync.next_change(obs).step
 
 
 def wants(obs: Observation) -> frozenset[str]:
@@ -194,7 +194,7 @@ def test_nothing_is_required_before_the_key_is_proven() -> None:
 
 def test_published_when_everything_from_before_has_arrived() -> None:
     behind = looking(sender("n2", POSITION - 101, "sync"), names="n2")
-    assert (step(behind), sync.look(behind).waiting) == (None, True)
+    assert (step(behind), sync.next_change(behind).waiting) == (None, True)
     assert step(looking(sender("n2", POSITION - 100, "sync"), names="n2")) == WriteSync("n1", ("n2",), 0, 5)
 
 
@@ -207,24 +207,24 @@ def test_who_was_away_is_published_when_it_has_all_that_was_written_before_its_r
 
 def test_what_counts_as_before_is_sampled_a_moment_after_the_change() -> None:
     row = sender("n2", POSITION, "sync")
-    fresh = sync.look(looking(row, names="n2", memory=SyncMemory(proven=5, mark=Mark("", STARTED, 0, 1))))
+    fresh = sync.next_change(looking(row, names="n2", memory=SyncMemory(proven=5, mark=Mark("", STARTED, 0, 1))))
     assert fresh.memory.mark == Mark("n2", STARTED, NOW)
     assert fresh.step is None
-    later = sync.look(looking(row, names="n2", memory=SyncMemory(proven=5, mark=Mark("n2", STARTED, NOW - 0.2))))
+    later = sync.next_change(looking(row, names="n2", memory=SyncMemory(proven=5, mark=Mark("n2", STARTED, NOW - 0.2))))
     assert later.memory.mark == Mark("n2", STARTED, NOW - 0.2, POSITION)
     assert later.step == WriteSync("n1", ("n2",), 0, 5)
 
 
 def test_nothing_counts_before_the_checkpointer_has_read_that_commits_are_to_wait() -> None:
     row, unsampled = sender("n2", POSITION, "sync"), Mark("n2", STARTED, NOW - 60)
-    deaf = sync.look(looking(row, names="n2", memory=SyncMemory(proven=5, mark=unsampled), deaf=True))
+    deaf = sync.next_change(looking(row, names="n2", memory=SyncMemory(proven=5, mark=unsampled), deaf=True))
     assert (deaf.memory.mark, deaf.step, deaf.waiting) == (unsampled, None, True)
     # for others they wait already
     before = SyncMemory(proven=5, mark=Mark("n3", STARTED, NOW - 60, 1))
-    mark = sync.look(looking(row, names="n2", memory=before, deaf=True)).memory.mark
+    mark = sync.next_change(looking(row, names="n2", memory=before, deaf=True)).memory.mark
     assert mark == Mark("n2", STARTED, NOW, bound=True)
     later = SyncMemory(proven=5, mark=replace(mark, since=NOW - 1))
-    assert sync.look(looking(row, names="n2", memory=later, deaf=True)).step == WriteSync("n1", ("n2",), 0, 5)
+    assert sync.next_change(looking(row, names="n2", memory=later, deaf=True)).step == WriteSync("n1", ("n2",), 0, 5)
 
 
 def test_unpublished_before_no_longer_required() -> None:
@@ -238,7 +238,7 @@ def long_absent(*names: str) -> SyncMemory:
 
 
 def test_a_lost_connection_is_not_the_end() -> None:
-    plan = sync.look(looking(sender("n3"), names="n2", published=SyncState("n1", ("n2",), 0, 5)))
+    plan = sync.next_change(looking(sender("n3"), names="n2", published=SyncState("n1", ("n2",), 0, 5)))
     assert plan.step is None
     assert plan.memory.absent == {"n2": NOW}
 
@@ -257,7 +257,7 @@ def test_a_setting_that_binds_nobody_for_sure(names) -> None:
 
 def test_a_server_that_does_not_take_the_setting_is_not_asked_all_the_time() -> None:
     memory = SyncMemory(proven=5, mark=Mark("", STARTED, 0, 1), asked=("n2", NOW - 1))
-    plan = sync.look(looking(sender("n2"), memory=memory))
+    plan = sync.next_change(looking(sender("n2"), memory=memory))
     assert (plan.step, plan.waiting) == (None, True)
     assert step(looking(sender("n2"), memory=replace(memory, asked=("n2", NOW - 6)))) == SetSyncNames("n2")
 
@@ -312,12 +312,12 @@ def test_mode_off_removes_the_key_before_a_promotion() -> None:
 
 def test_strict_never_runs_without() -> None:
     dynamic = {**ON, **STRICT}
-    plan = sync.look(looking(dynamic=dynamic))
+    plan = sync.next_change(looking(dynamic=dynamic))
     assert plan.step == SetSyncNames(STRICT_SYNC_PLACEHOLDER)
     assert plan.log is not None
     assert plan.memory.warned
     warned = SyncMemory(proven=5, mark=Mark(STRICT_SYNC_PLACEHOLDER, STARTED, 0, 1), warned=True)
-    quiet = sync.look(looking(dynamic=dynamic, names=STRICT_SYNC_PLACEHOLDER, memory=warned))
+    quiet = sync.next_change(looking(dynamic=dynamic, names=STRICT_SYNC_PLACEHOLDER, memory=warned))
     assert (quiet.step, quiet.log) == (None, None)
 
 
@@ -358,10 +358,12 @@ def test_strict_from_the_placeholder_to_a_standby() -> None:
 
 
 def test_a_new_strict_cluster_is_born_blocking() -> None:
-    assert sync.at_birth(looking(dynamic={**ON, **STRICT})) == SetSyncNames(STRICT_SYNC_PLACEHOLDER)
-    assert sync.at_birth(looking(dynamic={**QUORUM, **STRICT})) == SetSyncNames(f"ANY 1 ({STRICT_SYNC_PLACEHOLDER})")
-    assert sync.at_birth(looking()) is None
-    assert sync.at_birth(looking(dynamic={})) is None
+    assert sync.names_for_new_cluster(looking(dynamic={**ON, **STRICT})) == SetSyncNames(STRICT_SYNC_PLACEHOLDER)
+    assert sync.names_for_new_cluster(looking(dynamic={**QUORUM, **STRICT})) == SetSyncNames(
+        f"ANY 1 ({STRICT_SYNC_PLACEHOLDER})"
+    )
+    assert sync.names_for_new_cluster(looking()) is None
+    assert sync.names_for_new_cluster(looking(dynamic={})) is None
 
 
 # ------------------------------------------------------------------------------------------- silent standbys
@@ -386,14 +388,14 @@ def test_a_silent_standby_is_asked_by_other_means() -> None:
 
 def test_one_that_does_not_answer_either_is_given_up() -> None:
     obs = answered(owes(silent(2.0)), peers=peers(peer("n2", error="timeout")))
-    plan = sync.look(obs)
+    plan = sync.next_change(obs)
     assert plan.memory.owing["n2"].silent
     assert plan.step == WriteSync("n1", (), 0, 5)
     assert step(owes(plan.memory)) == WriteSync("n1", (), 0, 5)
 
 
 def test_one_that_answers_is_slow_not_dead() -> None:
-    plan = sync.look(answered(owes(silent(2.0)), peers=peers(peer("n2"))))
+    plan = sync.next_change(answered(owes(silent(2.0)), peers=peers(peer("n2"))))
     assert plan.step is None
     assert plan.memory.owing["n2"] == Owing(NOW, POSITION - 50, 4.0, unanswered_since=NOW - 2)
 
@@ -478,7 +480,7 @@ def test_what_a_forced_failover_loses_is_lost_by_its_promotion_only() -> None:
     ready = replace_server(obs, synchronous_standby_names=STRICT_SYNC_PLACEHOLDER)
     assert sync.before_promotion(ready) is None
     promoted = replace(ready, server=replace(PRIMARY, synchronous_standby_names=STRICT_SYNC_PLACEHOLDER))
-    assert sync.look(promoted).step == WriteSync("n1", (), 0, 5)
+    assert sync.next_change(promoted).step == WriteSync("n1", (), 0, 5)
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide
 from patroni_clone.rules.failover.candidates import candidates
 from patroni_clone.rules.memory.rewind_memory import Rewind
-from patroni_clone.rules.replication.following import whom
+from patroni_clone.rules.replication.following import choose_upstream
 from patroni_clone.rules.replication.slots import plan
 from patroni_clone.rules.reporting.status import slots_seen
 from patroni_clone.rules.startup.bootstrap import clone_sources
@@ -66,7 +66,7 @@ def test_a_cascade_ends_while_its_upper_standby_does_not_start(state: str, sourc
     """Its daemon lives on, perhaps for days. What streams from it would get no WAL, and could not take over."""
     mine = {"replicatefrom": "n3"}
     view = of("n2", tagged(ME, **mine), member("n3", state=state))
-    followed = whom(observation(STANDBY, view, tags=Tags(mine)))
+    followed = choose_upstream(observation(STANDBY, view, tags=Tags(mine)))
     assert followed is not None
     assert followed.name == source
     leader = replace(observation(PRIMARY, view), name="n2")
@@ -114,7 +114,7 @@ def test_the_leader_serves_who_names_a_member_that_does_not_exist() -> None:
     view = of(ME, tagged("n3", replicatefrom="gone"))
     assert "n3" in plan(observation(view=view)).active
     follower = observation(STANDBY, of("n2", member(ME)), tags=Tags({"replicatefrom": "gone"}))
-    found = whom(follower)
+    found = choose_upstream(follower)
     assert found is not None
     assert found.name == "n2"
 
@@ -125,7 +125,7 @@ def test_members_that_name_each_other_stream_from_the_leader(round_trip: tuple[s
     circle = [tagged(name, replicatefrom=source) for name, source in zip((ME, *round_trip), round_trip, strict=False)]
     view = of("n2", *circle, tagged("n5", replicatefrom="n3"))
     mine = observation(STANDBY, view, tags=Tags({"replicatefrom": "n3"}), memory=SETTLED)
-    found = whom(mine)
+    found = choose_upstream(mine)
     assert found is not None
     assert found.name == "n2"
     assert decide(answered(mine, recovery_change=RecoveryChange.NONE)).message.startswith("no action.")

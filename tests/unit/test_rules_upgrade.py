@@ -198,7 +198,7 @@ def test_nobody_streams_from_the_member_that_keeps_the_old_data() -> None:
     obs = replace(seen("done", upgraded, "n2", {"reserve": "n3"}), tags=Tags(tags))
     leads, kept = member("n2", role="primary"), member("n3", upgrade="kept")
     obs = replace(obs, cluster=replace(obs.cluster, members=(member("n1", tags=tags), leads, kept)))
-    source = following.whom(obs)
+    source = following.choose_upstream(obs)
     assert source is not None
     assert source.name == "n2"
     leader = replace(obs, name="n2", tags=Tags({}), server=replace(PRIMARY, system_identifier=NEW))

@@ -150,9 +150,9 @@ def test_no_vote(obs: Observation) -> None:
 def test_an_old_view_does_not_lead_a_voter_back_to_the_former_primary() -> None:
     memory = memory_with(vote=Vote("n3", peer("n1", detached=True), binding_until=NOW + 1))
     obs = observation(STANDBY, cluster("n2"), QUORUM, memory=memory)
-    assert following.whom(obs) is None
-    assert following.whom(replace(obs, cluster=cluster("n3"))).name == "n3"
-    assert following.whom(replace(obs, now=NOW + 1)).name == "n2"
+    assert following.choose_upstream(obs) is None
+    assert following.choose_upstream(replace(obs, cluster=cluster("n3"))).name == "n3"
+    assert following.choose_upstream(replace(obs, now=NOW + 1)).name == "n2"
 
 
 @pytest.mark.parametrize("role", ["primary", "master", "promoted"])
@@ -160,8 +160,10 @@ def test_replicatefrom_does_not_lead_a_voter_back_to_the_former_primary(role: st
     view = cluster("n3", member("n1"), member("n2", role=role), member("n3"))
     obs = replace(asked("n3", tags=Tags({"replicatefrom": "n2"})), cluster=view)
     assert steps(cycle.decide(obs), Detach)[0].upstream.name == "n3"
-    assert following.whom(obs).name == "n3"
-    assert following.whom(replace(obs, cluster=cluster("n3"))).name == "n2", "it is a source again as a standby"
+    assert following.choose_upstream(obs).name == "n3"
+    assert following.choose_upstream(replace(obs, cluster=cluster("n3"))).name == "n2", (
+        "it is a source again as a standby"
+    )
 
 
 def test_a_voter_that_acquires_the_lock_withdraws_its_vote() -> None:

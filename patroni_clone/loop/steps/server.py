@@ -29,7 +29,7 @@ _ALLOWED: dict[type[s.Procedure], Callable[[LoopState], bool]] = {
     s.StartPrimary: LoopState.may_start,
     s.RestartServer: LoopState.may_start,
     s.GracefulDemote: LoopState.may_start,  # if cancelled, it starts the primary again
-    s.GiveWay: LoopState.may_start,
+    s.StepDown: LoopState.may_start,
 }
 """The condition that a long action checks directly before its irreversible step."""
 
@@ -178,8 +178,8 @@ def _start_checkpoint(loop: Context, _: s.StartCheckpoint, obs: m.Observation) -
     return obs
 
 
-@HANDLERS.add(s.Fence, on_error=IGNORE)
-def _fence(loop: Context, step: s.Fence, obs: m.Observation) -> m.Observation:
+@HANDLERS.add(s.KillHungPrimary, on_error=IGNORE)
+def _kill_hung_primary(loop: Context, step: s.KillHungPrimary, obs: m.Observation) -> m.Observation:
     state, action = loop.state, loop.action
     action.begin_beside("giving way", lambda: fence_beside(step.procedure, state, action))
     return obs

@@ -94,8 +94,8 @@ def _health(obs: Observation, rival: _Rival) -> Preference | None:
 
 
 def _disk_space(obs: Observation, rival: _Rival) -> Preference | None:
-    low_here = assessment.cramped(obs.vitals.rooms, obs.vitals.wal_segment)
-    low_there = assessment.cramped(rival.answer.rooms, obs.vitals.wal_segment)
+    low_here = assessment.is_low_on_space(obs.vitals.rooms, obs.vitals.wal_segment)
+    low_there = assessment.is_low_on_space(rival.answer.rooms, obs.vitals.wal_segment)
     if low_here and not low_there and rival.answer.rooms and rival.ready:
         return _wait_for(obs, rival, "able", "has room on its disks, and this member has little")
     return _NO_WAIT if low_there and not low_here else None

@@ -19,7 +19,7 @@ from ...domain.cluster import Member
 from ...domain.model import PeerAnswer, Role
 from ..memory import election_memory
 from ..model import Observation
-from ..replication.following import whom
+from ..replication.following import choose_upstream
 from ..replication.sync import next_standbys
 from ..replication.sync_memory import SyncMemory
 from ..startup import divergence
@@ -134,7 +134,7 @@ def vote(obs: Observation) -> Decision | None:
         return None
     if obs.dcs_error is None and obs.cluster.leader_name != request.candidate:
         return None
-    upstream = whom(obs) if obs.dcs_error is None else None
+    upstream = choose_upstream(obs) if obs.dcs_error is None else None
     return ask(divergence.request_check(obs), Detach(request.candidate, upstream, may_stop=not obs.pause))
 
 

@@ -190,7 +190,7 @@ def promotable(vitals: Vitals) -> bool:
     return room is None or segment_fits(room.free, vitals.wal_segment)
 
 
-def first_look(obs: Observation) -> bool:
+def awaits_first_probe(obs: Observation) -> bool:
     """Return True if this daemon has just started, and its first probe of the WAL disk is about to finish."""
     young = obs.now < obs.memory.observed.started_at + _FIRST_LOOK_SECONDS
     return young and obs.dynamic.unable_mode != "off" and "wal" not in obs.vitals.rooms
@@ -216,7 +216,7 @@ def disk_lost(obs: Observation) -> bool:
 # ------------------------------------------------------------------------------------------ candidates
 
 
-def roomy(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
+def has_ample_space(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
     """Return True if a member has enough disk space to replace a primary whose disk is full."""
     return bool(rooms) and all(
         r.free >= _ROOMY_SEGMENTS * wal_segment and r.free >= _ROOMY_SHARE * r.total for r in rooms.values()
@@ -226,7 +226,8 @@ def roomy(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
 def _some_room(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
     """Return True if the disk space that a member reports lets it write for a while.
 
-    This is weaker than `roomy`, because 2% of a large disk is a lot, and a full tablespace leaves the rest writable."""
+    This is weaker than `has_ample_space`, because 2% of a large disk is a lot, and a full tablespace leaves the
+    rest writable."""
     return all(room.free >= _ROOMY_SEGMENTS * wal_segment for where, room in rooms.items() if where in PLACES)
 
 
@@ -253,7 +254,7 @@ def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool =
 def _lacks_disk_space(obs: Observation, answer: PeerAnswer, again: bool) -> str | None:
     """Return why the member has too little disk space to replace a primary whose disk is full, or None."""
     segment = obs.vitals.wal_segment
-    if roomy(answer.rooms, segment) or (again and _some_room(answer.rooms, segment)):
+    if has_ample_space(answer.rooms, segment) or (again and _some_room(answer.rooms, segment)):
         return None
     if (
         again
@@ -264,7 +265,7 @@ def _lacks_disk_space(obs: Observation, answer: PeerAnswer, again: bool) -> str 
     return "too little room on its disks" if answer.rooms else "it does not tell its free space"
 
 
-def cramped(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
+def is_low_on_space(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
     """Return True if a member reports so little disk space that it would soon run out as the primary."""
     return not _some_room(rooms, wal_segment)
 
@@ -292,7 +293,7 @@ def own_rank(obs: Observation) -> Rank:
     if health.unable:
         return Rank.GAVE_WAY
     rooms = {where: room for where, room in obs.vitals.rooms.items() if where in PLACES}
-    if _last_leader_was_full(obs) and rooms and not roomy(rooms, obs.vitals.wal_segment):
+    if _last_leader_was_full(obs) and rooms and not has_ample_space(rooms, obs.vitals.wal_segment):
         return Rank.SCARCE
     return Rank.GAVE_WAY if 0 <= obs.wall.timestamp() - gave_way(obs) < STAND_BACK_SECONDS else Rank.WELL
 
@@ -305,7 +306,7 @@ def rank(obs: Observation, member: Member, answer: PeerAnswer) -> Rank:
         return Rank.COLLATION
     if answer.trouble:
         return Rank.GAVE_WAY
-    if _last_leader_was_full(obs) and answer.rooms and not roomy(answer.rooms, obs.vitals.wal_segment):
+    if _last_leader_was_full(obs) and answer.rooms and not has_ample_space(answer.rooms, obs.vitals.wal_segment):
         return Rank.SCARCE
     return Rank.GAVE_WAY if "gave_way" in member.data else Rank.WELL
 

@@ -38,9 +38,8 @@ from ..steps import (
     CancelAction,
     Decision,
     DemoteCluster,
-    Fence,
-    GiveWay,
     GracefulDemote,
+    KillHungPrimary,
     Note,
     Reason,
     RecoverCrash,
@@ -52,6 +51,7 @@ from ..steps import (
     StartPrimary,
     StartStandby,
     Step,
+    StepDown,
     ask,
     done,
 )
@@ -108,8 +108,8 @@ def _resume_stopped_server(obs: Observation, now: Health) -> tuple[Step, ...]:
     """
     if now.trouble is not Fault.STOPPED:
         return (health_memory.PROCESSES_RUNNING,) if obs.memory.fitness.resumed else ()
-    gives_way = obs.action is not None and obs.action.gives_way
-    if obs.memory.fitness.resumed or gives_way or obs.pause or obs.dynamic.unable_mode != "on":
+    stepping_down = obs.action is not None and obs.action.is_step_down
+    if obs.memory.fitness.resumed or stepping_down or obs.pause or obs.dynamic.unable_mode != "on":
         return ()
     if obs.server.primary and not obs.owner:
         return ()
@@ -290,11 +290,11 @@ def _begin(obs: Observation, health: Health, way: str, reasons: tuple[Reason, ..
     return done("giving way to a member that can serve", Begin("giving way", procedure), reasons=reasons)
 
 
-def _procedure(obs: Observation, health: Health, way: str, *, may_lag: bool) -> GiveWay:
+def _procedure(obs: Observation, health: Health, way: str, *, may_lag: bool) -> StepDown:
     separate = Probe.WAL in obs.vitals.tried
     hangs = health.trouble is Fault.SILENT
     still = hangs and (health.proof in (Probe.COMMIT, Probe.WAL) or (health.proof is Probe.DATA and not separate))
-    return GiveWay(way, health.why, health.no_room, may_lag, still)
+    return StepDown(way, health.why, health.no_room, may_lag, still)
 
 
 # ------------------------------------------------------------------------------------------ during another long action
@@ -328,7 +328,7 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
     text = f"{health.why}: {running.name} waits for it, so {WAYS[way]}"
     procedure = _procedure(obs, health, way, may_lag=lossy or _may_lag(obs, health))
     reasons = (Reason("able", text, warning=True), *possible.reasons)
-    return done(f"giving way during {running.name}", Fence(procedure), reasons=reasons)
+    return done(f"giving way during {running.name}", KillHungPrimary(procedure), reasons=reasons)
 
 
 def _is_stuck(health: Health, running: RunningAction, way: str) -> bool:
@@ -336,7 +336,7 @@ def _is_stuck(health: Health, running: RunningAction, way: str) -> bool:
     if running.kind.needs_disk_to_cancel and way in (FENCE, ABANDON):
         return True
     if way == FENCE:
-        stepping_down = isinstance(running.procedure, GiveWay) and running.procedure.way == CLEAN
+        stepping_down = isinstance(running.procedure, StepDown) and running.procedure.way == CLEAN
         return stepping_down or running.kind in (GracefulDemote, RestartServer, DemoteCluster)
     return way == ABANDON and health.trouble is not Fault.CRASHES and _start_is_futile(health, running)
 

@@ -12,7 +12,7 @@ def source(cluster: Cluster, name: str, tags: Tags) -> Member | None:
 
     Members that name each other in a circle would receive no WAL, so each of them streams from the leader."""
     found = _named(cluster, name, tags) if tags.replicatefrom else None
-    return None if found is None or in_circle(cluster, name, tags) else found
+    return None if found is None or forms_cycle(cluster, name, tags) else found
 
 
 def _named(cluster: Cluster, name: str, tags: Tags) -> Member | None:
@@ -25,7 +25,7 @@ def _named(cluster: Cluster, name: str, tags: Tags) -> Member | None:
     return None if found.feeds_nobody or found.role in (Role.PRIMARY, Role.PROMOTED) else found
 
 
-def in_circle(cluster: Cluster, name: str, tags: Tags) -> bool:
+def forms_cycle(cluster: Cluster, name: str, tags: Tags) -> bool:
     """Return True if the chain of `replicatefrom` tags leads back to this member."""
     seen = set[str]()
     found = _named(cluster, name, tags)

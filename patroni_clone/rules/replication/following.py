@@ -30,7 +30,7 @@ from ..steps import (
 from . import cascade
 
 
-def whom(obs: Observation) -> Upstream | None:
+def choose_upstream(obs: Observation) -> Upstream | None:
     """Return the server to stream from: the member that the tag `replicatefrom` names, or else the leader.
 
     With the tag `nostream` there is none. In a standby cluster the leader streams from the remote server, and so do all
@@ -85,7 +85,7 @@ def _furthest(obs: Observation) -> Member | None:
 
 def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: bool = False) -> Decision:
     """Make the running server a standby of the leader. `idle` marks `follow_message` as a routine message."""
-    server, target = obs.server, whom(obs)
+    server, target = obs.server, choose_upstream(obs)
     steps: list[Step] = []
     if server.role is Role.PROMOTED and not server.primary:
         # A promotion cannot be revoked. If the server were treated as a standby, it would become an unsupervised

@@ -35,7 +35,7 @@ def _followers(obs: Observation, members: list[Member]) -> list[Member]:
     if obs.owner:
         return [m for m in members if cascade.source(obs.cluster, m.name, m.tags) is None]
     named = [m for m in members if m.tags.replicatefrom == obs.name and m.name != obs.cluster.leader_name]
-    return [m for m in named if not cascade.in_circle(obs.cluster, m.name, m.tags)]
+    return [m for m in named if not cascade.forms_cycle(obs.cluster, m.name, m.tags)]
 
 
 def _path(obs: Observation, name: str, tags: Tags) -> list[tuple[str, Tags]]:

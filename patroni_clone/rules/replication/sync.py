@@ -72,7 +72,7 @@ def keep(obs: Observation) -> Decision | tuple[Step, ...]:
     if obs.dynamic.synchronous_mode == "off":
         left_over = obs.cluster.sync.active or obs.server.standbys_required
         return ask(DeleteSync(obs.cluster.sync.revision)) if left_over else ()
-    plan = look(obs)
+    plan = next_change(obs)
     steps: list[Step] = []
     if plan.memory is not obs.memory.replication.sync:
         steps.append(replication_memory.sync_changed(plan.memory))
@@ -87,7 +87,7 @@ def watched(obs: Observation) -> bool:
     return leads and obs.action is None and obs.dynamic.synchronous_mode != "off"
 
 
-def look(obs: Observation) -> Plan:
+def next_change(obs: Observation) -> Plan:
     """Check the standbys and return the next change. The loop also calls this between cycles."""
     sync, me = obs.cluster.sync, obs.name
     if obs.now < obs.memory.replication.sync.retry_at:
@@ -418,7 +418,7 @@ def _taking_over(obs: Observation) -> tuple[Published, Required]:
 # ------------------------------------------------------------------------------------------- other moments
 
 
-def at_birth(obs: Observation) -> SetSyncNames | None:
+def names_for_new_cluster(obs: Observation) -> SetSyncNames | None:
     """Return the step that sets synchronous_standby_names before a new cluster is published, or None."""
     if obs.dynamic.synchronous_mode == "off":
         return None

@@ -220,7 +220,7 @@ def _is_eligible(obs: Observation, member: Member, senders: Senders) -> bool:
     """Return True if the member runs, may be synchronous, and should stream from this server instead of a standby."""
     if not member.running or member.tags.nosync or member.tags.nostream:
         return False
-    if cascade.in_circle(obs.cluster, member.name, member.tags):
+    if cascade.forms_cycle(obs.cluster, member.name, member.tags):
         return True
     seen, source = {member.name}, member.tags.replicatefrom
     while source and source not in seen:

@@ -56,7 +56,7 @@ def _requested(_: s.Step, obs: Observation) -> s.Reason | None:
 
 def _begun(step: s.Begin, obs: Observation) -> s.Reason | None:
     """Describe the finding that calls for a long action."""
-    if isinstance(step.procedure, s.GiveWay):
+    if isinstance(step.procedure, s.StepDown):
         return None  # The decision has its own reasons.
     return _requested(step, obs) if isinstance(step.procedure, s.GracefulDemote) else _server(obs)
 

@@ -255,7 +255,7 @@ def finish(obs: Observation) -> Decision:
     if obs.answers.watchdog is False:
         log = Log("Cancelling bootstrap because watchdog activation failed", "error")
         return done("failed to bootstrap the cluster", log, FailBootstrap())
-    born = sync.at_birth(obs)
+    born = sync.names_for_new_cluster(obs)
     if born is not None:
         if obs.answers.sync_set or obs.answers.sync_done:  # A failed step sets `sync_done` too.
             return done("PostgreSQL does not apply synchronous_standby_names yet: the new cluster is not published")

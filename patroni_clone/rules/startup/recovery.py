@@ -12,7 +12,7 @@ from ..memory.rewind_memory import Rewind
 from ..model import CRASH_RECOVERY, Observation
 from ..remote_cluster import remote
 from ..replication import sync
-from ..replication.following import role_for, whom
+from ..replication.following import choose_upstream, role_for
 from ..steps import (
     Begin,
     Decision,
@@ -147,7 +147,7 @@ def _start_as_standby(obs: Observation, timeout: float | None, leads: bool) -> D
             return diverged
         if _retry_pending(obs):
             return done("failed to start postgres")
-        message, target = _start_message(obs, leads), whom(obs)
+        message, target = _start_message(obs, leads), choose_upstream(obs)
         first = recovery_memory.START_BEGUN
     name, control = "restarting after failure", obs.server.control
     return done(
