@@ -126,10 +126,12 @@ def _commits_alone(obs: Observation) -> bool:
     server = obs.server
     if server.in_recovery is not False or server.standbys_required or len(obs.cluster.members) < 2:
         return False
+    members = {member.name.lower() for member in obs.cluster.members}  # other receivers cannot be promoted
     return not any(
         (sender.flush_lsn or 0) >= server.position
         or (sender.reply_age_seconds is not None and sender.reply_age_seconds < _REPLY_SECONDS)
         for sender in server.walsenders
+        if sender.application_name.lower() in members
     )
 
 

@@ -109,8 +109,9 @@ def test_a_primary_without_the_store_stops_taking_writes() -> None:
         ((WalSender("n2", "streaming", flush_lsn=PRIMARY.position - 100, reply_age_seconds=0.1),), False, False),
         ((WalSender("n2", "streaming", flush_lsn=PRIMARY.position, reply_age_seconds=9.0),), False, False),
         ((), True, False),
+        ((WalSender("pg_receivewal", "streaming", flush_lsn=PRIMARY.position, reply_age_seconds=0.1),), False, True),
     ],
-    ids=["no standby", "cut off", "busy", "idle", "commits wait"],
+    ids=["no standby", "cut off", "busy", "idle", "commits wait", "no member"],
 )
 def test_a_primary_uses_the_rest_of_its_lease_only_if_that_risks_no_commit(senders, synchronous, steps_down) -> None:
     server = replace(PRIMARY, walsenders=senders, standbys_required=synchronous)
