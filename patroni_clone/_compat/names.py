@@ -145,6 +145,9 @@ NAMES: dict[str, dict[str, str]] = {
         "Unanswered": "dcs.etcd_common.servers:EndpointError",
     },
     "dcs.operations": {
+        "Dcs._create_backend": "_compat.dcs:create_backend",
+        "Dcs._loop_hangs": "_compat.dcs:loop_hangs",
+        "Dcs._notify": "_compat.dcs:notify",
         "Dcs.announce": "dcs.operations:Dcs.announce_timeline",
         "Dcs.begin_anew": "dcs.operations:Dcs.reset_for_new_system",
         "Dcs.patience": "dcs.operations:Dcs.timeout",

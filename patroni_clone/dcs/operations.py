@@ -122,7 +122,7 @@ class Dcs(ABC):
     def _monotonic(self) -> float:
         return time.monotonic()
 
-    def _loop_hangs(self) -> bool:
+    def _is_loop_stalled(self) -> bool:
         """Return True if the HA loop has neither renewed the leader lock nor written its member key for ttl seconds.
 
         Other threads must then stop keeping the lock alive, so that another member can be promoted."""

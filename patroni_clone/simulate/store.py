@@ -121,7 +121,7 @@ class SimDcs(Dcs):
         self._view = store.view
 
     def _create_backend(self) -> SimBackend:
-        return SimBackend(self._store, self._host, self, self._loop_hangs)
+        return SimBackend(self._store, self._host, self, self._is_loop_stalled)
 
     # -- the network
 

@@ -488,7 +488,7 @@ class Consul(Dcs):
     backend: ConsulBackend
 
     def _create_backend(self) -> ConsulBackend:
-        return ConsulBackend(self.settings, self._loop_hangs)
+        return ConsulBackend(self.settings, self._is_loop_stalled)
 
     def touch_member(self, data: Mapping[str, Any]) -> bool:
         """Like `Dcs.touch_member`, but also update the service catalog."""

@@ -289,4 +289,4 @@ class Etcd(Dcs):
     """The cluster operations on etcd with API version 2."""
 
     def _create_backend(self) -> EtcdBackend:
-        return EtcdBackend(self.settings, self._loop_hangs)
+        return EtcdBackend(self.settings, self._is_loop_stalled)

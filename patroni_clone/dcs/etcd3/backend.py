@@ -450,7 +450,7 @@ class Etcd3(Dcs):
     backend: Etcd3Backend
 
     def _create_backend(self) -> Etcd3Backend:
-        return Etcd3Backend(self.settings, self._loop_hangs)
+        return Etcd3Backend(self.settings, self._is_loop_stalled)
 
     def delete_leader(self, status: Status | None = None) -> bool:
         """Like `Dcs.delete_leader`, but in one transaction, because no client can write until the lock is released."""

@@ -183,4 +183,4 @@ class Raft(Dcs):
     """The cluster operations on the embedded raft store."""
 
     def _create_backend(self) -> RaftBackend:
-        return RaftBackend(self.settings, self._loop_hangs)
+        return RaftBackend(self.settings, self._is_loop_stalled)

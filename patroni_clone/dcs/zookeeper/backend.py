@@ -360,4 +360,4 @@ class ZooKeeper(Dcs):
     """The cluster operations on ZooKeeper."""
 
     def _create_backend(self) -> ZooKeeperBackend:
-        return ZooKeeperBackend(self.settings, self._loop_hangs)
+        return ZooKeeperBackend(self.settings, self._is_loop_stalled)

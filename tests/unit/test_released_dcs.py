@@ -1,0 +1,73 @@
+"""A DCS that was written against a released version, as a subclass of `Dcs`, keeps working."""
+
+from __future__ import annotations
+
+from patroni_clone.dcs import Dcs, DcsSettings
+from patroni_clone.domain.cluster import LEADER, RawKey, Status
+
+
+class InMemory(Dcs):
+    def __init__(self, settings):
+        super().__init__(settings)
+        self.keys, self.revision = {}, 0
+
+    def start(self, on_change=None):
+        self._on_change = on_change
+
+    def close(self):
+        self.keys = {}
+
+    def _load(self):
+        assert self.patience > 0
+        assert not self._loop_hangs
+        return dict(self.keys)
+
+    def _put(self, key, value):
+        self.revision += 1
+        self.keys[key] = RawKey(value, self.revision)
+        self._notify(key, "changed")
+        return True
+
+    def _create_revision(self, key, value):
+        return self.revision if key not in self.keys and self._put(key, value) else None
+
+    def _compare_and_set(self, key, value, revision):
+        return self.revision if self.keys[key].revision == revision and self._put(key, value) else None
+
+    def _acquire(self):
+        return self._create_revision(LEADER, self.name) is not None
+
+    def _renew(self, known):
+        return self.keys[LEADER].value == self.name
+
+    def _release(self):
+        return self._delete(LEADER)
+
+    def _touch(self, value):
+        return self._put(f"members/{self.name}", value)
+
+    def _delete(self, key, revision=None):
+        self.keys.pop(key, None)
+        return True
+
+    def _delete_tree(self):
+        self.keys.clear()
+        return True
+
+
+def test_the_cluster_operations_reach_the_subclass() -> None:
+    dcs, changed = InMemory(DcsSettings("batman", "n1", {})), []
+    dcs.start(lambda key, kind: changed.append(key))
+    assert dcs.touch_member({"state": "running"})
+    assert [dcs.attempt_to_acquire_leader(), dcs.attempt_to_acquire_leader()] == [True, False]
+    assert dcs.update_leader(dcs.get_cluster().leader, Status(42))
+    first = dcs.write_sync_state("n1", ["n2"], 0, None)
+    assert dcs.write_sync_state("n1", ["n3"], 0, first.revision).voters == ("n3",)
+    assert dcs.write_sync_state("n1", ["n2"], 0, first.revision) is None
+    view = dcs.get_cluster()
+    assert (view.leader_member.name, view.status.optime, view.sync.voters) == ("n1", 42, ("n3",))
+    assert changed == ["members/n1", "leader", "status", "sync", "sync"]
+    assert dcs.delete_leader()
+    assert dcs.get_cluster().unlocked
+    assert dcs.delete_cluster()
+    assert dcs.keys == {}
