@@ -32,7 +32,7 @@ from tests.support.as_typed import PARAMETERS, AsTyped, Parameter
 from tests.support.cluster import TestCluster, running_cluster
 from tests.support.etcd import etcdctl
 from tests.support.postgres import SUPERUSER
-from tests.unit.test_config_any import put
+from tests.unit.config.test_any import put
 
 _OWN = " ".join(
     f"-c {setting}"

@@ -22,10 +22,10 @@ TESTS = (
     "tests/contract/test_contract.py::test_garbage_is_reported_and_nothing_else_suffers",
     "tests/cli/test_terminal.py::test_switchover_dialogue",
     "tests/postgresql/test_health_checks.py",
-    "tests/unit/test_config_storable.py",
-    "tests/unit/test_ctl_tables.py",
-    "tests/unit/test_log.py::test_json_has_one_object_a_line",
-    "tests/unit/test_moments.py",
+    "tests/unit/config/test_storable.py",
+    "tests/unit/cli/test_tables.py",
+    "tests/unit/system/test_log.py::test_json_has_one_object_a_line",
+    "tests/unit/domain/test_schedule_time.py",
     "tests/unit/test_released.py",
 )
 """Together they import every module and call every library."""

@@ -72,7 +72,9 @@ def test_what_holds_a_hazard_exists() -> None:
     tests, simulate = TOP / "tests", TOP / "patroni_clone" / "simulate"
     hazards = (tests / "hazards.md").read_text(encoding="utf-8")
     text = "\n".join([hazards, *(page.read_text(encoding="utf-8") for page in (TOP / "docs").glob("*.md"))])
-    named = [(name, [tests / path]) for path, name in re.findall(r"\b(\w+/test_\w+\.py)(?:::(\w+))?", text)]
+    named = [
+        (name, [tests / path]) for path, name in re.findall(r"\b(?:tests/)?((?:\w+/)+test_\w+\.py)(?:::(\w+))?", text)
+    ]
     for kind, places in ("fault", [*simulate.glob("*.py")]), ("mutant", [*(tests / "simulation").glob("*.py")]):
         for listed in re.findall(rf"\b{kind}s? ((?:`\w+`(?:, | and )?)+)", text):
             named += [(name, places) for name in re.findall(r"`(\w+)`", listed)]

@@ -17,7 +17,7 @@ from patroni_clone.postgresql.configuration.parameters import changes
 from tests.support.api import GivenNode, call, node_status, running
 from tests.support.effort import in_proportion
 from tests.support.postgres import bin_dir
-from tests.unit.test_config import MINIMAL, write
+from tests.unit.config.test_loading import MINIMAL, write
 
 RIGHT = {"work_mem": "5MB", "pg_stat_statements.max": "1000", "zoo.flag": "on"}
 

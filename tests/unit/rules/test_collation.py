@@ -10,7 +10,7 @@ from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.replication import following
 from patroni_clone.rules.reporting.member_key import Identity, record
 from tests.support.rules import POSITION, STANDBY, answered, cluster, member, memory_with, observation, peer, peers
-from tests.unit.test_rules_sync import looking, sender, wants
+from tests.unit.rules.test_sync import looking, sender, wants
 
 MISMATCHED = replace(STANDBY, collation_mismatch=True)
 

@@ -16,7 +16,7 @@ from patroni_clone.postgresql.server.runtime import Runtime
 from patroni_clone.postgresql.server.settings import PgSettings
 from patroni_clone.postgresql.server.time_limits import TimeLimits
 from tests.support.postgres import bin_dir
-from tests.unit.test_config import MINIMAL, write
+from tests.unit.config.test_loading import MINIMAL, write
 
 POSTGRES = os.path.join(bin_dir(), "postgres")
 

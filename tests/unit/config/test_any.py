@@ -17,7 +17,7 @@ from patroni_clone.config.redact import redacted
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
 from patroni_clone.configtool.explain import Dynamic, explained
-from tests.unit.test_config_broken import VALID
+from tests.unit.config.test_broken import VALID
 
 SCALARS = st.one_of(
     st.none(),
