@@ -297,7 +297,7 @@ def test_only_the_members_own_daemon_is_in_charge_of_its_server() -> None:
     def in_charge(port: int, name: str = "n1") -> bool:
         effective = {"name": name, "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}"}}
         config: Any = SimpleNamespace(effective=effective)
-        return Unattended(config)._another_daemon()
+        return Unattended(config)._another_daemon_runs()
 
     with running(GivenNode(node_status(next_run_at=-1e9))) as (_, port):
         assert in_charge(port)
