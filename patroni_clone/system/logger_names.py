@@ -12,6 +12,7 @@ _DIFFERENT = {
     "request": ("system.peers",),
     "dcs.etcd": ("dcs.etcd", "dcs.etcd_common"),
     "postmaster": ("postgresql.server.postmaster",),
+    "postgresql": ("postgresql", "features.upgrade.postgresql"),
     "postgresql.callback_executor": ("postgresql.server.callbacks",),
     "postgresql.cancellable": ("postgresql.server.commands",),
     "postgresql.bootstrap": ("postgresql.copies.bootstrap", "postgresql.copies.replica"),

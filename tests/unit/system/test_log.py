@@ -358,6 +358,7 @@ def test_a_reload_does_not_wait_for_a_writer_that_hangs(logs: Logs, output: Outp
         ("patroni.api", "rest.manual"),
         ("patroni.dcs.etcd3", "dcs.etcd3.watch_cache"),
         ("patroni.postmaster", "postgresql.server.postmaster"),
+        ("patroni.postgresql", "features.upgrade.postgresql.upgrader"),
         ("patroni.postgresql.rewind", "postgresql.copies.rewind"),
         ("patroni.postgresql.config", "postgresql.configuration.recovery"),
         ("patroni.watchdog.base", "watchdog.controller"),
