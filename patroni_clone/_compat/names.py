@@ -21,7 +21,9 @@ NAMES: dict[str, dict[str, str]] = {
         "Filled": "ctl:NonEmptyString",
     },
     # ------------------------------------------------------------------------------------ cli
+    "cli.table": {"RIGHT_ALIGNED": "_compat.constants:RIGHT_ALIGNED"},
     "cli.doctor": {
+        "DOCUMENT_VERSION": "cli.doctor.command:DOCUMENT_VERSION",
         "examine": "cli.doctor.command:examine",
         "document": "cli.doctor.command:as_document",
         "text": "cli.doctor.command:as_text",
@@ -74,6 +76,12 @@ NAMES: dict[str, dict[str, str]] = {
         "room": "cli.doctor.members:disk_space",
     },
     # ------------------------------------------------------------------------------------ config and configtool
+    "config.keys.shared": {
+        "TIMERS": "_compat.constants:TIMERS",
+        "FAILOVER": "_compat.constants:FAILOVER",
+        "SLOTS": "_compat.constants:SLOTS",
+        "STANDBY_CLUSTER": "_compat.constants:STANDBY_CLUSTER",
+    },
     "config.finding": {
         "Verdict": "config.finding:Finding",
     },
@@ -83,6 +91,7 @@ NAMES: dict[str, dict[str, str]] = {
         "joined": "config.checks.parameters:join_list",
     },
     "config.validation": {
+        "WRONG": "config.finding:WRONG_VALUE",
         "Judged": "_compat.config:Judged",
         "judge_dynamic": "_compat.config:judge_dynamic",
         "judge_request": "_compat.config:judge_request",
@@ -129,6 +138,9 @@ NAMES: dict[str, dict[str, str]] = {
         "advertisable": "configtool.content:is_advertisable",
     },
     # ------------------------------------------------------------------------------------ dcs
+    "dcs.etcd3": {"Etcd3.section": "_compat.constants:ETCD3_SECTION"},
+    "dcs.etcd": {"Etcd.section": "_compat.constants:ETCD_SECTION"},
+    "dcs.raft.node": {"JOURNAL_BYTES": "_compat.constants:JOURNAL_BYTES"},
     "dcs.budget": {"patiently": "dcs.budget:retry_denied"},
     "dcs.etcd.http": {"Broken": "dcs.etcd_common.servers:EndpointError"},
     "dcs.etcd.watch_cache": {"Mirror": "dcs.etcd.watch_cache:V2WatchCache"},
@@ -195,6 +207,13 @@ NAMES: dict[str, dict[str, str]] = {
     "loop.state": {"LoopState.remember": "_compat.memory:remember_in_state"},
     "loop.shutdown": {"Leaving": "loop.shutdown:Shutdown"},
     # ------------------------------------------------------------------------------------ postgresql
+    "postgresql.server.installed": {"OFTEN_SECONDS": "_compat.constants:OFTEN_SECONDS"},
+    "postgresql.fitness.trial": {"LATE_SECONDS": "_compat.constants:LATE_SECONDS"},
+    "postgresql.fitness.prober": {
+        "OTHER_SECONDS": "_compat.constants:OTHER_SECONDS",
+        "DOUBT_SECONDS": "_compat.constants:DOUBT_SECONDS",
+    },
+    "postgresql": {"PRUNE_SECONDS": "postgresql.housekeeping:PRUNE_SECONDS"},
     "postgresql.directory.kept_copies": {"take_along": "postgresql.directory.kept_copies:move_kept_copies"},
     "postgresql.directory.unfinished": {
         "whole": "postgresql.directory.unfinished:mark_complete",
@@ -228,11 +247,16 @@ NAMES: dict[str, dict[str, str]] = {
         "end_orphans": "postgresql.server.orphans:stop_orphans",
     },
     "postgresql.copies.backup_history": {"astray": "postgresql.copies.backup_history:why_unusable"},
-    "postgresql.configuration.recovery": {"harmless": "postgresql.configuration.recovery:limit_exit_code"},
+    "postgresql.configuration.recovery": {
+        "RECEIVER_QUERY": "_compat.constants:RECEIVER_QUERY",
+        "harmless": "postgresql.configuration.recovery:limit_exit_code",
+    },
     "postgresql.server.cut_off": {"mend": "postgresql.server.cut_off:repair"},
     "postgresql.server.callbacks": {"Lane": "postgresql.server.callbacks:CallbackRunner"},
     "postgresql.lifecycle.replication_monitor": {
-        "Lifeline": "postgresql.lifecycle.replication_monitor:ReplicationMonitor"
+        "STEADY_SECONDS": "_compat.constants:STEADY_SECONDS",
+        "TELL_SECONDS": "_compat.constants:TELL_SECONDS",
+        "Lifeline": "postgresql.lifecycle.replication_monitor:ReplicationMonitor",
     },
     "postgresql.directory.external_dirs": {
         "FilledPlaces": "postgresql.directory.external_dirs:ExternalDirs",
@@ -341,6 +365,7 @@ NAMES: dict[str, dict[str, str]] = {
     "system.log": {"FILE": "system.log_file:FILE"},
     "system.worker_pool": {"Lane": "system.worker_pool:WorkerPool"},
     # ------------------------------------------------------------------------------------ features
+    "features.upgrade.postgresql": {"HOOK_SECONDS": "features.upgrade.postgresql.upgrader:HOOK_SECONDS"},
     "domain.upgrading": {
         "CHECKSUMS": "features.upgrade.comparison:CHECKSUMS",
         "differences": "features.upgrade.comparison:differences",
@@ -378,6 +403,7 @@ NAMES: dict[str, dict[str, str]] = {
         "Handlers.upgrade_key": "_compat.rest:upgrade_key",
     },
     "rest.routes": {
+        "DESCRIPTION": "_compat.rest:DESCRIPTION",
         "ENDPOINTS": "_compat.rest:ENDPOINTS",
         "ROUTES": "_compat.rest:ROUTES",
     },

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from ..features.upgrade import rest
 from ..rest.handlers import Handlers
-from ..rest.http import HttpRequest, Response
+from ..rest.http import HttpRequest, Response, json_response
+from ..rest.openapi import description
 from ..rest.routes import endpoints, routes
 
 ENDPOINTS = endpoints(rest.ENDPOINTS)
 ROUTES = routes(rest.ENDPOINTS)
+DESCRIPTION = json_response(200, description(ENDPOINTS))
 
 
 def upgrade(self: Handlers, request: HttpRequest) -> Response:

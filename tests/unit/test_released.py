@@ -74,6 +74,15 @@ def test_every_released_module_offers_what_it_did(commit: str, path: str) -> Non
     assert {name: found for name, found in faults.items() if found} == {}
 
 
+def test_every_released_constant_exists() -> None:
+    """`constants.json` lists the names in capitals that a module of either release assigned."""
+    released = json.loads((RELEASES / "constants.json").read_text())
+    modules = {path: importlib.import_module(path) for path in released}
+    assert [
+        f"{path}.{name}" for path, names in released.items() for name in names if not hasattr(modules[path], name)
+    ] == []
+
+
 @pytest.mark.parametrize(
     ("before", "now", "compatible"),
     [
