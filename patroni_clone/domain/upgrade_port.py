@@ -8,8 +8,8 @@ from .model import Upstream
 from .upgrading import Examination, Finding, Upgrade
 
 
-class Upgrader(Protocol):
-    """Upgrades the local server to a new major version of PostgreSQL."""
+class UpgradeChecks(Protocol):
+    """The checks that precede an upgrade. They change nothing."""
 
     def examine(self, to: int, bin_dir: str | None) -> Examination:
         """Check what prevents an upgrade to version `to`, such as 180000, without changing anything.
@@ -23,8 +23,9 @@ class Upgrader(Protocol):
         """Repeat the checks whose results may have changed. The leader does this just before it stops writes."""
         ...
 
-    # The remaining methods are for long actions. If one fails, it raises UpgradeError. The old data are then either
-    # intact, or `undo` restores them.
+
+class PrimaryUpgrade(Protocol):
+    """The steps that convert the primary's data."""
 
     def prepare(self, to: int, bin_dir: str | None) -> Examination:
         """Run the checks, and create an empty cluster of the new version that matches the running one, next to it."""
@@ -35,14 +36,6 @@ class Upgrader(Protocol):
 
         Return True on success. If no script is configured, only `archive` counts as failed. After a cancelled upgrade,
         the script's last argument is the old version.
-        """
-        ...
-
-    def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
-        """Apply the upgrade key to a member whose data have this identifier.
-
-        The key determines whether its WAL may be archived, and whether it still needs the old data. This returns
-        quickly, and any thread may call it.
         """
         ...
 
@@ -62,16 +55,9 @@ class Upgrader(Protocol):
         """Switch to the new data directory and binaries. The call may be repeated after an error."""
         ...
 
-    def analyze(self) -> str:
-        """Collect the planner statistics, which pg_upgrade does not transfer completely. This may take long.
 
-        Return a message with the remedy if something has failed, otherwise ''.
-        """
-        ...
-
-    def forget_old(self) -> None:
-        """Remove the old data directory once the new server runs. Its files are hard links to the new ones."""
-        ...
+class StandbyUpgrade(Protocol):
+    """The steps that give a standby the new version."""
 
     def notice(self) -> None:
         """Save the settings in this running standby's own files, so that the new server gets them, too."""
@@ -108,6 +94,37 @@ class Upgrader(Protocol):
         """Switch to the new binaries before there is a data directory."""
         ...
 
+
+class UpgradeCompletion(Protocol):
+    """The tasks that follow the commit of an upgrade."""
+
+    def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
+        """Apply the upgrade key to a member whose data have this identifier.
+
+        The key determines whether its WAL may be archived, and whether it still needs the old data. This returns
+        quickly, and any thread may call it.
+        """
+        ...
+
+    def analyze(self) -> str:
+        """Collect the planner statistics, which pg_upgrade does not transfer completely. This may take long.
+
+        Return a message with the remedy if something has failed, otherwise ''.
+        """
+        ...
+
+    def forget_old(self) -> None:
+        """Remove the old data directory once the new server runs. Its files are hard links to the new ones."""
+        ...
+
+    def await_commit(self) -> bool:
+        """Commit a transaction and wait for its synchronous standbys, as a client does. Return True on success."""
+        ...
+
+
+class UpgradeRollback(Protocol):
+    """The return to the data from before an upgrade."""
+
     def keeps(self, system_identifier: str) -> bool:
         """Return True if a complete data directory with this identifier is kept next to the current one."""
         ...
@@ -129,9 +146,13 @@ class Upgrader(Protocol):
         """Drop all logical slots of the stopped server."""
         ...
 
-    def await_commit(self) -> bool:
-        """Commit a transaction and wait for its synchronous standbys, as a client does. Return True on success."""
-        ...
+
+class Upgrader(UpgradeChecks, PrimaryUpgrade, StandbyUpgrade, UpgradeCompletion, UpgradeRollback, Protocol):
+    """Upgrades the local server to a new major version of PostgreSQL.
+
+    Except for the checks, the methods are for long actions unless they say otherwise. If one fails, it raises
+    UpgradeError. The old data are then either intact, or `undo` restores them.
+    """
 
 
 class UpgradeError(Exception):

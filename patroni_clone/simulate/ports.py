@@ -183,32 +183,17 @@ class Node(Protocol):
     def power_on(self) -> None: ...
 
 
-class World(Protocol):
-    """The simulated cluster and its surroundings."""
+class Environment(Protocol):
+    """What all parts share: time, chance, the machines, the DCS and the timeline."""
 
     seed: int
     random: random.Random
     kernel: Kernel
-    cut_from_store: set[str]
-    loss: float
-    """The share of requests between members that get no answer."""
     store: Store
     archive: Archive | None
     dynamic: dict[str, Any]
     """The dynamic configuration that the cluster was created with."""
     ttl: float
-    clock_error: float
-    """The seconds by which two clocks may drift apart during a lease."""
-    synchronous: bool
-    """Whether the cluster must keep all acknowledged commits."""
-    strict_since: float
-
-    led_since: float
-    """When the last primary was promoted."""
-
-    def changes_of_leader(self) -> int:
-        """Return the number of leader changes within the last hour."""
-        ...
 
     @property
     def nodes(self) -> Mapping[str, Node]: ...
@@ -216,6 +201,52 @@ class World(Protocol):
     @property
     def outside(self) -> Node | None:
         """The primary that a standby cluster follows."""
+        ...
+
+    def fail(self, text: str) -> None:
+        """Report a violated invariant."""
+        ...
+
+    def note(self, text: str) -> None:
+        """Add a line to the timeline."""
+        ...
+
+    def record(self) -> int:
+        """Return the number of a new WAL record."""
+        ...
+
+    def system_identifier(self) -> str: ...
+
+
+class Network(Protocol):
+    """The connections between the machines, and from them to the DCS."""
+
+    cut_from_store: set[str]
+    loss: float
+    """The share of requests between members that get no answer."""
+
+    def connected(self, one: str, other: str) -> bool:
+        """Return True if traffic from `one` reaches `other`."""
+        ...
+
+    def reached(self, one: str, other: str) -> Node | None:
+        """Return the machine `other` if `one` can reach it, otherwise None."""
+        ...
+
+
+class ClusterFacts(Protocol):
+    """What the invariants and their exceptions need to know about the cluster and its past."""
+
+    clock_error: float
+    """The seconds by which two clocks may drift apart during a lease."""
+    synchronous: bool
+    """Whether the cluster must keep all acknowledged commits."""
+    strict_since: float
+    led_since: float
+    """When the last primary was promoted."""
+
+    def changes_of_leader(self) -> int:
+        """Return the number of leader changes within the last hour."""
         ...
 
     @property
@@ -232,29 +263,11 @@ class World(Protocol):
         """Return `/sync` if it decides which members may be promoted."""
         ...
 
-    def connected(self, one: str, other: str) -> bool:
-        """Return True if traffic from `one` reaches `other`."""
-        ...
-
-    def reached(self, one: str, other: str) -> Node | None:
-        """Return the machine `other` if `one` can reach it, otherwise None."""
-        ...
-
     def sync_state(self, raw: RawKey) -> SyncState: ...
 
-    def fail(self, text: str) -> None:
-        """Report a violated invariant."""
-        ...
 
-    def note(self, text: str) -> None:
-        """Add a line to the timeline."""
-        ...
-
-    def record(self) -> int:
-        """Return the number of a new WAL record."""
-        ...
-
-    def system_identifier(self) -> str: ...
+class Observer(Protocol):
+    """The events that machines and servers report, so that the invariants can be checked."""
 
     def commit(self, node: Node) -> None:
         """Let a client commit on this server, if it accepts writes."""
@@ -291,3 +304,7 @@ class World(Protocol):
     def cycle_ended(self, node: Node) -> None:
         """Called when a member's loop has completed a cycle."""
         ...
+
+
+class World(Environment, Network, ClusterFacts, Observer, Protocol):
+    """The simulated cluster and its surroundings."""
