@@ -150,11 +150,11 @@ class _Daemon:
             logger.warning(text, self._claim.holder or "unknown")
         self._choose_store()
         try:
-            from .startup_guard import Unattended  # only after `check_driver`
+            from .startup_guard import StartupGuard  # only after `check_driver`
 
-            unattended = Unattended(self._config) if self._claim.holder is None else None
+            guard = StartupGuard(self._config) if self._claim.holder is None else None
             with self._being_patient():
-                with unattended or nullcontext():
+                with guard or nullcontext():
                     # The loop begins only when the REST API listens, and until then a primary needs supervision.
                     wait_for_name_server(read_settings(effective["restapi"]))
                     self._reach_store()
@@ -162,8 +162,8 @@ class _Daemon:
                 self._choose_configuration(view)
                 self._choose_version(view)
                 self._make_parts(view)
-            if unattended is not None and unattended.promised is not None:
-                self._loop.accept_failsafe(unattended.promised)
+            if guard is not None and guard.promised is not None:
+                self._loop.accept_failsafe(guard.promised)
             return self._serve()
         finally:
             self._dcs.close()

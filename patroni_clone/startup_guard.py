@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 _CONSENT_SECONDS = 1.0  # the DCS usually responds sooner, and the real REST API then needs the address
 
 
-class Unattended:
+class StartupGuard:
     """A context manager around the wait for the DCS's first response. Leaving it waits for a running demotion."""
 
     def __init__(self, config: Config) -> None:

@@ -46,3 +46,11 @@ def observed(state: LoopState, *, anew: bool = True) -> Observation | None:
 def instead(step: Step) -> Mapping[str, Any] | None:
     handler = HANDLERS.get(type(step))
     return handler.on_error(step) if handler is not None and callable(handler.on_error) else None
+
+
+def _renamed_attribute(name: str) -> property:
+    return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
+
+
+outrun = _renamed_attribute("superseded")
+beside = _renamed_attribute("parallel_work")

@@ -144,7 +144,7 @@ _MOVED = {
     "rules.giving_way": "rules.health.step_down",
     "rules.history": "rules.failover.history",
     "rules.journal": "rules.reporting.decision_log",
-    "rules.manual": "rules.failover.manual",
+    "rules.manual": "rules.failover.leader_on_request",
     "rules.precedence": "rules.failover.precedence",
     "rules.quorum": "rules.replication.quorum",
     "rules.reason_to_keep": "rules.startup.reason_to_keep",

@@ -20,6 +20,7 @@ NAMES: dict[str, dict[str, str]] = {
     "ctl": {
         "Filled": "ctl:NonEmptyString",
     },
+    "startup_guard": {"Unattended": "startup_guard:StartupGuard"},
     # ------------------------------------------------------------------------------------ cli
     "cli.table": {"RIGHT_ALIGNED": "_compat.constants:RIGHT_ALIGNED"},
     "cli.doctor": {
@@ -176,6 +177,7 @@ NAMES: dict[str, dict[str, str]] = {
     "domain.key": {
         "Key.fits": "domain.key:Key.is_valid",
     },
+    "domain.ports": {"CriticalTask.outrun": "_compat.loop:outrun"},
     # ------------------------------------------------------------------------------------ loop
     "loop.error_policy": {
         "FailedCycles.none": "loop.error_policy:FailedCycles.record_success",
@@ -197,6 +199,11 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "loop.known_peers": {"Fellows": "_compat.loop:Fellows", "led_elsewhere": "_compat.loop:led_elsewhere"},
     "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
+    "loop.long_action": {
+        "LongAction.begin_beside": "loop.long_action:LongAction.begin_parallel",
+        "LongAction.beside": "_compat.loop:beside",
+        "LongAction.outrun": "loop.long_action:LongAction.supersede",
+    },
     "loop.procedures": {
         "hand_over": "loop.handover:release_after_catchup",
         "observed": "_compat.loop:observed",
@@ -205,6 +212,7 @@ NAMES: dict[str, dict[str, str]] = {
     "loop.requests": {"Desk": "loop.requests:RequestQueue"},
     "loop.scheduler": {"Pace": "loop.scheduler:Scheduler"},
     "loop.state": {"LoopState.remember": "_compat.memory:remember_in_state"},
+    "loop.stepping_down": {"fence_beside": "loop.stepping_down:kill_in_parallel"},
     "loop.shutdown": {"Leaving": "loop.shutdown:Shutdown"},
     # ------------------------------------------------------------------------------------ postgresql
     "postgresql.server.installed": {"OFTEN_SECONDS": "_compat.constants:OFTEN_SECONDS"},
@@ -316,6 +324,7 @@ NAMES: dict[str, dict[str, str]] = {
     "rules.failover.candidates": {
         "failover_possible": "_compat.rules:failover_possible",
         "need_peers": "_compat.rules:need_peers",
+        "unarmed": "rules.failover.candidates:lacks_watchdog",
     },
     "rules.failover.clean_stop": {"judge": "_compat.rules:judge"},
     "rules.failover.election": {
@@ -327,10 +336,10 @@ NAMES: dict[str, dict[str, str]] = {
         "race": "_compat.rules:race",
     },
     "rules.failover.failsafe": {"barred": "_compat.rules:barred"},
-    "rules.failover.manual": {
-        "awaited": "rules.failover.manual:schedule_messages",
-        "cleared": "rules.failover.manual:reject",
-        "restart_matches": "rules.failover.manual:unmet_restart_condition",
+    "rules.failover.leader_on_request": {
+        "awaited": "rules.failover.leader_on_request:schedule_messages",
+        "cleared": "rules.failover.leader_on_request:reject",
+        "restart_matches": "rules.failover.leader_on_request:unmet_restart_condition",
     },
     "rules.failover.missing_peers": {"awaited": "rules.failover.missing_peers:wait_reason"},
     "rules.failover.precedence": {"judge": "rules.failover.precedence:compare"},
@@ -340,12 +349,16 @@ NAMES: dict[str, dict[str, str]] = {
         "promoted_before": "_compat.rules:promoted_before",
         "still_primary": "_compat.rules:still_primary",
     },
-    "rules.health.step_down": {"noticed": "rules.health.step_down:note_health"},
+    "rules.health.step_down": {
+        "kept_down": "rules.health.step_down:wait_for_disk",
+        "noticed": "rules.health.step_down:note_health",
+    },
     "rules.replication.sync_standbys": {"noticed": "rules.replication.sync_standbys:update_memory"},
     "rules.replication.following": {
         "whom": "rules.replication.following:choose_upstream",
     },
     "rules.replication.sync": {
+        "give_back": "rules.replication.sync:restore_previous",
         "look": "rules.replication.sync:next_change",
         "at_birth": "rules.replication.sync:names_for_new_cluster",
     },

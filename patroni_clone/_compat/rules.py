@@ -7,9 +7,9 @@ from ..rules.failover import (
     candidates,
     clean_stop,
     election,
+    election_on_request,
     failsafe,
     leader_race,
-    on_request,
     positions,
     still_writing,
 )
@@ -18,7 +18,7 @@ need_peers = asks(require_peers)
 failover_possible = asks(candidates.check_candidates)
 judge = asks(clean_stop.check_commits)
 healthiest = asks(election.evaluate)
-manual = asks(on_request.evaluate)
+manual = asks(election_on_request.evaluate)
 overtaken = asks(positions.check_lock_holder)
 race = asks(leader_race.run)
 barred = asks(failsafe.veto)

@@ -54,7 +54,7 @@ class CriticalTask:
         self._cancelled = False
         self.result: Any = None
         self.done = False
-        self.outrun = False
+        self.superseded = False
         """Another thread is killing the server that the worker waits for, so the worker has nothing left to do."""
 
     def __enter__(self) -> CriticalTask:

@@ -34,7 +34,7 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
     state.forget_checkpoint()
     state.apply(rewind_memory.CHECK_REQUIRED | rewind_memory.ALLOWED_IN_PAUSE | handover_memory.SWITCHOVER_BEGUN)
     stopped = switchover.stop()
-    if task.outrun:
+    if task.superseded:
         return True  # the shutdown hung, and the server was killed
     if not stopped:
         logger.error("PostgreSQL could not be stopped, the leader key is kept")
@@ -110,7 +110,7 @@ def demote_cluster(_: DemoteCluster, state: LoopState, task: CriticalTask) -> bo
     archiving = parts.server.archives_wal()
     policy = replace(handover.DEMOTE_CLUSTER, release="never") if archiving else handover.DEMOTE_CLUSTER
     stopped = handover.HandOver(state, policy).stop()
-    if task.outrun:
+    if task.superseded:
         return True  # the shutdown hung, and the server was killed
     if not stopped:
         logger.error("PostgreSQL could not be stopped: the cluster has not become a standby cluster yet")

@@ -12,7 +12,7 @@ from .log import logged, logger
 from .parts import Parts
 
 _PAUSE_SECONDS = 1.0
-_BESIDE_SECONDS = 0.1
+_VACATE_SECONDS = 0.1
 
 
 class LongAction:
@@ -22,7 +22,7 @@ class LongAction:
         self._parts, self._mutex, self.wake = parts, cycle_mutex, wake
         self.current: RunningAction | None = None
         self.task = CriticalTask()
-        self.beside = False
+        self.parallel_work = False
         """True while other work runs because the action, or the shutdown, waits for a server that does not stop."""
 
     def begin(
@@ -53,7 +53,7 @@ class LongAction:
                 # The next cycle may begin the same action again, which would be a busy loop without this pause.
                 self._parts.runtime.sleep(_PAUSE_SECONDS)
             while not self._try_to_vacate():
-                self._parts.runtime.sleep(_BESIDE_SECONDS)
+                self._parts.runtime.sleep(_VACATE_SECONDS)
             if ended is not None:
                 ended()
             if run_cycle_now:
@@ -70,31 +70,31 @@ class LongAction:
 
     def _try_to_vacate(self) -> bool:
         with self._mutex:
-            if not self.beside:
+            if not self.parallel_work:
                 self.current = None
             return self.current is None
 
-    def begin_beside(self, name: str, work: Callable[[], object]) -> None:
+    def begin_parallel(self, name: str, work: Callable[[], object]) -> None:
         """Run `work` in parallel with the current action. The slot becomes free when both have ended."""
-        if self.beside:
+        if self.parallel_work:
             return
 
         def run() -> None:
             with logged:
                 work()
-            self.beside = False
+            self.parallel_work = False
             self.wake()
 
-        self.beside = True
+        self.parallel_work = True
         try:
             self._parts.runtime.spawn(name, run)
         except Exception as error:  # usually no thread is available; a later cycle tries again
             logger.error("%s could not be started: %s", name, error)
-            self.beside = False
+            self.parallel_work = False
 
-    def outrun(self) -> None:
+    def supersede(self) -> None:
         """Make the action skip its remaining work, because the server that it waits for is about to be killed."""
-        self.task.outrun = True
+        self.task.superseded = True
         self.cancel()
 
     def cancel(self) -> bool:

@@ -20,7 +20,7 @@ from ..domain.ports import CriticalTask
 from ..domain.timing import NOTHING_SET
 from ..domain.values import patched, same_values
 from ..rules import changes
-from ..rules.failover import manual
+from ..rules.failover import leader_on_request
 from ..rules.memory import handover_memory, rewind_memory
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import upstream_of
@@ -168,7 +168,7 @@ class RequestQueue:
         snapshot = self._parts.server.observe()
         if self._state.memory.divergence.rewind is Rewind.FOREIGN and not snapshot.postmaster_alive:
             return pending.answer(503, f"restart failed: {divergence.WAITS}")
-        if manual.unmet_restart_condition(request.filters, snapshot):
+        if leader_on_request.unmet_restart_condition(request.filters, snapshot):
             return pending.answer(503, "restart conditions are not satisfied")
         result, standby_reason = [StartResult.FAILED], [""]
         procedure = RestartServer(request.timeout)

@@ -8,7 +8,7 @@ from ..domain.health import Ability
 from ..domain.model import PgState
 from ..domain.ports import Alarm
 from ..rules import cycle
-from ..rules.failover import clean_stop, manual, precedence, quorum_barrier
+from ..rules.failover import clean_stop, leader_on_request, precedence, quorum_barrier
 from ..rules.memory import replication_memory
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import Answers
@@ -108,7 +108,7 @@ class Scheduler:
         times = [float(self._parts.config.timing.loop_wait)]
         obs = self._state.last
         if obs is not None:
-            scheduled = manual.seconds_until_schedule(obs)
+            scheduled = leader_on_request.seconds_until_schedule(obs)
             if scheduled is not None:
                 times.append(scheduled)
             checking = self._state.memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and obs.cluster.leader_name

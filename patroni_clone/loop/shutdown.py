@@ -21,7 +21,7 @@ from .handover import SHUTDOWN, HandOver
 from .log import logged, logger
 from .long_action import LongAction
 from .state import LoopState
-from .stepping_down import fence_beside
+from .stepping_down import kill_in_parallel
 
 _ACTION_END_SECONDS = 15.0  # a cancelled long action has stopped its child processes by then
 _CHECK_SECONDS = 0.5  # between checks whether the lock must be renewed
@@ -108,7 +108,7 @@ class Shutdown:
     def _busy(self) -> bool:
         """True while a long action must be waited for. One that waits for a killed server ends only when the disk
         responds, so it does not count."""
-        return self._action.beside or (self._action.current is not None and not self._action.task.outrun)
+        return self._action.parallel_work or (self._action.current is not None and not self._action.task.superseded)
 
     def _undo_bootstrap(self) -> None:
         """Remove the traces of an unfinished bootstrap, for which the other members would otherwise wait."""
@@ -150,9 +150,9 @@ class Shutdown:
             logger.warning("PostgreSQL is stopped without renewing the leader key meanwhile: %s", error)
             work()
         ended = False
-        while not ended or self._action.beside:
+        while not ended or self._action.parallel_work:
             ended = finished.wait(_CHECK_SECONDS) or self._killed or ended
-            if not ended or self._action.beside:
+            if not ended or self._action.parallel_work:
                 self._hold_lock()
                 with logged:
                     self._check_disk()
@@ -193,7 +193,7 @@ class Shutdown:
 
         Such a server never stops, and the lock would be renewed indefinitely."""
         parts, state, now = self._parts, self._state, self._parts.runtime.monotonic()
-        if state.last is None or not state.lease.until or self._action.beside:
+        if state.last is None or not state.lease.until or self._action.parallel_work:
             return
         if state.last.dynamic.unable_mode != "on":
             return
@@ -215,10 +215,10 @@ class Shutdown:
             if isinstance(step, KillHungPrimary):
                 logger.warning("%s", decision.reasons[0].text)
                 state.note(decision)
-                self._action.begin_beside("giving way", partial(self._kill_hung_server, step.procedure))
+                self._action.begin_parallel("giving way", partial(self._kill_hung_server, step.procedure))
 
     def _kill_hung_server(self, procedure: StepDown) -> None:
-        self._killed = fence_beside(procedure, self._state, self._action)
+        self._killed = kill_in_parallel(procedure, self._state, self._action)
 
     def _hold_lock(self) -> None:
         """Renew the lock when that is due. If it is lost, stop a primary that still has clients immediately."""

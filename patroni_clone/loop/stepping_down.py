@@ -55,17 +55,17 @@ class _ParallelTask(CriticalTask):
         self._other = other
 
     def begin_kill(self) -> None:
-        self.outrun = True
-        self._other.outrun()  # otherwise it might start the server again
+        self.superseded = True
+        self._other.supersede()  # otherwise it might start the server again
 
 
-def fence_beside(procedure: StepDown, state: LoopState, other: LongAction) -> bool:
+def kill_in_parallel(procedure: StepDown, state: LoopState, other: LongAction) -> bool:
     """Kill a hung server that the long action `other`, or the shutdown, is trying to stop. Return True if killed.
 
     The stop would otherwise wait until the disk responds."""
     task = _ParallelTask(state, other)
     _freeze_and_kill(procedure, state, task)
-    return task.outrun
+    return task.superseded
 
 
 def _cancel(state: LoopState, why: str) -> bool:
@@ -98,7 +98,7 @@ def _stop_cleanly(procedure: StepDown, state: LoopState, task: CriticalTask) -> 
     look = graceful_demote(GracefulDemote(None, for_good=True), state, task)
     if not look:
         return _cancel(state, "the store takes no writes, so no other member could take the lock")
-    if task.outrun:
+    if task.superseded:
         return look
     if state.lease.released:
         _record_step_down(state, procedure.why, state.view.status.optime)

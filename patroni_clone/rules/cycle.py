@@ -15,7 +15,7 @@ from ..domain.cluster import valid_system_identifier
 from ..domain.model import DataDir, PgState, Role
 from . import in_progress, leading, upkeep
 from .asking import asks
-from .failover import clean_stop, election, failsafe, manual, quorum_barrier, unlisted_primary
+from .failover import clean_stop, election, failsafe, leader_on_request, quorum_barrier, unlisted_primary
 from .failover.candidates import requested
 from .failover.still_writing import switchover_under_way
 from .health import step_down
@@ -343,7 +343,7 @@ def _leader_known(obs: Observation) -> Decision | None:
     decision = leading.known_leader(obs)
     if not decision.idle:
         return decision
-    restart = _restart_after_smart_shutdown(obs) or manual.scheduled_restart(obs)
+    restart = _restart_after_smart_shutdown(obs) or leader_on_request.scheduled_restart(obs)
     if restart is not None:
         return restart
     if obs.server.running and obs.server.in_recovery is None:

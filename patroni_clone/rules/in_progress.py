@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..domain.model import Role
 from .asking import asks
-from .failover import manual
+from .failover import leader_on_request
 from .failover.candidates import check_candidates, requested
 from .health import step_down
 from .leading import renewal, start_timed_out
@@ -104,7 +104,7 @@ def starting(obs: Observation) -> Decision | None:
     left = limit - (obs.now - obs.server.state_since)
     if left <= 0 and (not obs.memory.fitness.read_only or step_down.replay_timed_out(obs)):
         return start_timed_out(obs, limit)
-    requested = manual.process(obs)
+    requested = leader_on_request.process(obs)
     if requested is not None:
         return requested
     if left <= 0:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from ..domain.model import Role
 from .asking import asks
-from .failover import failsafe, history, manual, positions, quorum_barrier
+from .failover import failsafe, history, leader_on_request, positions, quorum_barrier
 from .failover.candidates import check_candidates, requested
 from .health import assessment
 from .memory import election_memory, promotion_memory, recovery_memory
@@ -93,7 +93,7 @@ def _act_as_leader(obs: Observation) -> Decision:
     unguarded = obs.server.primary and not obs.watchdog_running and obs.answers.watchdog is None
     if unguarded and not obs.pause and not remote.configured(obs):
         return ask(ActivateWatchdog())  # This comes before a request, which may wait long for a slow DCS.
-    decision = manual.process(obs)
+    decision = leader_on_request.process(obs)
     if decision is not None:
         return decision
     if remote.configured(obs):
@@ -151,7 +151,7 @@ def _require_watchdog(obs: Observation) -> Decision | None:
     if obs.server.primary or obs.server.role is Role.PROMOTED:
         return done("Demoting self because watchdog could not be activated", Demote(release=True))
     text = "Not promoting self because watchdog could not be activated"
-    return done(text, *sync.give_back(obs), ReleaseLock(voluntary=True))
+    return done(text, *sync.restore_previous(obs), ReleaseLock(voluntary=True))
 
 
 def _pre_promote_failed(obs: Observation) -> Decision | None:
@@ -162,7 +162,7 @@ def _pre_promote_failed(obs: Observation) -> Decision | None:
         "Promotion cancelled because the pre-promote script failed",
         promotion_memory.FAILURE_HANDLED | election_memory.released_after_failed_promotion(obs.now),
         *_withdraw_as_candidate(obs),
-        *((Demote(release=True),) if promoted else (*sync.give_back(obs), ReleaseLock(voluntary=True))),
+        *((Demote(release=True),) if promoted else (*sync.restore_previous(obs), ReleaseLock(voluntary=True))),
     )
 
 
@@ -219,7 +219,7 @@ def _verify_found_lock(obs: Observation) -> Decision:
     if replays:
         return done(REPLAYING, promotion_memory.postponed(since), reasons=(ahead,))
     text = "released leader key voluntarily because another member has more WAL than the leader that the store names"
-    return done(text, *sync.give_back(obs), sync.released(obs), reasons=(ahead,))
+    return done(text, *sync.restore_previous(obs), sync.released(obs), reasons=(ahead,))
 
 
 def _postpone(obs: Observation, decision: Decision) -> Decision:
@@ -237,7 +237,7 @@ def _postpone(obs: Observation, decision: Decision) -> Decision:
         decision.message,
         promotion_memory.POSTPONEMENT_ENDED | election_memory.yielded(obs.now),
         *_withdraw_as_candidate(obs),
-        *sync.give_back(obs),
+        *sync.restore_previous(obs),
         ReleaseLock(voluntary=True),
         reasons=(*decision.reasons, Reason("promotion", text, value=round(obs.now - since), limit=ttl, warning=True)),
     )

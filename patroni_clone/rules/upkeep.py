@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ..domain.cluster import primary_role, valid_system_identifier
 from ..domain.model import Role
-from .failover import manual, quorum_barrier
+from .failover import leader_on_request, quorum_barrier
 from .health import assessment, step_down
 from .memory import (
     bootstrap_memory,
@@ -261,7 +261,7 @@ def _log_waits(obs: Observation) -> Steps:
     """Log what this member waits for."""
     waits = not obs.owner and not obs.pause and obs.action is None and not obs.memory.bootstrap.bootstrapping
     starting = ("Still starting up as a standby.",) if waits and obs.server.starting else ()
-    return [Log(text) for text in (*manual.schedule_messages(obs), *starting)]
+    return [Log(text) for text in (*leader_on_request.schedule_messages(obs), *starting)]
 
 
 TASKS: tuple[Callable[[Observation], Steps], ...] = (

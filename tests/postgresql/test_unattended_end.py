@@ -8,7 +8,7 @@ from pathlib import Path
 import yaml
 
 from patroni_clone.config import Config
-from patroni_clone.startup_guard import Unattended
+from patroni_clone.startup_guard import StartupGuard
 from tests.support.api import call
 from tests.support.ports import free_ports
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary
@@ -29,7 +29,7 @@ def test_nobody_else_looks_after_the_server_any_more(tmp_path: Path) -> None:
     path.write_text(yaml.safe_dump({**config, "restapi": local, "etcd3": {"host": f"127.0.0.1:{store}"}}))
     with primary(config, NO_SLOTS) as member:
         before = own_threads()  # those of other tests may end meanwhile
-        with Unattended(Config.load(str(path), {})):
+        with StartupGuard(Config.load(str(path), {})):
             eventually(lambda: member.server.observe().in_recovery)
             assert own_threads() - before
             assert call(rest, "GET", "/liveness").status == 200, "a container platform would restart it"

@@ -21,9 +21,9 @@ from patroni_clone.rules import cycle, leading
 from patroni_clone.rules import model as m
 from patroni_clone.rules.failover import (
     election,
+    election_on_request,
     history,
     leader_race,
-    on_request,
     positions,
     quorum_barrier,
     running_primary,
@@ -326,13 +326,13 @@ def anybody_takes_over(patch: Patch) -> None:
 @mutant("sync", focus="failover")
 def forced_failover_counts_before_its_promotion(patch: Patch) -> None:
     """Who was told to take over without every commit is named in /sync although it may never be promoted."""
-    original = on_request.evaluate
+    original = election_on_request.evaluate
 
     def manual(obs: m.Observation, request: Any) -> Any:
         verdict = original(obs, request)
         return replace(verdict, unproven=False) if isinstance(verdict, Verdict) else verdict
 
-    patch.setattr(on_request, "evaluate", manual)
+    patch.setattr(election_on_request, "evaluate", manual)
 
 
 # ------------------------------------------------------------------------------------------------- what people ask for

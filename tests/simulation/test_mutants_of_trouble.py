@@ -61,7 +61,7 @@ def lock_kept_without_leading(patch: Patch) -> None:
 @mutant("trouble_under_the_lock", "sync")
 def sync_key_kept_by_a_member_that_cannot_lead(patch: Patch) -> None:
     """A member whose promotion fails remains the only one that may lead."""
-    patch.setattr(sync, "give_back", lambda obs: ())
+    patch.setattr(sync, "restore_previous", lambda obs: ())
 
 
 @mutant("cut_off_while_busy")

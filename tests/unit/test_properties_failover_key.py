@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Failover, SyncState
 from patroni_clone.rules.asking import asks
-from patroni_clone.rules.failover import election, manual
+from patroni_clone.rules.failover import election, leader_on_request
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.model import Observation
 from patroni_clone.rules.steps import AskPeers, Begin, ClearFailover, Decision, GracefulDemote, Step
@@ -53,7 +53,7 @@ def test_a_leader_obeys_a_request_or_removes_it_or_waits(
     obs: Observation = answered(
         observation(view=view, dynamic={"pause": pause, "loop_wait": LOOP_WAIT, "synchronous_mode": sync}), **answers
     )
-    decision = manual.process(obs)
+    decision = leader_on_request.process(obs)
     demotions, removals = effects(decision)
     assert len(demotions) + len(removals) <= 1
     for step in removals:
@@ -74,8 +74,8 @@ def test_a_leader_obeys_a_request_or_removes_it_or_waits(
 @given(requests(), polled())
 def test_a_request_is_over_when_it_has_been_removed(request: Failover, answers: dict[str, object]) -> None:
     obs = answered(observation(view=cluster("n1", failover=request)), **answers)
-    if effects(manual.process(obs))[1]:
-        assert manual.process(replace(obs, cluster=replace(obs.cluster, failover=None))) is None
+    if effects(leader_on_request.process(obs))[1]:
+        assert leader_on_request.process(replace(obs, cluster=replace(obs.cluster, failover=None))) is None
 
 
 @given(requests(), polled())

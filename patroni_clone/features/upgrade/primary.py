@@ -284,15 +284,15 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     except DcsError as error:
         logger.warning("/upgrade still names a phase: %s", error)
     handover.report_aborted(state, handover.UPGRADE)
-    if parts.server.observe().postmaster_alive or task.outrun or state.ending:
-        return  # outrun means that the disk hung and this member has stepped down
+    if parts.server.observe().postmaster_alive or task.superseded or state.ending:
+        return  # the task is superseded if the disk hung and this member has stepped down
     parts.server.begin_action()  # the cancelled commands are over
 
     def before_start() -> None:
         state.apply(recovery_memory.START_BEGUN)
         state.lease.stopped_cleanly(None)
 
-    start = CriticalTask(lambda: state.may_start() and not task.outrun)
+    start = CriticalTask(lambda: state.may_start() and not task.superseded)
     if parts.server.current()[1] is Role.PRIMARY and handover.start_as_primary(state, start, before_start):
         return
     # the lock is lost. pg_upgrade has written into the old data, so that they may have to be rewound

@@ -10,7 +10,7 @@ from ...domain.model import RecoveryChange, Role, StopMode
 from ...domain.values import parse_int
 from ...rules import model as m
 from ...rules import steps as s
-from ...rules.failover import manual
+from ...rules.failover import leader_on_request
 from ...rules.memory import promotion_memory, replication_memory
 from ...rules.memory.rewind_memory import Rewind
 from ...rules.replication import sync
@@ -18,7 +18,7 @@ from ...rules.startup import divergence
 from .. import procedures
 from ..log import logger
 from ..state import LoopState
-from ..stepping_down import fence_beside
+from ..stepping_down import kill_in_parallel
 from .handlers import IGNORE, Context, Handlers, answered, assume
 
 _SKIPPED = 10  # how many timeline numbers in a row may be skipped because other members have used them
@@ -181,7 +181,7 @@ def _start_checkpoint(loop: Context, _: s.StartCheckpoint, obs: m.Observation) -
 @HANDLERS.add(s.KillHungPrimary, on_error=IGNORE)
 def _kill_hung_primary(loop: Context, step: s.KillHungPrimary, obs: m.Observation) -> m.Observation:
     state, action = loop.state, loop.action
-    action.begin_beside("giving way", lambda: fence_beside(step.procedure, state, action))
+    action.begin_parallel("giving way", lambda: kill_in_parallel(step.procedure, state, action))
     return obs
 
 
@@ -209,7 +209,7 @@ def _run_scheduled_restart(loop: Context, _: s.RunScheduledRestart, obs: m.Obser
     loop.state.scheduled_restart = None
     if scheduled is None:
         return obs
-    unmet = manual.unmet_restart_condition(scheduled.filters, obs.server)
+    unmet = leader_on_request.unmet_restart_condition(scheduled.filters, obs.server)
     if unmet:
         logger.info("Scheduled restart skipped: %s", unmet)
         return obs

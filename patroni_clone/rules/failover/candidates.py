@@ -63,12 +63,12 @@ def limitation(obs: Observation, member: Member) -> str | None:
         return "not reachable"
     if member.tags.nofailover:
         return "not allowed to promote"
-    if unarmed(obs, answer):
+    if lacks_watchdog(obs, answer):
         return "not watchdog capable"
     return None
 
 
-def unarmed(obs: Observation, answer: PeerAnswer) -> bool:
+def lacks_watchdog(obs: Observation, answer: PeerAnswer) -> bool:
     """Return True if a failed watchdog keeps the member from being promoted. A standby cluster needs no watchdog."""
     return answer.watchdog_failed and not remote.configured(obs)
 

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from ..model import Observation
 from ..remote_cluster import remote, standby_cluster
 from ..steps import Reason
-from . import clean_stop, failsafe, leader_race, on_request, positions, running_primary, still_writing
+from . import clean_stop, election_on_request, failsafe, leader_race, positions, running_primary, still_writing
 from .candidates import Verdict, check_candidates, refuse, requested
 
 
@@ -78,7 +78,7 @@ def _request_while_paused(obs: Observation) -> Verdict | None:
     request = requested(obs.cluster)
     if request is None or obs.tags.nofailover or not still_writing.pause_applies(obs):
         return None
-    return _failsafe(obs) or on_request.evaluate(obs, request)
+    return _failsafe(obs) or election_on_request.evaluate(obs, request)
 
 
 def _starting(obs: Observation) -> Verdict | None:
@@ -96,7 +96,7 @@ def _paused(obs: Observation) -> Verdict | None:
         return None
     if standby_cluster.keeps_lock_in_pause(obs):
         return Verdict(True, (Reason("pause", "I was the standby leader, and taking the lock promotes no server"),))
-    return on_request.PAUSED
+    return election_on_request.PAUSED
 
 
 def _nofailover(obs: Observation) -> Verdict | None:
@@ -121,7 +121,7 @@ def _request(obs: Observation) -> Verdict | None:
     unnamed_in_switchover = request.leader and request.candidate != obs.name
     if unnamed_in_switchover and obs.sync_active and not obs.cluster.sync.lists(obs.name, with_leader=True):
         return refuse("sync", "not a synchronous standby: a switchover goes only to one of them")
-    return on_request.evaluate(obs, request)
+    return election_on_request.evaluate(obs, request)
 
 
 def _watchdog_unusable(obs: Observation) -> Verdict | None:

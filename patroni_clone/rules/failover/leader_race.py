@@ -27,7 +27,7 @@ from ..remote_cluster import remote
 from ..startup import divergence
 from ..steps import ReadHistory, Reason
 from . import clean_stop, failsafe, history, missing_peers, positions, precedence, votes
-from .candidates import FOREIGN_WAL, Verdict, left_behind, refuse, unarmed
+from .candidates import FOREIGN_WAL, Verdict, lacks_watchdog, left_behind, refuse
 from .precedence import patience
 
 
@@ -188,7 +188,7 @@ def is_rival(obs: Observation, member: Member, answer: PeerAnswer) -> bool:
     unhealthy = answer.able is False and not answer.no_room and patience(obs) <= 0
     unlisted = failsafe.unlisted(obs, member.name) and patience(obs) <= -fetch_seconds
     stuck = (unhealthy or unlisted) and obs.memory.election.unlocked_since is not None
-    return not (answer.error or member.tags.nofailover or unarmed(obs, answer) or (stuck and answer.in_recovery))
+    return not (answer.error or member.tags.nofailover or lacks_watchdog(obs, answer) or (stuck and answer.in_recovery))
 
 
 def _compare_standby(obs: Observation, member: Member, answer: PeerAnswer) -> _Comparison:

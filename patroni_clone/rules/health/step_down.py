@@ -26,7 +26,7 @@ from ...domain.health import DISKS, PLACES, SCARCE, Ability, Fault, Health, Outl
 from ...domain.model import DataDir, Role, ServerSnapshot
 from ...domain.node import NodeStatus
 from ..asking import asks
-from ..failover import manual
+from ..failover import leader_on_request
 from ..failover.candidates import Verdict, candidates, check_candidates, requested
 from ..leading import NO_ROOM, renewal
 from ..memory import election_memory, health_memory, promotion_memory, recovery_memory
@@ -157,7 +157,7 @@ def decide(obs: Observation) -> Decision | None:
         return None
     request = requested(obs.cluster)
     if passes_on and request is not None and not possible.ok:
-        rejected = manual.reject(request, "switchover: no healthy members found, switchover is not possible")
+        rejected = leader_on_request.reject(request, "switchover: no healthy members found, switchover is not possible")
         return Decision(rejected.steps, reasons=possible.reasons)
     return _step_down_or_wait(obs, now, way, possible)
 
@@ -447,7 +447,7 @@ def _full_disk(obs: Observation) -> tuple[Probe, Fault]:
     return proof, Fault.NO_ROOM
 
 
-def kept_down(obs: Observation) -> Decision | None:
+def wait_for_disk(obs: Observation) -> Decision | None:
     """Do not start a standby on a hung or broken disk, because the start would hang too. The leader does try."""
     if obs.dynamic.unable_mode != "on" or obs.owner or not assessment.disk_fails(obs):
         return None

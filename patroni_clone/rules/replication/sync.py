@@ -322,7 +322,7 @@ def released(obs: Observation) -> Step:
     return Demote(release=True) if told else ReleaseLock(voluntary=True)
 
 
-def give_back(obs: Observation) -> tuple[Step, ...]:
+def restore_previous(obs: Observation) -> tuple[Step, ...]:
     """Restore the previous `/sync` before a member that could not be promoted releases the lock.
 
     This is safe only while its server is still the same standby, because a primary may have acknowledged commits."""

@@ -230,7 +230,7 @@ def finish(obs: Observation) -> Decision:
     server, state = obs.server, obs.memory.bootstrap.post_bootstrap
     if _already_published(obs):
         return ask(bootstrap_memory.CLUSTER_CREATED)
-    if _outrun(obs):
+    if _lost_lock_race(obs):
         who = obs.cluster.leader_name or "somebody else"
         text = f"{who} already leads with data of this cluster: moving the new data directory aside"
         return done(
@@ -291,7 +291,7 @@ def _already_published(obs: Observation) -> bool:
     return known and ended and obs.memory.bootstrap.post_bootstrap is PostBootstrap.DONE
 
 
-def _outrun(obs: Observation) -> bool:
+def _lost_lock_race(obs: Observation) -> bool:
     """Return True if a member with data of this cluster has taken the lock first, as after the DCS was wiped."""
     theirs, mine = obs.cluster.initialize, obs.server.system_identifier
     other = obs.cluster.initialized and valid_system_identifier(mine) and theirs != mine

@@ -80,9 +80,9 @@ def recover(obs: Observation) -> Decision:
     returned = sync.never_led(obs)
     if returned:
         return ask(*returned)
-    kept_down = step_down.kept_down(obs)
-    if kept_down is not None:
-        return kept_down
+    waiting = step_down.wait_for_disk(obs)
+    if waiting is not None:
+        return waiting
     if obs.memory.divergence.rewind is Rewind.FOREIGN and not obs.owner:
         request = obs.cluster.failover
         if obs.cluster.unlocked and request and not request.leader and request.candidate == obs.name:

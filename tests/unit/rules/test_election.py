@@ -13,7 +13,7 @@ from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, S
 from patroni_clone.domain.health import Ability, Fault, Health, Probe
 from patroni_clone.domain.model import HistoryLine, PgState
 from patroni_clone.rules.asking import asks
-from patroni_clone.rules.failover import candidates, election, manual
+from patroni_clone.rules.failover import candidates, election, leader_on_request
 from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.replication import following
@@ -400,21 +400,21 @@ def test_a_switchover_costs_no_more_than_a_failover_when_its_leader_has_died_bef
     ("seconds", "state"), [(11, "early"), (10, "now"), (0, "now"), (-15, "now"), (-16, "stale"), (3600, "early")]
 )
 def test_the_window_of_a_schedule(seconds: int, state: str) -> None:
-    assert manual.due(NOON + timedelta(seconds=seconds), NOON, 10)[0] == state
+    assert leader_on_request.due(NOON + timedelta(seconds=seconds), NOON, 10)[0] == state
 
 
 def test_a_scheduled_switchover_waits_runs_and_expires() -> None:
     def at(seconds: int):
         request = switchover("n2", scheduled_at=NOON + timedelta(seconds=seconds))
         obs = observation(view=cluster(failover=request))
-        return obs, manual.process(answered(obs, peers=peers(peer("n2"))))
+        return obs, leader_on_request.process(answered(obs, peers=peers(peer("n2"))))
 
     assert at(60)[1] is None
     obs, decision = at(4)
     assert decision is None
-    assert manual.seconds_until_schedule(obs) == 4
+    assert leader_on_request.seconds_until_schedule(obs) == 4
     assert steps(at(-1)[1], ClearFailover)[0].keep_candidate == "n2"  # from now on it is one for now
-    assert manual.process(answered(at(-1)[0], request_stays=True)) is None  # the next cycle tries again
+    assert leader_on_request.process(answered(at(-1)[0], request_stays=True)) is None  # the next cycle tries again
     assert steps(at(-60)[1], ClearFailover)[0].keep_candidate is None
 
 
@@ -478,12 +478,12 @@ def test_a_member_must_have_the_shutdown_checkpoint() -> None:
 
 
 def test_restart_filters() -> None:
-    assert manual.unmet_restart_condition({}, PRIMARY) is None
-    assert manual.unmet_restart_condition({"role": "primary", "postgres_version": "15.1"}, PRIMARY) is None
-    assert manual.unmet_restart_condition({"role": "replica"}, PRIMARY)
+    assert leader_on_request.unmet_restart_condition({}, PRIMARY) is None
+    assert leader_on_request.unmet_restart_condition({"role": "primary", "postgres_version": "15.1"}, PRIMARY) is None
+    assert leader_on_request.unmet_restart_condition({"role": "replica"}, PRIMARY)
     for version in ("15.0", "15.0.0", "15"):
-        assert manual.unmet_restart_condition({"postgres_version": version}, PRIMARY), version
-    assert manual.unmet_restart_condition({"restart_pending": False}, PRIMARY)
+        assert leader_on_request.unmet_restart_condition({"postgres_version": version}, PRIMARY), version
+    assert leader_on_request.unmet_restart_condition({"restart_pending": False}, PRIMARY)
 
 
 @pytest.mark.parametrize(
@@ -499,7 +499,7 @@ def test_restart_filters() -> None:
     ],
 )
 def test_version_numbers(text: str, number: int | None) -> None:
-    assert manual.version_number(text) == number
+    assert leader_on_request.version_number(text) == number
 
 
 @given(st.lists(st.integers(POSITION - 5, POSITION + 5), min_size=3, max_size=3))

@@ -502,12 +502,12 @@ def test_a_member_that_cannot_be_promoted_gives_the_sync_key_back() -> None:
     memory = SyncMemory().written(before, mine, "n1", STANDBY.postmaster_start_time)
     obs = elected(mine, ON)
     obs = replace(obs, memory=memory_with(obs.memory, sync=memory))
-    assert sync.give_back(obs) == (WriteSync("n2", ("n1", "n3"), 0, 6),)
-    assert sync.give_back(replace_server(obs, postmaster_start_time="later")) == ()
-    assert sync.give_back(replace_server(obs, in_recovery=False)) == ()
-    assert sync.give_back(replace_server(obs, role=Role.PROMOTED)) == ()
+    assert sync.restore_previous(obs) == (WriteSync("n2", ("n1", "n3"), 0, 6),)
+    assert sync.restore_previous(replace_server(obs, postmaster_start_time="later")) == ()
+    assert sync.restore_previous(replace_server(obs, in_recovery=False)) == ()
+    assert sync.restore_previous(replace_server(obs, role=Role.PROMOTED)) == ()
     changed = replace(obs, cluster=replace(obs.cluster, sync=replace(mine, revision=7)))
-    assert sync.give_back(changed) == ()
+    assert sync.restore_previous(changed) == ()
     again = memory.written(mine, replace(mine, revision=7), "n1", "later")
     assert again.former == memory.former
     assert again.written(mine, before, "n1", "later").former is None

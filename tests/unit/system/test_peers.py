@@ -21,7 +21,7 @@ from patroni_clone.domain.model import FailsafePing, PeerAnswer, PgState, Role
 from patroni_clone.domain.ports import Peers as PeersPort
 from patroni_clone.rest.waiting import WaitingApi
 from patroni_clone.rules.failover.missing_peers import comes_back
-from patroni_clone.startup_guard import Unattended
+from patroni_clone.startup_guard import StartupGuard
 from patroni_clone.system.httpclient import ApiClient, ApiUnreachable, endpoint_url
 from patroni_clone.system.peers import Peers, daemon_answers, name_taken, parse_answer
 from tests.support.api import MB, GivenNode, node_status, running, snapshot
@@ -297,7 +297,7 @@ def test_only_the_members_own_daemon_is_in_charge_of_its_server() -> None:
     def in_charge(port: int, name: str = "n1") -> bool:
         effective = {"name": name, "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}"}}
         config: Any = SimpleNamespace(effective=effective)
-        return Unattended(config)._another_daemon_runs()
+        return StartupGuard(config)._another_daemon_runs()
 
     with running(GivenNode(node_status(next_run_at=-1e9))) as (_, port):
         assert in_charge(port)

@@ -9,7 +9,7 @@ import click
 from ....cli.selection import parse_schedule
 from ....cli.session import Session
 from ....domain.values import format_version, parse_amount
-from ....rules.failover.manual import version_number
+from ....rules.failover.leader_on_request import version_number
 from . import major, rolling
 from . import run as major_upgrade
 from .plan import LeaderStep, Wanted

@@ -1,7 +1,7 @@
 """The election after an operator has requested a switchover or a failover.
 
-A switchover names the leader and must lose no commit. A failover names no leader, and accepts a loss. `manual` has the
-leader's side of both.
+A switchover names the leader and must lose no commit. A failover names no leader, and accepts a loss. The leader's side
+of both is in `leader_on_request`.
 """
 
 from __future__ import annotations
