@@ -9,11 +9,13 @@ from typing import Any
 from ..domain.cluster import Cluster, Status
 from ..domain.model import Role
 from ..domain.node import ScheduledRestart
+from ..features.upgrade.port import NoUpgrades, Upgrader
+from ..loop import parts as current_parts
 from ..loop import state
 from ..loop.leader_lock import Lease
 from ..loop.log import DEFECT, logged, logger
 from ..loop.long_action import LongAction
-from ..loop.parts import LoopConfig, Parts
+from ..loop.parts import LoopConfig
 from ..rules.memory import LoopMemory
 from ..rules.model import Observation
 from ..rules.steps import Decision
@@ -21,10 +23,14 @@ from ..rules.steps import Decision
 __all__ = ["DEFECT", "LongAction", "LoopConfig", "LoopState", "Parts", "logged", "logger"]
 
 
+class Parts(current_parts.Parts, frozen=True):
+    upgrader: Upgrader = NoUpgrades()
+
+
 class LoopState(state.LoopState):
     def __init__(
         self,
-        parts: Parts,
+        parts: current_parts.Parts,
         lock: Any,
         memory: LoopMemory | None = None,
         view: Cluster | None = None,

@@ -51,6 +51,7 @@ _MOVED = {
     "desk": "loop.requests",
     "domain.able": "domain.health",
     "domain.moments": "domain.schedule_time",
+    "domain.upgrade_port": "features.upgrade.port",
     "dynamic": "domain.dynamic",
     "environment": "config.environment",
     "failsafe": "loop.failsafe",

@@ -382,6 +382,7 @@ NAMES: dict[str, dict[str, str]] = {
     "domain.upgrading": {
         "CHECKSUMS": "features.upgrade.comparison:CHECKSUMS",
         "differences": "features.upgrade.comparison:differences",
+        "reverse": "features.upgrade.requests:reverse",
     },
     "domain.node": {
         "StartUpgrade": "features.upgrade.requests:StartUpgrade",

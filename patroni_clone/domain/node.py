@@ -158,7 +158,7 @@ class Node(Protocol):
     def examine_upgrade(self, to: int, bin_dir: str | None) -> Examination:
         """Check what prevents an upgrade to the major version `to`, such as 180000. This may take long.
 
-        If `to` is 0, the version is that of `bin_dir`. See `upgrade_port.Upgrader`.
+        If `to` is 0, the version is that of `bin_dir`. See `features.upgrade.port`.
         """
         ...
 

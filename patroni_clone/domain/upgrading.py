@@ -6,14 +6,11 @@ from collections.abc import Mapping
 from typing import Literal
 
 from msgspec import DecodeError, Struct, field, json
-from msgspec.structs import replace
 
 from .python310 import StrEnum
 
 Level = Literal["error", "accept", "warning"]
 """An `error` must be fixed, an `accept` can be accepted by its name, and a `warning` is only reported."""
-DAEMON_RESTARTED = "the daemon of the leader was restarted"
-"""A value of `Upgrade.why`."""
 _TOO_OLD = "its daemon is too old for it"
 
 
@@ -141,11 +138,6 @@ class Upgrade(Struct, frozen=True):
         """Return True if data with this identifier predate an upgrade."""
         gone = (*self.earlier, self.old) if self.committed else self.earlier
         return bool(system_identifier) and system_identifier != self.identifier and system_identifier in gone
-
-
-def reverse(key: Upgrade) -> Upgrade:
-    """Return the key with the old and the new version exchanged, as for a rollback."""
-    return replace(key, from_version=key.to_version, to_version=key.from_version, old=key.new, new=key.old)
 
 
 class Examination(Struct, frozen=True):

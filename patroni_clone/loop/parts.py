@@ -11,7 +11,6 @@ from ..dcs import Dcs
 from ..domain.ports import Fitness, KeptVerdict, NothingProved, Peers, Runtime, Server, Watchdog
 from ..domain.tags import Tags
 from ..domain.timing import Timing
-from ..domain.upgrade_port import NoUpgrades, Upgrader
 from ..rules.reporting.member_key import Identity
 from .hooks import Hooks
 from .known_peers import KnownPeers
@@ -49,7 +48,8 @@ class Parts(Struct, frozen=True):
     runtime: Runtime
     identity: Callable[[], Identity]
     fitness: Fitness = NothingProved()
-    upgrader: Upgrader = NoUpgrades()
+    upgrader: object = None
+    """The port of the upgrade feature. The core does not use it; see `features.upgrade.port`."""
     fellows: KnownPeers | None = None
     verdict: KeptVerdict | None = None
     hooks: tuple[Hooks, ...] = ()

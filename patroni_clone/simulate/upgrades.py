@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from ..domain.model import Upstream
 from ..domain.syncnames import parse_standby_names
-from ..domain.upgrade_port import UpgradeError
 from ..domain.upgrading import Examination, Upgrade
+from ..features.upgrade.port import UpgradeError, Upgrader
 from .data import RECORD, Data
 from .ports import Node
 
@@ -18,9 +18,8 @@ def converted(data: Data, identifier: str) -> Data:
     return replace(data.copy(), system_identifier=identifier, timeline=1, ended=[], standby=False, control="shut down")
 
 
-class SimUpgrader:
-    """Implements `upgrade_port.Upgrader`. The converted data are kept next to the data directory and outlive the
-    daemon."""
+class SimUpgrader(Upgrader):
+    """Upgrades a simulated server. The converted data are kept next to the data directory and outlive the daemon."""
 
     def __init__(self, node: Node, random_: random.Random) -> None:
         self._node, self._random = node, random_

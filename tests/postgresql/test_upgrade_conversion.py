@@ -14,9 +14,9 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.model import Role, ShutdownLsns, StartResult
-from patroni_clone.domain.upgrade_port import UpgradeError
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.domain.values import parse_lsn
+from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader, kept, seed, settle
 from patroni_clone.features.upgrade.postgresql.carry_over import Places, carry_over
 from patroni_clone.features.upgrade.postgresql.conversion import Conversion, ConversionError, forget_former

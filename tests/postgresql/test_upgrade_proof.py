@@ -12,9 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.model import Role, ShutdownLsns, StartResult
-from patroni_clone.domain.upgrade_port import UpgradeError
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.comparison import differences
+from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader
 from patroni_clone.postgresql.server.controldata import read_head, run_tool
 from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby

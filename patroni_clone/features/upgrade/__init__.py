@@ -3,6 +3,6 @@
 `attachments` and `rest` list what the daemon attaches to the core. `rules` makes the decisions, `steps` declares what
 they return, and `handlers` carries out the short steps. The long actions are in `primary`, `standby` and
 `standby_cluster`, and `finalizing` has the tasks that follow them. `requests` handles an operator's requests.
-`memory` has the transitions of what the loop remembers. `postgresql` does the work on the local server, and `cli`
-implements `patronictl upgrade`.
+`memory` has the transitions of what the loop remembers. `port` declares the work on the local server, and
+`postgresql` implements it. `cli` implements `patronictl upgrade`.
 """

@@ -9,13 +9,14 @@ from ...loop.state import LoopState
 from ...rules.cycle import FeatureRules
 from ...rules.data_version import stored
 from . import handlers, requests, rules, standby_cluster
+from .port import upgrader_of
 
 
 def apply_upgrade_key(state: LoopState, action: LongAction) -> None:
     """Pass `/upgrade` to the local server, which may have to hold back its WAL or remove old data."""
     key, last = stored(state.view, state.memory.upgrade), state.last
     if key is not None and last is not None and action.current is None:
-        state.parts.upgrader.heed(key, last.server.system_identifier)
+        upgrader_of(state.parts).heed(key, last.server.system_identifier)
 
 
 UPGRADE = Feature(

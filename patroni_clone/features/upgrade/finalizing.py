@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from ...dcs import DcsError
 from ...domain.model import PgState, Role
-from ...domain.upgrade_port import UpgradeError
 from ...domain.upgrading import Phase, Upgrade
 from ...loop.log import logger
 from ...loop.state import LoopState
+from .port import UpgradeError, upgrader_of
 
 _SCRIPT_SECONDS = 30.0
 """The delay between attempts of a script that prepares the archive or resumes the connection poolers."""
@@ -17,7 +17,7 @@ _SCRIPT_SECONDS = 30.0
 
 def finalize(state: LoopState) -> None:
     """Do the tasks that can wait until clients are served again. The leader runs this on a thread of its own."""
-    upgrader, dcs = state.parts.upgrader, state.parts.dcs
+    upgrader, dcs = upgrader_of(state.parts), state.parts.dcs
     try:
         found = dcs.get_cluster().upgrade
         if found is None or not (found.unannounced or found.committed):
@@ -56,7 +56,7 @@ def finalize(state: LoopState) -> None:
 def _record_outage(state: LoopState, key: Upgrade) -> Upgrade:
     """Record the end of the outage, which is the first acknowledged commit. In the synchronous modes that waits for
     the first upgraded standby. Raises DcsError."""
-    if not state.parts.upgrader.await_commit():
+    if not upgrader_of(state.parts).await_commit():
         return key
     now = round(state.parts.runtime.wall().timestamp(), 1)
     logger.info("Upgraded to %s: the write outage lasted %.1f s", key.to_version, now - key.stopped)
@@ -78,11 +78,11 @@ def _resume_poolers(state: LoopState, found: Upgrade) -> None:
             if (now and now.id != found.id) or state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
                 return  # the next upgrade pauses them again
             try:
-                done = state.parts.upgrader.announce(found, "after")
+                done = upgrader_of(state.parts).announce(found, "after")
             except UpgradeError as error:
                 logger.error("%s", error)
 
-    if not state.parts.upgrader.announce(found, "after"):
+    if not upgrader_of(state.parts).announce(found, "after"):
         state.parts.runtime.spawn("after", again)
 
 
@@ -90,7 +90,7 @@ def _prepare_archive(state: LoopState, found: Upgrade, *, once: bool = False) ->
     """Run the user's script that prepares the archive, for which the new WAL is waiting. Raises DcsError."""
     if found.archive in ("", found.version):
         return
-    if state.parts.upgrader.announce(found, "archive"):
+    if upgrader_of(state.parts).announce(found, "archive"):
         state.parts.dcs.write_upgrade(replace(found, archive=found.version))
     elif not once:
         state.parts.runtime.sleep(_SCRIPT_SECONDS)

@@ -18,8 +18,7 @@ from ...dcs import Dcs, DcsError
 from ...domain.cluster import Member
 from ...domain.model import Role, ServerSnapshot, ShutdownLsns
 from ...domain.ports import CriticalTask
-from ...domain.upgrade_port import UpgradeError
-from ...domain.upgrading import DAEMON_RESTARTED, Examination, Phase, Upgrade
+from ...domain.upgrading import Examination, Phase, Upgrade
 from ...loop import catchup, following, handover
 from ...loop.log import DEFECT, logger
 from ...loop.state import LoopState
@@ -27,7 +26,8 @@ from ...rules.failover import candidates
 from ...rules.memory import bootstrap_memory, recovery_memory, rewind_memory
 from ...rules.steps import StartAfterDemotion
 from .comparison import differences
-from .steps import FollowUpgrade, UpgradeServer
+from .port import UpgradeError, upgrader_of
+from .steps import DAEMON_RESTARTED, FollowUpgrade, UpgradeServer
 
 LAG_SECONDS = 10.0
 """Before the write outage begins, a standby must catch up within this time."""
@@ -43,7 +43,7 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
     try:
         key = begin(procedure, state)
         asked = request_checks(state, procedure, task)
-        examined = {parts.name: parts.upgrader.prepare(procedure.to, procedure.bin_dir), **asked()}
+        examined = {parts.name: upgrader_of(parts).prepare(procedure.to, procedure.bin_dir), **asked()}
         expect_ready(examined)
         clones = _keeps_clones(procedure, examined)
         expect_ready({"the cluster": Examination(tuple(differences(examined.values())))})
@@ -53,7 +53,7 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
         _repeat_checks(state, procedure)
         raise_if_cancelled(task)
         key = _write_phase(state, replace(key, phase=Phase.STOP, stopped=round(parts.runtime.wall().timestamp(), 1)))
-        parts.upgrader.announce(key, "before")
+        upgrader_of(parts).announce(key, "before")
         raise_if_cancelled(task)
         mark = _stop(state, task, procedure.timeout)
         key = replace(key, phase=Phase.CONVERT, mark=mark.checkpoint, timeline=mark.timeline)
@@ -63,7 +63,7 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
             key = _choose_rollback_member(state, procedure, key, examined)
         key = _write_phase(state, key)
         raise_if_cancelled(task)
-        key = replace(key, phase=Phase.FOLLOW, new=parts.upgrader.convert(key))
+        key = replace(key, phase=Phase.FOLLOW, new=upgrader_of(parts).convert(key))
         parts.dcs.get_cluster()  # if the DCS is down, fail now, while the old server can still be started
         with task as guarded:  # refused if the lease is not fresh
             raise_if_cancelled(guarded)
@@ -119,7 +119,7 @@ def expect_ready(examined: Mapping[str, Examination]) -> None:
 def _repeat_checks(state: LoopState, procedure: UpgradeServer) -> None:
     """Repeat the checks whose result may have changed, so that the upgrade does not fail during the write outage."""
     parts = state.parts
-    expect_ready({parts.name: parts.upgrader.examine_again(procedure.to, procedure.bin_dir)})
+    expect_ready({parts.name: upgrader_of(parts).examine_again(procedure.to, procedure.bin_dir)})
     position, obs = parts.server.observe().position, state.latest_observation()
     if obs is None:
         return
@@ -247,7 +247,7 @@ def _start_new_primary(state: LoopState, key: Upgrade) -> None:
     parts = state.parts
     state.forget_checkpoint()
     state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
-    retry_until_done("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
+    retry_until_done("The new data could not be put in place", state, partial(upgrader_of(parts).take_over, key))
     if state.lease.fresh:  # otherwise the keys may belong to another leader by now, after a rollback
         try:
             parts.dcs.reset_for_new_system(key.new, key.mark)
@@ -276,7 +276,7 @@ def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     """Cancel the upgrade whose task is `task`, and start the old server again."""
     parts = state.parts
     logger.error("The upgrade is cancelled, and the old server goes on: %s", why)
-    retry_until_done("The upgrade could not be undone", state, parts.upgrader.undo)
+    retry_until_done("The upgrade could not be undone", state, upgrader_of(parts).undo)
     try:
         found = parts.dcs.get_cluster().upgrade
         if found is not None and found.pending and found.leader == parts.name:

@@ -8,13 +8,14 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Cluster
 from ...domain.node import Answer, Request
-from ...domain.upgrading import Phase, Upgrade, reverse
+from ...domain.upgrading import Phase, Upgrade
 from ...loop.feature import RequestHandlers
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
 from ...rules.data_version import IN_PROGRESS
 from ...rules.steps import Procedure
 from .handlers import PROCEDURES
+from .port import upgrader_of
 from .standby import begin_rollback
 from .steps import FollowUpgrade, UpgradeServer
 
@@ -201,7 +202,7 @@ class _Handlers:
 
     def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> tuple[int, str] | None:
         """Return the HTTP status and the reason why this member cannot be the first primary of a rollback, or None."""
-        server, upgrader, name = self._parts.server, self._parts.upgrader, self._parts.name
+        server, upgrader, name = self._parts.server, upgrader_of(self._parts), self._parts.name
         beside = name in before.holders and upgrader.keeps(back.new)
         if not beside and server.control_data().system_identifier != back.new:
             return 404, "this member does not have the data from before the upgrade any more"
@@ -231,3 +232,8 @@ class _Handlers:
         if not found.reserve:
             return Answer(202, f"the data of PostgreSQL {found.from_version} are removed")
         return Answer(202, f"{found.reserve} gets PostgreSQL {found.to_version} now")
+
+
+def reverse(key: Upgrade) -> Upgrade:
+    """Return the key with the old and the new version exchanged, as for a rollback."""
+    return replace(key, from_version=key.to_version, to_version=key.from_version, old=key.new, new=key.old)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member, Status
 from ...domain.model import DataDir, PgState, Role
-from ...domain.upgrading import DAEMON_RESTARTED, Phase, Upgrade
+from ...domain.upgrading import Phase, Upgrade
 from ...rules.data_version import IN_PROGRESS, WAITING, stored
 from ...rules.leading import renewal
 from ...rules.memory import recovery_memory
@@ -39,6 +39,7 @@ from ...rules.steps import (
 )
 from . import memory
 from .steps import (
+    DAEMON_RESTARTED,
     FinalizeUpgrade,
     GiveUpRollback,
     GiveUpUpgrade,

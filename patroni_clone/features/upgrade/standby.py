@@ -10,7 +10,6 @@ from ...dcs import DcsError
 from ...domain.dynamic import kind_of_slot
 from ...domain.model import PgState, Role, ServerSnapshot, StopMode, Upstream
 from ...domain.ports import CriticalTask
-from ...domain.upgrade_port import UpgradeError
 from ...domain.upgrading import Phase, Upgrade
 from ...loop import following
 from ...loop.log import logger
@@ -18,6 +17,7 @@ from ...loop.state import LoopState
 from ...rules.memory import rewind_memory
 from ...rules.steps import StartAfterDemotion
 from . import memory
+from .port import UpgradeError, upgrader_of
 from .rules import RETRY_SECONDS, must_yield
 from .steps import Rollback, UpgradeReplica
 
@@ -41,22 +41,22 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
         return _stop_for_rollback(state, key)
     if not _await_primary(state, leader, key, task):
         return False
-    if key.phase == Phase.ROLLBACK and parts.upgrader.keeps(key.new):
+    if key.phase == Phase.ROLLBACK and upgrader_of(parts).keeps(key.new):
         if not _restore_old_data(state, key):
             return False
         following.start_after_demotion(StartAfterDemotion(), state, task)
         return _remove_old_data(state)
     try:
         reason = replay_old_wal(state, key, leader, task)
-        parts.upgrader.notice()
-        reason = reason or parts.upgrader.fetch(key, leader)
+        upgrader_of(parts).notice()
+        reason = reason or upgrader_of(parts).fetch(key, leader)
         if not reason:
             if error := parts.server.checkpoint():
                 logger.info("No checkpoint before the upgrade of this member: %s", error)
             if not parts.server.stop(StopMode.FAST) or task.cancelled:
-                parts.upgrader.undo()
+                upgrader_of(parts).undo()
                 return False
-            reason = parts.upgrader.join(key)
+            reason = upgrader_of(parts).join(key)
         if reason and not _take_base_backup(state, key, leader, reason):
             return False
     except UpgradeError as error:
@@ -73,7 +73,7 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
 def _remove_old_data(state: LoopState) -> bool:
     """Remove this member's replaced data once its server runs."""
     if state.parts.server.current()[0] is PgState.RUNNING:
-        state.parts.upgrader.forget_old()
+        upgrader_of(state.parts).forget_old()
     return True
 
 
@@ -87,7 +87,7 @@ def roll_back(_: Rollback, state: LoopState, task: CriticalTask) -> bool:
     try:
         if not parts.server.stop(StopMode.FAST):
             raise UpgradeError("the server did not stop")
-        parts.upgrader.drop_logical_slots()
+        upgrader_of(parts).drop_logical_slots()
     except UpgradeError as error:
         logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
@@ -103,7 +103,7 @@ def begin_rollback(state: LoopState, back: Upgrade) -> Upgrade:
     """Return the key of a rollback in which this member is the first primary."""
     configured = state.dynamic(state.view).slots.items()
     permanent = (name for name, slot in configured if isinstance(slot, Mapping) and kind_of_slot(slot) == "logical")
-    slots = tuple(sorted({*permanent, *state.parts.upgrader.logical_slots(back.new)}))
+    slots = tuple(sorted({*permanent, *upgrader_of(state.parts).logical_slots(back.new)}))
     return replace(back, leader=state.parts.name, slots=slots, slots_dropped_by="")
 
 
@@ -114,7 +114,7 @@ def _restore_old_data(state: LoopState, key: Upgrade) -> bool:
         return False
     written = _has_led(state, key) or parts.server.control_data().state not in _STANDBY_STATES
     try:
-        parts.upgrader.bring_back(key, aside=written)
+        upgrader_of(parts).bring_back(key, aside=written)
     except UpgradeError as error:
         logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
@@ -170,7 +170,7 @@ def replay_old_wal(state: LoopState, key: Upgrade, leader: Upstream, task: Criti
     if not server.stop(StopMode.FAST) or server.control_data().state not in _STANDBY_STATES:
         return "it was no replica when the old leader stopped"
     logger.info("This member has not replayed all WAL of PostgreSQL %s yet", key.from_version)
-    missing = state.parts.upgrader.catch_up(leader)
+    missing = upgrader_of(state.parts).catch_up(leader)
     if _wait_for_replay(state, key, task):
         return ""
     return missing or "the WAL that it has missed is not there any more"
@@ -188,7 +188,7 @@ def _wait_for_replay(state: LoopState, key: Upgrade, task: CriticalTask) -> bool
         if _position(seen) > key.mark:
             return True
         idle = runtime.monotonic() - moved
-        if idle > _BLOCKED_SECONDS or (idle > _IDLE_SECONDS and state.parts.upgrader.awaits_wal()):
+        if idle > _BLOCKED_SECONDS or (idle > _IDLE_SECONDS and upgrader_of(state.parts).awaits_wal()):
             return False
         runtime.sleep(0.2 if idle <= _IDLE_SECONDS else _POLL_SECONDS)
         before, seen = seen, server.observe()
@@ -216,5 +216,5 @@ def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str
     if not server.clear_data_directory(keep, source=leader):
         return False
     state.apply(memory.OUTDATED_DATA_REPLACED)
-    state.parts.upgrader.use(key)
+    upgrader_of(state.parts).use(key)
     return server.clone(leader, basebackup_only=True)

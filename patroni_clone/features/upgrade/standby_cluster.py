@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from ...dcs import DcsError
 from ...domain.model import StopMode, Upstream
 from ...domain.ports import CriticalTask
-from ...domain.upgrade_port import UpgradeError
 from ...domain.upgrading import Examination, Finding, Phase
 from ...loop import following
 from ...loop.log import logger
@@ -25,6 +24,7 @@ from ...rules.memory import bootstrap_memory, rewind_memory
 from ...rules.remote_cluster import remote
 from . import primary
 from .comparison import differences
+from .port import UpgradeError, upgrader_of
 from .standby import replay_old_wal
 from .steps import FollowUpgrade
 
@@ -41,20 +41,20 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         members = {parts.name: own, **others()}
         primary.expect_ready({**members, "the cluster": Examination(tuple(differences(members.values())))})
         source = _source(state)
-        made = parts.upgrader.made_by(source)
+        made = upgrader_of(parts).made_by(source)
         if (made.old, made.to_version) != (key.old, key.to_version):
             raise UpgradeError(f"the primary cluster went from {made.from_version} to {made.to_version}. {_ANEW}")
         key = replace(key, phase=Phase.FOLLOW, new=made.new, mark=made.mark, timeline=made.timeline)
         reason = replay_old_wal(state, key, source, task)
         primary.raise_if_cancelled(task)
-        parts.upgrader.notice()
-        if reason := reason or parts.upgrader.fetch(key, source):
+        upgrader_of(parts).notice()
+        if reason := reason or upgrader_of(parts).fetch(key, source):
             raise UpgradeError(f"{reason}. {_ANEW}")
         if error := parts.server.checkpoint():
             logger.info("No checkpoint before the upgrade of this member: %s", error)
         if not parts.server.stop(StopMode.FAST):
             raise UpgradeError("the server did not stop")
-        if reason := parts.upgrader.join(key, first=True):
+        if reason := upgrader_of(parts).join(key, first=True):
             raise UpgradeError(f"{reason}. {_ANEW}")
         with task as guarded:
             primary.raise_if_cancelled(guarded)
@@ -64,7 +64,9 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         primary.undo(state, primary.CANCELLED if task.cancelled else str(error), task)
         return True
     state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
-    primary.retry_until_done("The new data could not be put in place", state, partial(parts.upgrader.take_over, key))
+    primary.retry_until_done(
+        "The new data could not be put in place", state, partial(upgrader_of(parts).take_over, key)
+    )
     if state.lease.fresh:
         try:
             parts.dcs.reset_for_new_system(key.new, key.mark)
@@ -75,7 +77,7 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
 
 def examine(state: LoopState, to: int, bin_dir: str | None) -> Examination:
     """Check what prevents the upgrade of this member. This may take long."""
-    return examined(state, state.parts.upgrader.examine(to, bin_dir))
+    return examined(state, upgrader_of(state.parts).examine(to, bin_dir))
 
 
 def examined(state: LoopState, found: Examination) -> Examination:

@@ -8,6 +8,9 @@ from ...domain.model import Upstream
 from ...domain.upgrading import Upgrade
 from ...rules.steps import Procedure, Step
 
+DAEMON_RESTARTED = "the daemon of the leader was restarted"
+"""A value of `Upgrade.why`."""
+
 
 class GiveUpUpgrade(Step, frozen=True):
     """Mark the upgrade in `/upgrade` as abandoned, unless the key has changed since it was read. Sets

@@ -1,4 +1,4 @@
-"""Implements `upgrade_port.Upgrader`, and finishes or undoes an upgrade that an earlier daemon has left."""
+"""Implements `port.Upgrader`, and finishes or undoes an upgrade that an earlier daemon has left."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from ....domain.model import Upstream
-from ....domain.upgrade_port import UpgradeError
 from ....domain.upgrading import Examination, Finding, Upgrade
 from ....domain.values import format_major, parse_int, parse_lsn
 from ....postgresql.configuration.conninfo import source_conn
@@ -26,6 +25,8 @@ from ....postgresql.server import controldata
 from ....postgresql.server.commands import Commands
 from ....postgresql.server.connection import LONG_ROLE_OPTIONS, QueryError, run_once
 from ....postgresql.server.runtime import Runtime
+from .. import port
+from ..port import UpgradeError
 from . import carry_over, kept, layout, rollback_slots, seed
 from .checks import QUERY_SECONDS, Checker
 from .conversion import Conversion, ConversionError, forget_former, replaced
@@ -49,8 +50,8 @@ _COMMIT = "SELECT pg_catalog.pg_logical_emit_message(true, 'patroni', '')"
 _PARTITIONED = "SELECT 'ANALYZE ' || oid::pg_catalog.regclass FROM pg_catalog.pg_class WHERE relkind = 'p'"
 
 
-class Upgrader:
-    """Implements `upgrade_port.Upgrader` for a real server. The loop's own thread must not call it."""
+class Upgrader(port.Upgrader):
+    """Implements `port.Upgrader` for a real server. The loop's own thread must not call it."""
 
     def __init__(
         self,
@@ -81,7 +82,7 @@ class Upgrader:
         """The files that the old server needs for TLS."""
 
     def examine(self, to: int, bin_dir: str | None) -> Examination:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         return self._examine(to, bin_dir, Commands())
 
     def _examine(self, to: int, bin_dir: str | None, commands: Commands) -> Examination:
@@ -98,7 +99,7 @@ class Upgrader:
             self._one_at_a_time.release()
 
     def examine_again(self, to: int, bin_dir: str | None) -> Examination:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         return self._checker(to, bin_dir, Commands()).examine_again()
 
     def _checker(self, to: int, bin_dir: str | None, commands: Commands) -> Checker:
@@ -111,7 +112,7 @@ class Upgrader:
         return Target.of(self._runtime.settings, int(version) * 10000, section, None)
 
     def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         self._hold_wal(upgrade.wal_waits(system_identifier))
         settings = self._runtime.settings
         if self._keeps and system_identifier == upgrade.identifier and settings.name not in upgrade.holders:
@@ -122,7 +123,7 @@ class Upgrader:
                 logger.error("The data from before the upgrade stay: %s", error)
 
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         hooks = self._runtime.settings.raw.get("upgrade")
         script = hooks.get(moment) if isinstance(hooks, Mapping) else None
         if not script:
@@ -146,7 +147,7 @@ class Upgrader:
     # -- the primary
 
     def prepare(self, to: int, bin_dir: str | None) -> Examination:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         examined = self._examine(to, bin_dir, self._runtime.commands)  # so that it can be cancelled
         if examined.errors:
             raise UpgradeError("; ".join(examined.errors))
@@ -163,7 +164,7 @@ class Upgrader:
         return examined
 
     def convert(self, upgrade: Upgrade) -> str:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         assert self._begun
         keep = self._runtime.settings.name in upgrade.holders
         conversion, target, examined, options = self._begun
@@ -238,7 +239,7 @@ class Upgrader:
         carry_over.expect(self._files, old, made)
 
     def undo(self) -> None:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         self._begun = None
         try:
             if found := Conversion.noted(self._runtime.settings.data_dir):
@@ -247,7 +248,7 @@ class Upgrader:
             raise UpgradeError(_error_message(error)) from None
 
     def take_over(self, upgrade: Upgrade) -> None:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         assert self._begun
         conversion = self._begun[0]
         try:
@@ -258,11 +259,11 @@ class Upgrader:
         self._switch(conversion.version, upgrade.wal_waits(upgrade.new))
 
     def forget_old(self) -> None:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         forget_former(self._runtime.settings.data_dir)
 
     def await_commit(self) -> bool:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         try:
             run_once(self._runtime.long_conn_kwargs(), _COMMIT, timeout=None)
         except QueryError as error:
@@ -271,7 +272,7 @@ class Upgrader:
         return True
 
     def analyze(self) -> str:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         settings, major = self._runtime.settings, self._runtime.major
         login = {key: value for key, value in self._runtime.long_conn_kwargs().items() if key != "options"}
         place = {"host": "PGHOST", "port": "PGPORT", "user": "PGUSER", "sslmode": "PGSSLMODE"}
@@ -300,7 +301,7 @@ class Upgrader:
     # -- a standby
 
     def notice(self) -> None:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         try:
             self._record_local_settings()
         except QueryError as error:
@@ -308,14 +309,14 @@ class Upgrader:
             logger.warning("What the old server has set in its own files is not known: %s", error)
 
     def catch_up(self, leader: Upstream) -> str:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         settings = self._runtime.settings
         place = controldata.wal_dir(settings.data_dir, self._runtime.major)
         first = controldata.read_control_data(settings).labels.get(_REDO_FILE, "")
         return self._fetch_from(leader, lambda query: seed.fetch_wal(query, place, first))
 
     def awaits_wal(self) -> bool:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         if self._runtime.major < 100000:
             return True  # these versions do not show the startup process
         try:
@@ -325,7 +326,7 @@ class Upgrader:
         return [row[0] for row in rows] in _AWAITING_WAL
 
     def fetch(self, upgrade: Upgrade, leader: Upstream) -> str:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         settings, target = self._runtime.settings, self._target(upgrade.to_version)
         if target.missing:
             raise UpgradeError(f"{target.bin_dir} lacks {', '.join(target.missing)}")
@@ -366,14 +367,14 @@ class Upgrader:
         return ""
 
     def made_by(self, source: Upstream) -> Upgrade:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         found: list[Upgrade] = []
         if reason := self._fetch_from(source, lambda query: found.append(seed.described(query))):
             raise UpgradeError(reason)
         return found[0]
 
     def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         target = self._target(upgrade.to_version)
         conversion = Conversion.planned(self._runtime.settings.data_dir, target)
         keep = self._runtime.settings.name in upgrade.holders and not self._no_space
@@ -422,7 +423,7 @@ class Upgrader:
             raise seed.SeedError(f"its table files have another format than the primary's: {difference}")
 
     def use(self, upgrade: Upgrade) -> None:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         old, target = carry_over.Places.of(self._runtime.settings), self._target(upgrade.version)
         try:
             if target.config_dir and not os.path.exists(os.path.join(target.config_dir, f"{old.base_name}.base.conf")):
@@ -437,18 +438,18 @@ class Upgrader:
             raise UpgradeError(f"{place} holds the remains of an earlier upgrade, and could not be removed")
 
     def keeps(self, system_identifier: str) -> bool:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         return kept.identifier(self._runtime.settings.data_dir) == system_identifier
 
     def lacks(self, version: str) -> str:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         place = os.path.expanduser(str(self._section_for(version).get("bin_dir") or ""))
         names = self._runtime.settings.bin_name
         paths = [os.path.join(place, str(names.get(name) or name)) for name in TO_SERVE]
         return ", ".join(path for path in paths if shutil.which(path) is None)
 
     def bring_back(self, upgrade: Upgrade, *, aside: bool) -> None:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         try:
             if place := kept.location(self._runtime.settings.data_dir):
                 rollback_slots.drop(place)
@@ -458,12 +459,12 @@ class Upgrader:
         self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
 
     def logical_slots(self, system_identifier: str) -> list[str]:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         data_dir = self._runtime.settings.data_dir
         return rollback_slots.names(kept.location(data_dir) if self.keeps(system_identifier) else data_dir)
 
     def drop_logical_slots(self) -> None:
-        """See `upgrade_port.Upgrader`."""
+        """See `port.Upgrader`."""
         try:
             rollback_slots.drop(self._runtime.settings.data_dir)
         except OSError as error:

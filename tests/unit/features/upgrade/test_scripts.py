@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.upgrade_port import UpgradeError
 from patroni_clone.domain.upgrading import Upgrade
+from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import Upgrader
 from patroni_clone.postgresql.server.runtime import Runtime
 from tests.support.postgres import member_config, settings_of

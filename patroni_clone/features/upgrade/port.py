@@ -1,11 +1,12 @@
-"""The port through which the loop upgrades the local server to a new major version; see `ports`."""
+"""The port through which the long actions upgrade the local server to a new major version."""
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Protocol, cast
 
-from .model import Upstream
-from .upgrading import Examination, Finding, Upgrade
+from ...domain.model import Upstream
+from ...domain.upgrading import Examination, Finding, Upgrade
+from ...loop.parts import Parts
 
 
 class UpgradeChecks(Protocol):
@@ -230,3 +231,8 @@ class NoUpgrades:
 
     def await_commit(self) -> bool:
         return True
+
+
+def upgrader_of(parts: Parts) -> Upgrader:
+    """Return the `Upgrader` that the entry point has put into `parts`, or `NoUpgrades` if there is none."""
+    return NoUpgrades() if parts.upgrader is None else cast(Upgrader, parts.upgrader)
