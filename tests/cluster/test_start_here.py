@@ -36,7 +36,7 @@ ELSEWHERE = {
     "patroni --validate-config /etc": "needs free ports: step 5 of the page",
     "pip install '.[": "what scripts/test does",
     "scripts/": "the first of them runs this test",
-    "python -m tests.": "measures, or goes on for minutes",
+    "python -m tools.": "measures, or goes on for minutes",
     "python -m patroni_clone.simulate": "test_quoted_simulations in unit/test_book.py",
     "python -m patroni_clone.replay": "names the program",
     "apt install ": "scripts/try-deb",
