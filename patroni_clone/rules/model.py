@@ -418,6 +418,6 @@ def upstream_of(member: Member) -> Upstream:
             member.conn_kwargs,
             api_url=member.api_url,
             checkpoint_after_promote=member.checkpoint_after_promote,
-            position=member.lsn or 0,
+            position=0 if member.leaving else member.lsn or 0,  # a stopping server accepts no new connection
         )
     return known
