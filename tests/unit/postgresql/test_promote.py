@@ -15,8 +15,8 @@ def test_the_synchronization_of_slots_ends_and_nothing_else() -> None:
         assert server.stdout
         server.stdout.readline()
         postmaster = Postmaster(server.pid)
-        while [c.cmdline()[0] for c in postmaster.children()] != list(TITLES):
-            pass  # until all have their titles
+        while [c.cmdline()[:1] for c in postmaster.children()] != [[title] for title in TITLES]:
+            pass  # until all have their titles; the command line is empty during an exec
         synchronizing, other, startup = postmaster.children()
         end_slot_sync(postmaster)
         for process in (synchronizing, other):
