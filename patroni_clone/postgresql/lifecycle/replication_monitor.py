@@ -180,7 +180,7 @@ class ReplicationMonitor:
 
     def _check(self) -> None:
         with self._lock:
-            suspects, behind, lost = set(self._suspects), self._behind, self._lost
+            suspects, behind, lost, watched = set(self._suspects), self._behind, self._lost, self._receiver
         for pid in suspects:
             count = unacknowledged(pid)
             if count >= UNACKNOWLEDGED:
@@ -189,10 +189,11 @@ class ReplicationMonitor:
                 with self._lock:
                     self._suspects.discard(pid)
         if behind or lost:
+            # Terminating a stalled walreceiver would discard the WAL in its socket. The socket is examined before the
+            # query, because the walreceiver may resume in between.
+            stalled = behind and watched is not None and has_unread_data(watched[0])
             found = self._query_receiver()
-            behind = behind and found is not None and found.silent_seconds >= SILENT_SECONDS
-            if behind and found is not None and found.pid and has_unread_data(found.pid):
-                behind = False  # the walreceiver itself is stalled, and terminating it would discard that WAL
+            behind = behind and not stalled and found is not None and found.silent_seconds >= SILENT_SECONDS
             if found is None or not found.conninfo or (found.connected and not behind):
                 with self._lock:
                     self._lost = self._behind = False  # until the loop's next observation
