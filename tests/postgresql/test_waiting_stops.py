@@ -41,7 +41,8 @@ def silent_consumer(tmp_path: Path) -> Iterator[Member]:
         process = receiver(member, tmp_path)
         try:
             process.send_signal(signal.SIGSTOP)
-            member.query("CREATE TABLE more AS SELECT generate_series(1, 200000) AS n")
+            # The row is larger than the socket's buffers, so the walsender blocks even when it sends its last error.
+            member.query("CREATE TABLE more AS SELECT repeat('x', 30000000) AS n")
             yield member
         finally:
             process.send_signal(signal.SIGCONT)

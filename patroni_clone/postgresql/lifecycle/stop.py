@@ -33,6 +33,7 @@ _SIGNALS = {StopMode.SMART: signal.SIGTERM, StopMode.FAST: signal.SIGINT, StopMo
 _POLL_SECONDS = 0.005  # short, because a switchover waits for "shut down" in pg_control
 _BACKENDS_EVERY = 0.05  # seconds between two process listings, which take 1 ms per hundred
 _CLIENTS_EVERY = 1.0  # the same interval if no hook waits for the clients to exit
+_SIGNAL_EVERY = 0.2  # seconds between two signals to a walsender that does not exit
 _END_SECONDS = 1.0  # a killed process exits within this time, unless it waits for a disk
 _BUSY_SECONDS = 5.0
 _QUESTION_SECONDS = 1.0
@@ -105,6 +106,8 @@ class Stopping:
     checkpoint_timeout: float | None = None
     """Replaces `timeout` while only the shutdown checkpoint is left to do."""
     _spared: bool = field(default=False, init=False)
+    _terminated: list[psutil.Process] = field(default_factory=list, init=False)
+    """The walsenders that have been told to exit."""
 
     @property
     def _limits(self) -> TimeLimits:
@@ -119,7 +122,7 @@ class Stopping:
         quit_at = self.began if self.mode is StopMode.IMMEDIATE else None
         patience = _QUIT_SECONDS if self.timeout is None else min(self.timeout, _QUIT_SECONDS)
         next_look, next_report = self.began + _BACKENDS_EVERY, self.began + self._limits.stop_report_interval
-        next_doubt, idle = self.began + 1.0, 0
+        next_doubt, idle, next_signal = self.began + 1.0, 0, self.began
         while not self.postmaster.wait(_POLL_SECONDS):
             now = time.monotonic()
             self._call_on_shutdown()
@@ -129,6 +132,9 @@ class Stopping:
                 next_look = now + (_BACKENDS_EVERY if self.on_safe else _CLIENTS_EVERY) if left else float("inf")
                 if not left:
                     self._call_on_safe()
+            if now >= next_signal:
+                next_signal = now + _SIGNAL_EVERY
+                self._terminate_walsenders_again()
             if self.consumers and now - self.began >= self._limits.logical_consumers:
                 self._terminate_consumers()
             if quit_at is None and now >= next_doubt:
@@ -181,7 +187,7 @@ class Stopping:
             for child in self.postmaster.children():
                 with contextlib.suppress(psutil.Error, IndexError):
                     if _SENDER.match(child.cmdline()[0]):
-                        child.terminate()
+                        self._terminate_walsender(child)
         if self.complete_since is None and controldata.read_head(self.runtime.settings.data_dir).state == _COMPLETE:
             self.complete_since = now
         return self.complete_since is None or now - self.complete_since < _END_SECONDS
@@ -207,8 +213,10 @@ class Stopping:
                 if _ARCHIVER.match(title) and self.impatient:
                     for process in child.children(recursive=True):
                         process.terminate()
-                elif _ARCHIVER.match(title) or _SENDER.match(title):
+                elif _ARCHIVER.match(title):
                     child.terminate()
+                elif _SENDER.match(title):
+                    self._terminate_walsender(child)
         self.impatient, self.complete_since = self.impatient + 1, None
         return True
 
@@ -239,8 +247,22 @@ class Stopping:
                     "shutdown: its connection is ended (pid %d)",
                     *(self._limits.logical_consumers, child.pid),
                 )
-                with contextlib.suppress(psutil.Error):
-                    child.terminate()
+                self._terminate_walsender(child)
+
+    def _terminate_walsender(self, walsender: psutil.Process) -> None:
+        self._terminated.append(walsender)
+        with contextlib.suppress(psutil.Error):
+            walsender.terminate()
+
+    def _terminate_walsenders_again(self) -> None:
+        """Repeat SIGTERM for the walsenders that have not exited.
+
+        After the first signal, a walsender sends an error message to its client. If the client does not read, that
+        blocks until another signal arrives.
+        """
+        remaining, self._terminated = filter(psutil.Process.is_running, self._terminated), []
+        for walsender in remaining:
+            self._terminate_walsender(walsender)
 
     def _abandon(self) -> None:
         """Stop waiting for a killed postmaster that cannot exit because its disk hangs."""
