@@ -465,6 +465,7 @@ def test_a_server_that_was_set_up_as_a_cluster_of_its_own_is_not_believed(
         assert dcs.attempt_to_acquire_leader()
         known = dcs.get_cluster().leader
         dcs.set_timing(HASTY)
+        assert dcs.update_leader(known)  # The read may have renewed the lease, and the next renewal would rely on that.
         right.servers[0].kill()
         for call in (lambda: dcs.update_leader(known), dcs.attempt_to_acquire_leader, dcs.get_cluster):
             with pytest.raises(DcsError):
