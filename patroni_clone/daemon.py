@@ -278,7 +278,7 @@ class _Daemon:
         from .postgresql import PgSettings, Postgresql  # only after `check_driver`
         from .postgresql.directory.kept_verdict import NotedVerdict
         from .postgresql.directory.sidecar_notes import Note
-        from .postgresql.fitness import Fitness
+        from .postgresql.health import Fitness
         from .postgresql.server.commands import SCRIPTS, missing_program
         from .postgresql.server.controldata import read_head
 

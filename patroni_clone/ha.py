@@ -553,8 +553,8 @@ class HaLoop:
                 watchdog_failed=not (watchdog.healthy or (state.lease.until and watchdog.spares_leader)),
                 failsafe_active=state.led_by_consent(),
                 vitals=obs.vitals if obs else Vitals(),
-                health=state.memory.fitness.health,
-                outlook=state.memory.fitness.outlook,
+                health=state.memory.faults.health,
+                outlook=state.memory.faults.outlook,
                 gave_way=state.gave_way,
                 message=self._message,
             )

@@ -216,8 +216,8 @@ NAMES: dict[str, dict[str, str]] = {
     "loop.shutdown": {"Leaving": "loop.shutdown:Shutdown"},
     # ------------------------------------------------------------------------------------ postgresql
     "postgresql.server.installed": {"OFTEN_SECONDS": "_compat.constants:OFTEN_SECONDS"},
-    "postgresql.fitness.trial": {"LATE_SECONDS": "_compat.constants:LATE_SECONDS"},
-    "postgresql.fitness.prober": {
+    "postgresql.health.trial": {"LATE_SECONDS": "_compat.constants:LATE_SECONDS"},
+    "postgresql.health.prober": {
         "OTHER_SECONDS": "_compat.constants:OTHER_SECONDS",
         "DOUBT_SECONDS": "_compat.constants:DOUBT_SECONDS",
     },

@@ -133,7 +133,7 @@ def _ask(state: LoopState, obs: Observation, lsn: int) -> Mapping[str, PeerAnswe
 
 
 def _can_fail_over(obs: Observation, lsn: int, answers: Mapping[str, PeerAnswer]) -> bool:
-    full = assessment.full(obs.vitals) or obs.memory.fitness.health.no_room
+    full = assessment.full(obs.vitals) or obs.memory.faults.health.no_room
     leaves = (
         obs.memory.handover.shutting_down or candidates.requested(obs.cluster) is not None
     )  # even if no member has more space

@@ -127,7 +127,7 @@ class Scheduler:
                 retry_at = recovery.retry_at(replace(obs, memory=self._state.memory))
                 left = (retry_at or 0.0) - self._parts.runtime.monotonic()
                 times += [left] if left > 0 else []
-            health = self._state.memory.fitness.health
+            health = self._state.memory.faults.health
             if health.ability is not Ability.ABLE:
                 left = (health.unable_at or 0.0) - self._parts.runtime.monotonic()
                 times.append(min(_HEALTH_SECONDS, left) if left > 0 else _HEALTH_SECONDS)

@@ -200,7 +200,7 @@ class Shutdown:
         vitals = parts.fitness.look(assessment.watch(state.last))
         state.last = replace(state.last, now=now, wall=parts.runtime.wall(), vitals=vitals, memory=state.memory)
         state.apply(health_memory.assessed(assessment.health(state.last)))
-        if not state.memory.fitness.health.failing or now < self._asked_at + _ASK_SECONDS:
+        if not state.memory.faults.health.failing or now < self._asked_at + _ASK_SECONDS:
             return
         self._asked_at = now
         state.last = replace(state.last, server=parts.server.live_status())  # WAL flushed from now on clears the fault

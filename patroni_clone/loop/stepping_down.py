@@ -78,7 +78,7 @@ def _cancel(state: LoopState, why: str) -> bool:
 def _record_step_down(state: LoopState, why: str, position: int) -> None:
     text = f"{why}: the lock is released, and another member leads"
     # If no other member can take over, a server that crashes now and then is better than none.
-    usable = state.memory.fitness.health.trouble is Fault.CRASHES
+    usable = state.memory.faults.health.trouble is Fault.CRASHES
     again = state.parts.runtime.monotonic() if usable else None
     state.apply(
         health_memory.READ_ONLY_ENDED

@@ -21,8 +21,8 @@ from .configuration.guc import CATALOGUE_QUERY
 from .configuration.parameters import TRANSLATED
 from .configuration.recovery import Receiver
 from .directory import unfinished
-from .fitness import collations, plugins
-from .fitness.wal_end import replayed_all
+from .health import collations, plugins
+from .health.wal_end import replayed_all
 from .lifecycle.replication_monitor import ReplicationMonitor
 from .lifecycle.start import Starter
 from .server import controldata, cut_off, timelines

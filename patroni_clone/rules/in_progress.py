@@ -102,7 +102,7 @@ def starting(obs: Observation) -> Decision | None:
         return done("stopped PostgreSQL while starting up because leader key was lost", Demote())
     limit = obs.memory.recovery.start_timeout or obs.dynamic.primary_start_timeout
     left = limit - (obs.now - obs.server.state_since)
-    if left <= 0 and (not obs.memory.fitness.read_only or step_down.replay_timed_out(obs)):
+    if left <= 0 and (not obs.memory.faults.read_only or step_down.replay_timed_out(obs)):
         return start_timed_out(obs, limit)
     requested = leader_on_request.process(obs)
     if requested is not None:

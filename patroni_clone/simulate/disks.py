@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from ..domain.health import DiskSpace, Fault, Probe, Vitals, Watch
-from ..postgresql.fitness.trial import Trial
+from ..postgresql.health.trial import Trial
 from .ports import Node
 
 Kind = Literal["able", "low", "slow", "full", "hanging", "failing", "stopped"]

@@ -8,7 +8,7 @@ import psycopg2
 import pytest
 
 from patroni_clone.domain.model import StartResult
-from patroni_clone.postgresql.fitness.collations import complaint
+from patroni_clone.postgresql.health.collations import complaint
 from tests.support.postgres import NO_SLOTS, eventually, member_config, primary, standby
 
 

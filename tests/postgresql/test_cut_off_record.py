@@ -7,7 +7,7 @@ from pathlib import Path
 
 from patroni_clone.domain.model import RecoveryChange, Role, StartResult, StopMode
 from patroni_clone.domain.values import parse_lsn
-from patroni_clone.postgresql.fitness.wal_end import replayed_all
+from patroni_clone.postgresql.health.wal_end import replayed_all
 from tests.postgresql.test_rewind import pair, promote, rows
 from tests.support.postgres import Member, eventually
 

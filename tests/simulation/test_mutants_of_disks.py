@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.domain.health import Fault
 from patroni_clone.loop import stepping_down
-from patroni_clone.postgresql.fitness.trial import Trial
+from patroni_clone.postgresql.health.trial import Trial
 from patroni_clone.rules.health import assessment
 from patroni_clone.rules.health import step_down as rules
 from patroni_clone.rules.leading import NO_ROOM

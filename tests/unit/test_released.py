@@ -10,6 +10,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,8 @@ RELEASES = Path(__file__).parents[1] / "released"
 RELEASED = {
     commit: json.loads((RELEASES / f"interface-{commit}.json").read_text()) for commit in ("73cc3a5", "fd71c4f")
 }
+
+RELEASED_DISK_PROGRAM = "postgresql/fitness/disk_program.py"
 
 REORDERED = {
     "patroni_clone.environment": "Spelled",
@@ -154,12 +157,12 @@ def test_the_pid_file_has_the_fields_of_both_releases(tmp_path: Path) -> None:
 
 
 def test_no_former_path_is_one_of_today() -> None:
-    """The former path would hide the module."""
+    """The former path would hide the module. The forwarding disk program is only run, never imported."""
     here = Path(patroni_clone.__file__).parent
     for old in MODULES:
         place = here.joinpath(*old.split(".")[1:])
-        assert not list(place.glob("*.py")), old
-        assert not place.with_suffix(".py").exists(), old
+        found = {file for file in (*place.glob("*.py"), place.with_suffix(".py")) if file.exists()}
+        assert found <= {here / RELEASED_DISK_PROGRAM}, old
 
 
 def test_levels_of_loggers_apply_under_their_former_names() -> None:
@@ -175,11 +178,20 @@ def test_levels_of_loggers_apply_under_their_former_names() -> None:
 
 
 @pytest.mark.parametrize(
-    "program", ["postgresql/spawn.py", "postgresql/fitness/disk_program.py", "watchdog/guardian.py"]
+    "program",
+    ["postgresql/spawn.py", RELEASED_DISK_PROGRAM, "postgresql/health/disk_program.py", "watchdog/guardian.py"],
 )
 def test_programs_that_a_running_daemon_starts_by_path_stay_there(program: str) -> None:
     """A daemon whose package was upgraded after its start still has to start PostgreSQL and the guardian."""
     assert (Path(patroni_clone.__file__).parent / program).is_file()
+
+
+def test_the_disk_program_answers_at_its_released_path(tmp_path: Path) -> None:
+    program = Path(patroni_clone.__file__).parent / RELEASED_DISK_PROGRAM
+    command = [sys.executable, "-I", "-S", str(program), str(tmp_path), "1"]
+    answers = subprocess.run(command, input="try\n", capture_output=True, text=True, check=True).stdout.splitlines()
+    assert answers[0] == f"d {tmp_path.stat().st_dev}"
+    assert answers[1].startswith("t ")
 
 
 def test_the_state_of_a_loop_is_made_and_read_with_its_former_names() -> None:

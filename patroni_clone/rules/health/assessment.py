@@ -104,7 +104,7 @@ def crashes(obs: Observation) -> tuple[float, ...]:
         return ()
     now = obs.wall.timestamp()
     known = {round(t, 1) for t in (*earlier, *obs.vitals.crashes)}
-    since = max(obs.memory.fitness.crashes_ignored_until, now - obs.dynamic.unable_within)
+    since = max(obs.memory.faults.crashes_ignored_until, now - obs.dynamic.unable_within)
     return tuple(sorted(t for t in known if since < t <= now))
 
 
@@ -118,7 +118,7 @@ def health(obs: Observation) -> Health:
         return Health()
     found = [_assess_probe(obs, proof, tried) for proof, tried in obs.vitals.tried.items() if _applies(obs, proof)]
     worst = min((h for h in (*found, _crash_loop(obs)) if h.proof is not None), key=_severity, default=Health())
-    before = obs.memory.fitness.health
+    before = obs.memory.faults.health
     explained = before.no_room and worst.trouble is Fault.CRASHES
     if before.unable and (explained or not worst.unable) and not _proved_again(obs, before):
         return replace(before, healing=not before.no_room)
@@ -236,7 +236,7 @@ def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool =
 
     A member that reports nothing, such as Patroni, counts as able. A running server is better than none, so a member's
     past counts against it only while this server is up. `again` means that no better member was found in time."""
-    health, server = obs.memory.fitness.health, obs.server
+    health, server = obs.memory.faults.health, obs.server
     writes_between_crashes = health.trouble is Fault.CRASHES and server.running
     if answer.trouble and (answer.trouble != CRASH_LOOP or writes_between_crashes):
         return answer.trouble
@@ -258,7 +258,7 @@ def _lacks_disk_space(obs: Observation, answer: PeerAnswer, again: bool) -> str 
         return None
     if (
         again
-        and obs.memory.fitness.read_only
+        and obs.memory.faults.read_only
         and all(segment_fits(room.free, segment) for room in answer.rooms.values())
     ):
         return None
@@ -285,7 +285,7 @@ class Rank(IntEnum):
 
 
 def own_rank(obs: Observation) -> Rank:
-    health = obs.memory.fitness.health
+    health = obs.memory.faults.health
     if health.unable and health.trouble is not Fault.CRASHES:
         return Rank.UNABLE
     if obs.server.collation_mismatch:
@@ -321,7 +321,7 @@ def gave_way(obs: Observation) -> float:
     """Return the Unix time at which this member last stepped down, even under an earlier daemon, or 0."""
     member = obs.cluster.member(obs.name)
     told = member.data.get("gave_way") if member is not None else None
-    return max(obs.memory.fitness.stepped_down_at, float(told) if isinstance(told, int | float) else 0.0)
+    return max(obs.memory.faults.stepped_down_at, float(told) if isinstance(told, int | float) else 0.0)
 
 
 def listed(names: Iterable[str]) -> str:

@@ -84,15 +84,15 @@ def note_health(obs: Observation) -> tuple[Step, ...]:
     """Remember the server's health, and report when a fault begins, changes or ends."""
     if obs.pause and assessment.crashes(obs):
         return (health_memory.crashes_ignored(obs.wall.timestamp()),)
-    now, before = assessment.health(obs), obs.memory.fitness.health
+    now, before = assessment.health(obs), obs.memory.faults.health
     steps: list[Step] = []
     if now != before:
         steps.append(health_memory.assessed(now))
-    if now.ability is Ability.ABLE and obs.memory.fitness.outlook != Outlook():
+    if now.ability is Ability.ABLE and obs.memory.faults.outlook != Outlook():
         steps.append(health_memory.RECOVERED)
-    if obs.memory.fitness.read_only and not now.no_room:
+    if obs.memory.faults.read_only and not now.no_room:
         steps.append(health_memory.READ_ONLY_ENDED)
-    if now.unable and 0 < obs.memory.fitness.stepped_down_at <= obs.wall.timestamp() - _LATER_SECONDS:
+    if now.unable and 0 < obs.memory.faults.stepped_down_at <= obs.wall.timestamp() - _LATER_SECONDS:
         steps.append(
             health_memory.stepped_down(obs.wall.timestamp())
         )  # The time counts from when the server is able again.
@@ -107,9 +107,9 @@ def _resume_stopped_server(obs: Observation, now: Health) -> tuple[Step, ...]:
     A primary without the lock stays stopped, because it would accept writes beside the new primary until it is demoted.
     """
     if now.trouble is not Fault.STOPPED:
-        return (health_memory.PROCESSES_RUNNING,) if obs.memory.fitness.resumed else ()
+        return (health_memory.PROCESSES_RUNNING,) if obs.memory.faults.resumed else ()
     stepping_down = obs.action is not None and obs.action.is_step_down
-    if obs.memory.fitness.resumed or stepping_down or obs.pause or obs.dynamic.unable_mode != "on":
+    if obs.memory.faults.resumed or stepping_down or obs.pause or obs.dynamic.unable_mode != "on":
         return ()
     if obs.server.primary and not obs.owner:
         return ()
@@ -135,7 +135,7 @@ def _report(obs: Observation, now: Health, before: Health) -> Note:
 @asks
 def decide(obs: Observation) -> Decision | None:
     """Decide whether the leader steps down. Return None if it has no fault, or if nothing follows from the fault."""
-    now = obs.memory.fitness.health
+    now = obs.memory.faults.health
     if now.ability is Ability.ABLE or not _may_decide(obs):
         return None
     way = way_for(obs.server, now, standby_cluster=remote.configured(obs))
@@ -148,10 +148,10 @@ def decide(obs: Observation) -> Decision | None:
     if not obs.answers.renewed:
         return None
     if now.healing:
-        return None if obs.memory.fitness.outlook == HEALING else Decision((health_memory.outlook_changed(HEALING),))
+        return None if obs.memory.faults.outlook == HEALING else Decision((health_memory.outlook_changed(HEALING),))
     possible = _check_better_member(obs, now, way)
     outlook = _outlook(obs, possible)
-    if outlook != obs.memory.fitness.outlook:
+    if outlook != obs.memory.faults.outlook:
         return Decision((health_memory.outlook_changed(outlook),))
     if obs.dynamic.unable_mode != "on":
         return None
@@ -166,7 +166,7 @@ def _step_down_or_wait(obs: Observation, now: Health, way: str, possible: Verdic
     """Step down if a better member exists. Otherwise keep a server with a full disk read-only."""
     # This also holds after a restart of the daemon, which forgets why the server runs read-only.
     waits = now.no_room and way == READ_ONLY and obs.server.in_recovery is True and obs.server.role is not Role.PROMOTED
-    if waits and not obs.memory.fitness.read_only:
+    if waits and not obs.memory.faults.read_only:
         return Decision((health_memory.READ_ONLY_BEGUN | promotion_memory.POSTPONEMENT_ENDED,))
     if (now.failing or waits) and possible.ok and not _called_off(obs):
         return _step_down(obs, now, way, possible)
@@ -255,7 +255,7 @@ def _may_lag(obs: Observation, health: Health) -> bool:
 
 def _called_off(obs: Observation) -> bool:
     """Return True if a recent attempt found no member with all WAL. The server is not disturbed again so soon."""
-    at = obs.memory.fitness.no_successor_at
+    at = obs.memory.faults.no_successor_at
     return at is not None and obs.now < at + _second_timeout(obs)
 
 
@@ -274,7 +274,7 @@ def _outlook(obs: Observation, possible: Verdict) -> Outlook:
 
 def _step_down(obs: Observation, health: Health, way: str, possible: Verdict) -> Decision:
     for_seconds = round(obs.now - health.since) if health.since is not None else None
-    text = f"{health.why}: {WAYS[way]}, and {obs.memory.fitness.outlook.text}"
+    text = f"{health.why}: {WAYS[way]}, and {obs.memory.faults.outlook.text}"
     reasons = (Reason("able", text, value=for_seconds, warning=True), *possible.reasons)
     if way == RELEASE:
         # The others go first for ttl, even if this member has just taken a lock that no other member wanted.
@@ -306,7 +306,7 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
 
     A start is cancelled. A server that does not stop is killed, because the lock would otherwise be renewed for as long
     as its disk hangs. Return None to let the action continue."""
-    health = obs.memory.fitness.health
+    health = obs.memory.faults.health
     lossy = isinstance(running.procedure, GracefulDemote) and running.procedure.may_lose  # The operator accepts a loss.
     if obs.dynamic.unable_mode != "on" or obs.pause or not (health.failing or _requested_stop_hangs(obs, running)):
         return None
@@ -345,7 +345,7 @@ def _requested_stop_hangs(obs: Observation, running: RunningAction) -> bool:
     """Return True if a shutdown that the operator requested hangs.
 
     The timeout is not doubled for recent leader changes, because the clients are already disconnected."""
-    health = obs.memory.fitness.health
+    health = obs.memory.faults.health
     if running.kind not in (GracefulDemote, RestartServer) or health.since is None or health.healing:
         return False
     return health.ability is not Ability.ABLE and obs.now >= health.since + obs.dynamic.unable_after
@@ -379,10 +379,10 @@ def start_failed(obs: Observation) -> Decision | None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
         return None
-    before = obs.memory.fitness.health
+    before = obs.memory.faults.health
     unable_at = min(obs.now, before.unable_at) if before.no_room and before.unable_at else obs.now
     now = Health(Ability.UNABLE, *_full_disk(obs), obs.server.state_since, unable_at)
-    way = ABANDON if obs.memory.fitness.read_only else READ_ONLY  # A read-only start has just failed.
+    way = ABANDON if obs.memory.faults.read_only else READ_ONLY  # A read-only start has just failed.
     possible = _check_better_member(obs, now, way)
     ended = recovery_memory.start_failed(obs.memory.recovery.failed_starts + 1)
     if possible.ok and (way == ABANDON or not _called_off(obs)):

@@ -30,7 +30,7 @@ class LoopMemory(Struct, frozen=True):
     election: ElectionMemory = field(default_factory=ElectionMemory)
     promotion: PromotionMemory = field(default_factory=PromotionMemory)
     handover: HandoverMemory = field(default_factory=HandoverMemory)
-    fitness: HealthMemory = field(default_factory=HealthMemory)
+    faults: HealthMemory = field(default_factory=HealthMemory)
     replication: ReplicationMemory = field(default_factory=ReplicationMemory)
     observed: ObservedMemory = field(default_factory=ObservedMemory)
     upgrade: Upgrade | None = None
@@ -68,7 +68,7 @@ GROUP_OF: Mapping[str, str] = {
         "election",
         "promotion",
         "handover",
-        "fitness",
+        "faults",
         "replication",
         "observed",
     )

@@ -265,7 +265,7 @@ def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Clus
         memory=LoopMemory(
             election=election_memory.ElectionMemory(last_led_view=facts.cluster),
             observed=observed_memory.ObservedMemory(optime_since=-facts.age),
-            fitness=health_memory.HealthMemory(health=_health(answer)),
+            faults=health_memory.HealthMemory(health=_health(answer)),
             divergence=rewind_memory.RewindMemory(rewind),
         ),
         answers=Answers(peers=_answers(facts, _names(facts), gone=gone), history=_timeline_ends(cluster)),

@@ -85,7 +85,7 @@ def _add_trouble(data: dict[str, Any], obs: Observation) -> None:
     """Add the server's faults and recent crashes, if there are any.
 
     The times refer to this machine's clock. A later daemon of this member reads `crashes` and `gave_way` back."""
-    health, wall = obs.memory.fitness.health, obs.wall.timestamp()
+    health, wall = obs.memory.faults.health, obs.wall.timestamp()
     if health.proof is not None and health.since is not None:
         trouble: dict[str, Any] = {"why": health.why, "since": round(wall - (obs.now - health.since))}
         if not health.unable and health.unable_at is not None:
@@ -94,8 +94,8 @@ def _add_trouble(data: dict[str, Any], obs: Observation) -> None:
                 trouble["late"] = True  # It may only be slow.
         if health.no_room:
             trouble["room"] = True
-        if obs.owner and obs.memory.fitness.outlook.text:
-            trouble["outlook"] = obs.memory.fitness.outlook.text
+        if obs.owner and obs.memory.faults.outlook.text:
+            trouble["outlook"] = obs.memory.faults.outlook.text
         data["unable" if health.unable else "doubtful"] = trouble
     seen = assessment.crashes(obs)
     if seen:

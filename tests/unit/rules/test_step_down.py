@@ -283,7 +283,7 @@ def test_a_stopped_postmaster_gets_sigcont_once() -> None:
 
 def test_one_that_was_found_stopped_in_pause_gets_it_after_that() -> None:
     paused = leader(STOPPED, dynamic={**ON, "pause": True})
-    assert paused.memory.fitness.health.trouble is Fault.STOPPED
+    assert paused.memory.faults.health.trouble is Fault.STOPPED
     after = replace(paused, dynamic=Dynamic(ON))
     assert steps(Decision(step_down.note_health(after)), ResumeServer)
 

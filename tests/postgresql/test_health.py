@@ -21,10 +21,10 @@ import pytest
 from patroni_clone.domain.health import Fault, Probe, ProbeState, Vitals, Watch
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.directory import ballast
-from patroni_clone.postgresql.fitness import Fitness
-from patroni_clone.postgresql.fitness.commit import commit
-from patroni_clone.postgresql.fitness.connect import ConnectProver
-from patroni_clone.postgresql.fitness.wal_end import wal_end
+from patroni_clone.postgresql.health import Fitness
+from patroni_clone.postgresql.health.commit import commit
+from patroni_clone.postgresql.health.connect import ConnectProver
+from patroni_clone.postgresql.health.wal_end import wal_end
 from patroni_clone.postgresql.server import controldata, processes
 from patroni_clone.postgresql.server.time_limits import DEFAULT_LIMITS
 from patroni_clone.watchdog.guardian_client import Guard

@@ -140,7 +140,7 @@ class Prober:
                 for proof in self._disks:
                     self._trials[proof].ended = float("-inf")
             if not self._started:
-                start_thread("fitness", self._run)
+                start_thread("health", self._run)
                 self._started = True  # if no thread is available, the next call tries again
             running = postmaster is not None and self._runtime.state is PgState.RUNNING
             if running and postmaster is not None:

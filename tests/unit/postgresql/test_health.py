@@ -20,13 +20,13 @@ import pytest
 from patroni_clone.domain.health import Fault
 from patroni_clone.domain.model import StopMode
 from patroni_clone.domain.timing import Timing
-from patroni_clone.postgresql.fitness import Fitness, disk_program
-from patroni_clone.postgresql.fitness.commit import WalProgress
-from patroni_clone.postgresql.fitness.connect import waits
-from patroni_clone.postgresql.fitness.disk import DiskAnswer, DiskProver
-from patroni_clone.postgresql.fitness.disk_program import attempt, reserve, tablespaces
-from patroni_clone.postgresql.fitness.signs import Children, Writes, completed_writes
-from patroni_clone.postgresql.fitness.trial import Trial, trouble_of
+from patroni_clone.postgresql.health import Fitness, disk_program
+from patroni_clone.postgresql.health.commit import WalProgress
+from patroni_clone.postgresql.health.connect import waits
+from patroni_clone.postgresql.health.disk import DiskAnswer, DiskProver
+from patroni_clone.postgresql.health.disk_program import attempt, reserve, tablespaces
+from patroni_clone.postgresql.health.signs import Children, Writes, completed_writes
+from patroni_clone.postgresql.health.trial import Trial, trouble_of
 from patroni_clone.postgresql.lifecycle.stop import stop
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
