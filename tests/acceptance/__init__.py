@@ -1,0 +1,1 @@
+"""Long scenarios, which `scripts/test --all` runs but CI does not."""

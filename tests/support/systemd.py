@@ -1,0 +1,128 @@
+"""Debian machines with a real systemd, on a private network. `scripts/machines` boots them, and needs root.
+
+with Machines() as machines:
+    db1, db2 = machines.boot("db1", "db2")  # 10.0.0.1 and 10.0.0.2
+    on_all([db1, db2], INSTALL)
+    db1.wait_for("systemctl is-active patroni")
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Self
+
+_SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "machines"
+_TIMEOUT = 270.0
+"""The time limit of a command. It is shorter than that of a test, so that the failure names the command."""
+
+PACKAGE = "/share/patroni-clone.deb"
+"""The location of the package under test on each machine."""
+INSTALL_POSTGRESQL = """
+mkdir -p /etc/postgresql-common/createcluster.d
+echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/no-main.conf
+apt-get install -y postgresql
+"""
+"""Installs PostgreSQL without Debian's cluster `main`."""
+INSTALL = f"{INSTALL_POSTGRESQL}apt-get install -y {PACKAGE}\n"
+
+
+def reason_to_skip() -> str:
+    """Return why this host cannot run the tests on machines, or an empty string if it can."""
+    check = subprocess.run([_SCRIPT, "check"], capture_output=True, text=True)
+    if check.returncode:
+        return check.stderr.strip()
+    return "" if os.environ.get("PATRONI_TEST_PACKAGE") else "there is no package: run these tests with scripts/test"
+
+
+class Machine:
+    """One machine. Its disk survives a reboot and a power failure."""
+
+    def __init__(self, directory: Path, name: str, address: str) -> None:
+        self.name, self.address = name, address
+        self._environment = {**os.environ, "MACHINES": str(directory)}
+
+    def boot(self) -> None:
+        self._control("boot", self.address)
+
+    def unplug(self) -> None:
+        """Simulate a power failure. The link goes down first, so no peer sees its connections close."""
+        self._control("unplug")
+
+    def shut_down(self) -> None:
+        self._control("off")
+
+    def _control(self, verb: str, *arguments: str) -> None:
+        subprocess.run([_SCRIPT, verb, self.name, *arguments], env=self._environment, check=True, timeout=_TIMEOUT)
+
+    def attempt(self, commands: str, timeout: float = _TIMEOUT, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Run commands as root with `bash -e`. `$me` and `$address` identify the machine. The outputs are merged."""
+        variables = ["DEBIAN_FRONTEND=noninteractive", f"me={self.name}", f"address={self.address}"]
+        return subprocess.run(
+            [_SCRIPT, "run", self.name, "env", "--chdir=/", *variables, "bash", "-ec", commands],
+            env=self._environment, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            text=True, errors="replace", timeout=timeout,
+        )  # fmt: skip
+
+    def run(self, commands: str, timeout: float = _TIMEOUT, stdin: str = "") -> str:
+        """Run commands that must succeed, and return their output without the final newline."""
+        result = self.attempt(commands, timeout, stdin)
+        assert result.returncode == 0, self._failure(commands, result)
+        return result.stdout.rstrip("\n")
+
+    def wait_for(self, commands: str, timeout: float = 180) -> str:
+        """Repeat commands until they succeed, and return their output without the final newline."""
+        deadline = time.monotonic() + timeout
+        while (result := self.attempt(commands)).returncode:
+            assert time.monotonic() < deadline, self._failure(commands, result)
+            time.sleep(0.5)
+        return result.stdout.rstrip("\n")
+
+    def write(self, path: str, text: str, owner: str = "root:root", mode: str = "644") -> None:
+        self.run(f"install -D -m {mode} /dev/null {path}; chown {owner} {path}; cat >{path}", stdin=text)
+
+    def journal(self, options: str = "-u 'patroni*'") -> str:
+        return self.attempt(f"journalctl --sync; journalctl --no-pager --quiet --output=cat {options}").stdout
+
+    def _failure(self, commands: str, result: subprocess.CompletedProcess[str]) -> str:
+        journal = self.journal("--lines=40")
+        return (
+            f"exit code {result.returncode} on {self.name}:\n{commands}\n{result.stdout[-4000:]}\njournal:\n{journal}"
+        )
+
+
+class Machines:
+    """A network of machines. Leaving the context stops them and removes their disks."""
+
+    def __enter__(self) -> Self:
+        self._directory = Path(tempfile.mkdtemp(prefix="machines-", dir="/var/tmp"))
+        self._count = 0
+        self.share = self._directory / "share"
+        """The directory that is /share on each machine."""
+        self.share.mkdir()
+        shutil.copy(os.environ["PATRONI_TEST_PACKAGE"], self.share / Path(PACKAGE).name)
+        return self
+
+    def boot(self, *names: str) -> list[Machine]:
+        """Boot new machines. They get the addresses 10.0.0.1, 10.0.0.2 and so on."""
+        machines = [Machine(self._directory, name, f"10.0.0.{n}") for n, name in enumerate(names, self._count + 1)]
+        self._count += len(names)
+        for machine in machines:
+            machine.boot()
+        return machines
+
+    def __exit__(self, *_: object) -> None:
+        subprocess.run([_SCRIPT, "end"], env={**os.environ, "MACHINES": str(self._directory)}, check=True)
+        shutil.rmtree(self._directory)
+
+
+def on_all(machines: Iterable[Machine], commands: str, timeout: float = _TIMEOUT) -> list[str]:
+    """Run commands on all machines at the same time, and return their outputs."""
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(lambda machine: machine.run(commands, timeout), machines))
