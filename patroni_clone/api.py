@@ -18,6 +18,7 @@ from .domain.parameter import Catalogue
 from .rest import manual
 from .rest.access import Access
 from .rest.endpoint import FORWARD, OPERATION, STATUS, STORE, Endpoint, Handler
+from .rest.feature import RestFeature
 from .rest.forward import Forwarder
 from .rest.handlers import Handlers
 from .rest.http import Encoder, HttpRequest, Reply, Response, error_page
@@ -58,20 +59,21 @@ class RestApi:
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
         session_lost: Callable[[], bool] = lambda: False,
         *,
-        features: Iterable[Endpoint],
+        features: Iterable[RestFeature],
     ) -> None:
         """Raises RestConfigError if `restapi.listen` is missing or malformed.
 
         `on_operation` is called, from any thread, when a request for a change has been granted or refused. `remarks`
         returns the problems in the member's own configuration. `session_lost` returns True, without blocking, if
-        PostgreSQL has closed the HA loop's session. `features` are the endpoints that the features add.
+        PostgreSQL has closed the HA loop's session.
         """
-        self._routes = routes(features)
+        features = tuple(features)
+        self._routes = routes([endpoint for feature in features for endpoint in feature.endpoints])
         self._node, self._session_lost = node, session_lost
         self._settings = read_settings(_section(config))
         self._access = Access(self._settings)
         self._waiter = manual.Waiter(node)
-        self._handlers = Handlers(node, self._waiter, logs, remarks)
+        self._handlers = Handlers(node, self._waiter, logs, remarks, features=features)
         self._forwarder = Forwarder(node, config)
         store_threads = self._settings.threads - STATUS_THREADS - 1
         self._pools = {

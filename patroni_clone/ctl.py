@@ -42,9 +42,10 @@ def pass_session(command: Callable[..., None]) -> Callable[..., None]:
     @wraps(command)
     def with_session(**arguments: Any) -> None:
         from .cli.session import Session
+        from .features.upgrade.cli import attachments as upgrade
 
         context = click.get_current_context()
-        session = Session(*context.obj)
+        session = Session(*context.obj, features=(upgrade.UPGRADE,))
         context.call_on_close(session.close)
         command(session, **arguments)
 
@@ -262,10 +263,9 @@ def explain(
 @click.option("-f", "--format", "output", type=click.Choice(("text", "json")), default="text", help="Output format")
 @pass_session
 def doctor(session: Session, /, cluster_name: str | None, group: int | None, output: str) -> None:
-    from .cli.doctor import run
-    from .features.upgrade.cli import doctor as upgrade_checks
+    from .cli.doctor.command import run
 
-    sys.exit(run(session, cluster_name, group, output, features=upgrade_checks.CHECKS))
+    sys.exit(run(session, cluster_name, group, output))
 
 
 # ---------------------------------------------------------------- switchover and failover

@@ -50,7 +50,7 @@ from .watchdog import Watchdog
 from .watchdog.guardian_client import Guard
 
 if TYPE_CHECKING:
-    from .postgresql import Postgresql
+    from .postgresql import PgSettings, Postgresql
 
 logger = logging.getLogger(__name__)
 
@@ -274,43 +274,47 @@ class _Daemon:
                 view = self._first_view()
 
     def _make_parts(self, view: Cluster) -> None:
-        from .features.upgrade.postgresql import Upgrader, remove_expired, settle, unsettled
-        from .postgresql import PgSettings, Postgresql  # only after `check_driver`
-        from .postgresql.directory.kept_verdict import NotedVerdict
-        from .postgresql.directory.sidecar_notes import Note
-        from .postgresql.health import Fitness
-        from .postgresql.server.commands import SCRIPTS, missing_program
-        from .postgresql.server.controldata import read_head
-
-        SCRIPTS.update(self._scripts)
-        config = self._config
+        """Create the remaining parts. Everything in `postgresql` is imported only now, after `check_driver`."""
         try:
-            settings = PgSettings.read(config.effective, config.dynamic, config.timing)
-            key = self._settled_upgrade() if unsettled(settings.data_dir) else view.upgrade
-            if version := settle(settings.data_dir, key):
-                config.use_version(version)
-                settings = PgSettings.read(config.effective, config.dynamic, config.timing)
-            if key is not None and config.hold_wal(key.wal_waits(read_head(settings.data_dir).system_identifier)):
-                settings = PgSettings.read(config.effective, config.dynamic, config.timing)
-            for program in map(settings.program, PROGRAMS):
-                if shutil.which(program) is None:
-                    raise Fatal(missing_program(program))
-            self._server = Postgresql(
-                settings,
-                on_exit=self._server_exited,
-                on_change=self._server_changed,
-                on_stream=self._server_streams,
-                place_of=config.place_of_parameter,
-                features=(remove_expired,),
-            )
+            self._make_server(view)
         except (ValueError, OSError) as error:
             raise Fatal(str(error)) from None
+        self._make_supervision()
+        self._make_loop()
+        self._make_rest()
+
+    def _make_server(self, view: Cluster) -> None:
+        """Create the local server's port. Raises Fatal, ValueError or OSError."""
+        from .features.upgrade.postgresql import remove_expired
+        from .postgresql import Postgresql
+        from .postgresql.server.commands import SCRIPTS, missing_program
+
+        SCRIPTS.update(self._scripts)
+        settings = self._settings_after_upgrade(view)
+        for program in map(settings.program, PROGRAMS):
+            if shutil.which(program) is None:
+                raise Fatal(missing_program(program))
+        self._server = Postgresql(
+            settings,
+            on_exit=self._server_exited,
+            on_change=self._server_changed,
+            on_stream=self._server_streams,
+            place_of=self._config.place_of_parameter,
+            features=(remove_expired,),
+        )
+        previous = view.member(self._config.effective["name"])
+        if previous is not None and previous.conn_url != settings.conn_url:
+            self._server.published_url = previous.conn_url
+
+    def _make_supervision(self) -> None:
+        """Create the parts that watch the server and the other members, and the recorder."""
+        from .postgresql.directory.sidecar_notes import Note
+        from .postgresql.health import Fitness
+
+        config, settings = self._config, self._server.settings
         self._claims.append(Claim(settings.data_dir))
         self._peers = Peers(config.effective)
         self._api_url = advertised_url(config.effective["restapi"])
-        previous = view.member(config.effective["name"])
-        if previous is not None and previous.conn_url != settings.conn_url:
-            self._server.published_url = previous.conn_url
         place, scope = recording_place(config.effective), str(config.effective["scope"])
         self._recorder = Recorder(*place, lambda: self._server.runtime.disk_silent(), scope)
         program = os.path.basename(settings.program("postgres"))
@@ -320,6 +324,12 @@ class _Daemon:
             self._server.runtime, self._watchdog.execute, self._server_streams, self._watchdog.ready
         )
         self._known_peers = KnownPeers(config.effective["name"], Note(settings.data_dir, "members"), self._peers.ask)
+
+    def _make_loop(self) -> None:
+        from .features.upgrade.postgresql import Upgrader
+        from .postgresql.directory.kept_verdict import NotedVerdict
+
+        config = self._config
         parts = Parts(
             name=config.effective["name"],
             scope=config.effective["scope"],
@@ -350,15 +360,33 @@ class _Daemon:
             on_event=self._recorder.noted,
             on_silence=self._close_rest,
         )
+
+    def _make_rest(self) -> None:
         self._rest = RestApi(
             self._loop,
-            config.effective,
+            self._config.effective,
             self._logs,
             self._recorder.noted,
             self._remarks,
             self._server.runtime.heartbeat.is_lost,
-            features=upgrade_rest.ENDPOINTS,
+            features=(upgrade_rest.UPGRADE,),
         )
+
+    def _settings_after_upgrade(self, view: Cluster) -> PgSettings:
+        """Complete or undo an interrupted upgrade, and return the server's settings for the resulting version."""
+        from .features.upgrade.postgresql import settle, unsettled
+        from .postgresql import PgSettings
+        from .postgresql.server.controldata import read_head
+
+        config = self._config
+        settings = PgSettings.read(config.effective, config.dynamic, config.timing)
+        key = self._settled_upgrade() if unsettled(settings.data_dir) else view.upgrade
+        if version := settle(settings.data_dir, key):
+            config.use_version(version)
+            settings = PgSettings.read(config.effective, config.dynamic, config.timing)
+        if key is not None and config.hold_wal(key.wal_waits(read_head(settings.data_dir).system_identifier)):
+            settings = PgSettings.read(config.effective, config.dynamic, config.timing)
+        return settings
 
     def _settled_upgrade(self) -> Upgrade | None:
         """Return the final state of an upgrade during which the previous daemon was killed.

@@ -526,7 +526,10 @@ class HaLoop:
             action=self._action.current,
             scheduled_restart=self._state.scheduled_restart,
         )
-        return self._parts.dcs.touch_member(record(obs, self._parts.identity()))
+        data = record(obs, self._parts.identity())
+        for feature in self._features:
+            data.update(feature.member_fields(obs))
+        return self._parts.dcs.touch_member(data)
 
     def publish(self) -> None:
         """Make the node's status visible to the REST threads."""

@@ -1,7 +1,11 @@
 """The features that were built into the released core, in the forms that `names.FEATURES` refers to."""
 
+from ..features.upgrade import reports, rest
 from ..features.upgrade.attachments import RECORDED_TYPES, UPGRADE
 
 LOOP = (UPGRADE,)
 RULES = (UPGRADE.rules,)
 TYPES = (RECORDED_TYPES,)
+REST = (rest.UPGRADE,)
+METRICS = (reports.metrics,)
+AWAITED = (reports.awaited,)

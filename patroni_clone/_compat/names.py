@@ -26,6 +26,7 @@ NAMES: dict[str, dict[str, str]] = {
     "cli.doctor": {
         "DOCUMENT_VERSION": "cli.doctor.command:DOCUMENT_VERSION",
         "examine": "cli.doctor.command:examine",
+        "run": "cli.doctor.command:run",
         "document": "cli.doctor.command:as_document",
         "text": "cli.doctor.command:as_text",
     },
@@ -431,19 +432,21 @@ NAMES: dict[str, dict[str, str]] = {
 }
 
 FEATURES: dict[str, dict[str, str]] = {
-    "api": {"RestApi.__init__": "features.upgrade.rest:ENDPOINTS"},
-    "cli.doctor.cluster": {"replication": "features.upgrade.cli.doctor:CHECKS"},
-    "cli.doctor.command": {
-        "examine": "features.upgrade.cli.doctor:CHECKS",
-        "run": "features.upgrade.cli.doctor:CHECKS",
-    },
+    "api": {"RestApi.__init__": "_compat.features:REST"},
+    "cli.doctor.cluster": {"replication": "_compat.cli_features:CLI"},
+    "cli.members": {"remarks": "_compat.cli_features:CLI"},
+    "cli.session": {"Session.__init__": "_compat.cli_features:CLI"},
     "ha": {"HaLoop.__init__": "_compat.features:LOOP"},
     "loop.executor": {"Executor.__init__": "_compat.features:LOOP"},
     "loop.procedures": {"run": "_compat.features:LOOP"},
     "loop.requests": {"RequestQueue.__init__": "_compat.features:LOOP"},
     "loop.wire": {"decode": "_compat.features:TYPES"},
     "postgresql.facade": {"Postgresql.__init__": "_compat.postgresql_features:CLEANUPS"},
+    "rest.explain": {"explain": "_compat.features:AWAITED", "explain_view": "_compat.features:AWAITED"},
+    "rest.handlers": {"Handlers.__init__": "_compat.features:REST"},
+    "rest.metrics": {"metrics": "_compat.features:METRICS"},
     "rules.cycle": {"decide": "_compat.features:RULES"},
+    "rules.reporting.explain": {"explain": "_compat.features:AWAITED"},
 }
 """The released functions that now require the keyword argument `features`, and the default that each gets.
 

@@ -43,11 +43,12 @@ def show_members(
             store = session.store(name, group)
             if group is None and session.citus_group is not None:
                 groups = store.read_groups()
-                more = [line for _, cluster in sorted(groups.items()) for line in remarks(cluster)]
+                more = [line for _, one in sorted(groups.items()) for line in remarks(one, features=session.features)]
                 views.append((render_groups(name, groups, output, extended=extended), more))
             else:
                 cluster = store.read()
-                views.append((render(name, cluster, output, extended=extended, group=group), remarks(cluster)))
+                more = remarks(cluster, features=session.features)
+                views.append((render(name, cluster, output, extended=extended, group=group), more))
         if with_time:
             click.echo(timestamp(fraction=False))
         for view, more in views:

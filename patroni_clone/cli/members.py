@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal
 
@@ -11,9 +11,9 @@ from msgspec import Struct
 
 from ..domain.cluster import Cluster, Member
 from ..domain.dynamic import Dynamic
-from ..domain.upgrading import Phase
 from ..domain.values import format_lsn, format_version, join_host_port, parse_int
 from . import table
+from .feature import CliFeature
 
 Format = Literal["pretty", "topology", "tsv", "json", "yaml", "yml"]
 
@@ -255,14 +255,15 @@ def footers(cluster: Cluster) -> list[str]:
     return lines
 
 
-def remarks(cluster: Cluster) -> list[str]:
-    """Return notes about an upgrade, a demotion, unhealthy members and settings that were not applied.
+def remarks(cluster: Cluster, *, features: Iterable[CliFeature]) -> list[str]:
+    """Return the features' notes, and notes about a demotion, unhealthy members and settings that were not applied.
 
     `list` prints them to standard error, because scripts find a member's row by searching for its name.
     """
     troubles = [f" {trouble(cluster, member)}" for member in cluster.members if member.trouble]
     unapplied = [f" {member.name}: {text}" for member in cluster.members for text in member.remarks]
-    return [*_upgrade_lines(cluster), *_demotion_lines(cluster), *troubles, *unapplied]
+    notes = [line for feature in features for line in feature.notes(cluster)]
+    return [*notes, *_demotion_lines(cluster), *troubles, *unapplied]
 
 
 def _demotion_lines(cluster: Cluster) -> Iterator[str]:
@@ -270,32 +271,6 @@ def _demotion_lines(cluster: Cluster) -> Iterator[str]:
     demotion = cluster.status.demotion
     if demotion is not None and demotion.warning and dynamic(cluster).standby_cluster is not None:
         yield f" {demotion.warning}"
-
-
-def _upgrade_lines(cluster: Cluster) -> Iterator[str]:
-    """Describe a major upgrade until all members have the new version, and name the members that keep the old data.
-
-    Example: `Upgrade 15 -> 18: follow, 2 of 3 members, no writes from 02:13:05 to 02:13:21`.
-    """
-    key, behind = cluster.upgrade, [m for m in cluster.members if m.upgrade]
-    if key is not None and key.holders and key.phase in (Phase.FOLLOW, Phase.DONE):
-        where = ", ".join(key.holders)
-        yield f" {where}: the data of {key.from_version} are kept, until `patronictl upgrade --finish`"
-    if key is None or (not behind and key.phase in (Phase.DONE, Phase.ROLLBACK, Phase.CANCELLED)):
-        return
-    parts = [f" Upgrade {key.from_version} -> {key.to_version}: {key.phase}"]
-    if key.committed:
-        parts.append(f"{len(cluster.members) - len(behind)} of {len(cluster.members)} members")
-    if key.stopped and key.phase in (Phase.STOP, Phase.CONVERT, Phase.FOLLOW):
-        until = f" to {_time_of_day(key.opened)}" if key.opened else ""
-        parts.append(f"no writes {'from' if until else 'since'} {_time_of_day(key.stopped)}{until}")
-    yield ", ".join(parts)
-    if key.committed and key.reserve:
-        yield f" {key.reserve} keeps the data of {key.from_version}, until `patronictl upgrade --finish`"
-
-
-def _time_of_day(moment: float) -> str:
-    return f"{datetime.fromtimestamp(moment):%H:%M:%S}"
 
 
 def trouble(cluster: Cluster, member: Member) -> str:

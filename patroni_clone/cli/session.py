@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -17,6 +17,7 @@ from ..config.schema import FOREIGN_SECTIONS, STORES
 from ..dcs import Dcs, DcsConfigError, DcsError, TooLarge, create_dcs
 from ..domain.cluster import Cluster, Member
 from .endpoints import unreachable_message
+from .feature import CliFeature
 from .members import dynamic, remarks, render
 from .settings import Found, load
 
@@ -58,6 +59,7 @@ class Session:
     dcs_url: str | None = None
     insecure: bool = False
     _stores: dict[tuple[str, int | None], Store] = field(default_factory=dict)
+    features: Iterable[CliFeature] = field(kw_only=True)
 
     @cached_property
     def found(self) -> Found:
@@ -247,4 +249,5 @@ class Store:
 
     def table(self, cluster: Cluster) -> str:
         """Return the human-readable member table."""
-        return "\n".join([render(self.name, cluster, group=self.group), *remarks(cluster)])
+        notes = remarks(cluster, features=self.session.features)
+        return "\n".join([render(self.name, cluster, group=self.group), *notes])

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from ..domain.node import Answer, Request
 from ..rules.cycle import FeatureRules
+from ..rules.model import Observation
 from ..rules.steps import Procedure, Step
 from .long_action import LongAction
 from .state import LoopState
@@ -30,5 +31,8 @@ class Feature(Struct, frozen=True, kw_only=True):
     """Functions that answer on a thread of the REST API, by name. Their first argument is the `LoopState`."""
     after_cycle: Callable[[LoopState, LongAction], None] = lambda state, action: None
     """Runs on the loop's thread after each cycle, before a changed configuration is passed on. It must be quick."""
+    member_fields: Callable[[Observation], Mapping[str, Any]] = lambda obs: {}
+    """Returns the fields to add to the member key, which others read from `Member.data`. It must be quick, and any
+    thread may call it. Each change of a value is a DCS write, so publish a point in time rather than a duration."""
     reason_to_stay_down: Callable[[LoopState], str] = lambda state: ""
     """Returns why an operator must not restart or reinitialize this member, or an empty string."""

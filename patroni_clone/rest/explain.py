@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 
 from ..dcs import DcsError
@@ -15,7 +15,7 @@ from ..domain.node import Node, NodeStatus
 from ..domain.python310 import UTC
 from ..rules.data_version import comparable
 from ..rules.health.step_down import described
-from ..rules.reporting.explain import Explanation, Facts
+from ..rules.reporting.explain import AwaitedLines, Explanation, Facts
 from ..rules.reporting.explain import explain as explained
 from .http import Reply, error_page, refuse
 
@@ -37,7 +37,7 @@ def _request(query: Mapping[str, str]) -> Failover | None:
     return Failover(leader if action == "switchover" else None, candidate)
 
 
-def explain(query: Mapping[str, str], node: Node) -> Explanation:
+def explain(query: Mapping[str, str], node: Node, *, features: Iterable[AwaitedLines]) -> Explanation:
     """Explain the cluster as this member sees it, even while the DCS is unreachable.
 
     Raises a Reply with status 503 if the member has never been able to read the cluster state.
@@ -52,7 +52,7 @@ def explain(query: Mapping[str, str], node: Node) -> Explanation:
             cluster, age, silent = node.fresh_cluster(), 0.0, False
         except DcsError as error:
             refuse(503, f"{status.name} has not seen the cluster yet, because the store does not answer: {error}")
-    return explain_view(node, cluster, status.dynamic, request, age=age, silent=silent)
+    return explain_view(node, cluster, status.dynamic, request, age=age, silent=silent, features=features)
 
 
 def describe_crashes(status: NodeStatus) -> tuple[str, ...]:
@@ -77,7 +77,14 @@ def describe_connection_limit(node: Node) -> tuple[str, ...]:
 
 
 def explain_view(
-    node: Node, cluster: Cluster, dynamic: Dynamic, request: Failover | None, *, age: float = 0.0, silent: bool = False
+    node: Node,
+    cluster: Cluster,
+    dynamic: Dynamic,
+    request: Failover | None,
+    *,
+    age: float = 0.0,
+    silent: bool = False,
+    features: Iterable[AwaitedLines],
 ) -> Explanation:
     """Query the other members once, and explain this view of the cluster, which was read `age` seconds ago."""
     status, now = node.status(), time.monotonic()
@@ -104,5 +111,6 @@ def explain_view(
             decided=status.message,
             published_age=None if since is None else now - since,
             trouble=(*described(status, now), *describe_crashes(status), *connection_limit),
-        )
+        ),
+        features=features,
     )

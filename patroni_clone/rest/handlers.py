@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from urllib.parse import unquote
 
 from msgspec import to_builtins
@@ -26,6 +26,7 @@ from . import fields, manual
 from .checks import bad_query, health, liveness, readiness
 from .documents import cluster_document, failsafe_ping, misdirected
 from .explain import explain
+from .feature import RestFeature
 from .http import BARE, JSON, HttpRequest, Response, error_page, json_object, json_response, refuse, text
 from .metrics import metrics
 from .page import Page
@@ -48,7 +49,10 @@ class Handlers:
         waiter: manual.Waiter,
         logs: LogLoad | None,
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
+        *,
+        features: Iterable[RestFeature],
     ) -> None:
+        self._features = tuple(features)
         self.node, self.waiter, self._logs, self._remarks = node, waiter, logs, remarks
         self._facts: Facts | None = None
         self._page = Page()
@@ -110,7 +114,8 @@ class Handlers:
         facts = self._current_facts()
         if facts.silent:
             return text(503, "the HA loop has stopped publishing its status")
-        return Response(200, metrics(facts).encode(), "text/plain")
+        sources = [feature.metrics for feature in self._features]
+        return Response(200, metrics(facts, features=sources).encode(), "text/plain")
 
     def failsafe_members(self, request: HttpRequest) -> Response:
         view = self.node.status().cluster  # Even an old view is used, because this key matters when the DCS is down.
@@ -149,7 +154,8 @@ class Handlers:
         return json_response(200, cluster_document(cluster, manual.dynamic_of(cluster, self.node), scope))
 
     def explain(self, request: HttpRequest) -> Response:
-        return json_response(200, explain(request.query, self.node).document())
+        awaited = [feature.awaited for feature in self._features]
+        return json_response(200, explain(request.query, self.node, features=awaited).document())
 
     def history(self, request: HttpRequest) -> Response:
         cluster = self.view(request)

@@ -331,7 +331,7 @@ class Handover:
             if problems := self._problems(members, answers):
                 worth_waiting = any(answers[m.name].starting for m in members if m.name in answers)
             else:
-                found = explain_view(self._node, cluster, dynamic, Failover(self.leader, self.candidate))
+                found = explain_view(self._node, cluster, dynamic, Failover(self.leader, self.candidate), features=())
                 if self._leader_is_gone(cluster) or (not found.refusal and found.able):
                     return
                 worth_waiting = any(reason.test == "streaming" for reason in found.refusal)

@@ -2,27 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 
 from .. import RELEASE, __version__
 from ..domain.model import PgState, Role
-from ..domain.upgrading import Phase
 from .status import Facts
 
 _STATES = ", ".join(f"{state.metric}={state.name.lower()}" for state in PgState)
 
-_PHASES: dict[str, int] = {Phase.FOLLOW: 2, Phase.DONE: 3, Phase.CANCELLED: 4, Phase.ROLLBACK: 5}
-
 Metric = tuple[str, str, str, object]
+"""The name without `patroni_`, the type, the help text and the value."""
+MetricSource = Callable[[Facts], Iterable[Metric]]
 
 
-def metrics(facts: Facts) -> str:
+def metrics(facts: Facts, *, features: Iterable[MetricSource]) -> str:
     """Return all samples of this member, followed by a line feed."""
     status = facts.status
     labels = f'{{scope="{_escaped(status.scope)}",name="{_escaped(status.name)}"}}'
     lines: list[str] = []
-    for name, kind, help_text, value in (*_server(facts), *_cluster(facts)):
+    added = [metric for source in features for metric in source(facts)]
+    for name, kind, help_text, value in (*_server(facts), *_cluster(facts), *added):
         lines.append(f"# HELP patroni_{name} {help_text}")
         if name == "postgres_state":
             lines.append(f"# Values: {_STATES}")
@@ -94,12 +94,6 @@ def _cluster(facts: Facts) -> Iterator[Metric]:
     yield "postgres_state", "gauge", "State of PostgreSQL by number.", state
     priority = status.tags.failover_priority
     yield "failover_priority", "gauge", "Failover priority of this node, 0 with nofailover.", priority
-    upgrade = view.upgrade if view else None
-    if upgrade is not None:
-        phase = "Last upgrade to another major version: 1 in progress, 2 members are behind, 3 complete, 4 cancelled, "
-        yield "upgrade_phase", "gauge", f"{phase}5 gone back.", _PHASES.get(upgrade.phase, 1)
-        seconds = round(upgrade.opened - upgrade.stopped, 1) if upgrade.opened else 0.0
-        yield "upgrade_seconds_without_writes", "gauge", "Seconds without writes in the last upgrade, else 0.", seconds
 
 
 def _health(facts: Facts) -> Iterator[tuple[str, str, str, str, Mapping[str, float]]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from ...config.checks.fatal import refusal_reason
@@ -15,12 +15,10 @@ from ...dcs import section_of
 from ...domain.cluster import Cluster, Member
 from ...domain.parameter import Catalogue
 from ...domain.values import join_host_port, split_host_port
+from ..feature import CliFeature
 from ..members import dynamic, pending_upgrade
 from ..session import Store
 from .results import CheckResult, error, hint, ok, warning
-
-MemberCheck = Callable[[Cluster, Member], CheckResult | None]
-"""A feature's check. It returns a result if the feature keeps the member down, which replaces the usual checks."""
 
 NO_DELAYS: Mapping[str, int] = {}
 _READS = 3
@@ -139,13 +137,15 @@ def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterato
         yield ok("ttl rule", f"{text}: loop_wait + 2*retry_timeout <= ttl")
 
 
-def down_on_purpose(cluster: Cluster, member: Member | None, features: Iterable[MemberCheck]) -> CheckResult | None:
+def down_on_purpose(cluster: Cluster, member: Member | None, features: Iterable[CliFeature]) -> CheckResult | None:
     """Return a feature's explanation of why this member is stopped, or None."""
-    return None if member is None else next(filter(None, (check(cluster, member) for check in features)), None)
+    if member is None:
+        return None
+    return next(filter(None, (feature.down_on_purpose(cluster, member) for feature in features)), None)
 
 
 def replication(
-    cluster: Cluster, delays: Mapping[str, int] = NO_DELAYS, *, features: Iterable[MemberCheck]
+    cluster: Cluster, delays: Mapping[str, int] = NO_DELAYS, *, features: Iterable[CliFeature]
 ) -> Iterator[CheckResult]:
     """Check the state, timeline and lag of each member. `delays` holds their apply delays in seconds."""
     leader = cluster.leader_member

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import click
@@ -15,7 +15,7 @@ from ..members import dynamic
 from ..session import Session
 from . import cluster as cluster_checks
 from . import machine, members, servers
-from .cluster import MemberCheck, down_on_purpose
+from .cluster import down_on_purpose
 from .facts import collect, logins, with_current_status
 from .results import CheckResult, Severity, error, warning
 
@@ -23,11 +23,11 @@ DOCUMENT_VERSION = 1
 _COLOURS = {Severity.OK: "green", Severity.HINT: None, Severity.WARNING: "yellow", Severity.ERROR: "red"}
 
 
-def run(session: Session, name: str | None, group: int | None, output: str, *, features: Iterable[MemberCheck]) -> int:
+def run(session: Session, name: str | None, group: int | None, output: str) -> int:
     """Print the results, and return the exit code: 2 if there are errors, 1 if there are warnings, and otherwise 0."""
     found: list[CheckResult] = []
     try:
-        found += examine(session, name, group, features=features)
+        found += examine(session, name, group)
     except click.ClickException as problem:
         found.append(error("store", problem.message, "Correct this first: the other checks need the store"))
     worst = max((finding.severity for finding in found), default=Severity.OK)
@@ -38,9 +38,7 @@ def run(session: Session, name: str | None, group: int | None, output: str, *, f
     return worst.exit_code
 
 
-def examine(
-    session: Session, name: str | None, group: int | None, *, features: Iterable[MemberCheck]
-) -> Iterator[CheckResult]:
+def examine(session: Session, name: str | None, group: int | None) -> Iterator[CheckResult]:
     """Yield the results of all checks, including those that pass. Raises ClickException if the DCS is unreachable."""
     yield from machine.examine(session.config)
     store = session.own_store(name, group)
@@ -53,13 +51,15 @@ def examine(
     yield from cluster_checks.configuration(cluster, server_catalogue(session, cluster))
     facts = collect(session, cluster, known, store.name)
     delays = {f.name: f.delay for f in facts}
-    yield from cluster_checks.replication(with_current_status(cluster, facts), delays, features=features)
+    yield from cluster_checks.replication(with_current_status(cluster, facts), delays, features=session.features)
     yield from members.examine(facts, settings)
     yield from members.disk_space(facts, cluster.leader_name)
     yield from members.clocks({f.name: f.clock for f in facts if f.clock})
-    up = [f for f in facts if not down_on_purpose(cluster, cluster.member(f.name), features)]
+    up = [f for f in facts if not down_on_purpose(cluster, cluster.member(f.name), session.features)]
     kept = frozenset(cluster.status.retain_slots or ())
     yield from servers.examine(up, cluster.leader_name, known, session.config, settings, kept)
+    for feature in session.features:
+        yield from feature.checks(store, cluster, facts)
 
 
 def as_document(name: str, found: Sequence[CheckResult], worst: Severity) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The REST endpoints `POST /upgrade` and `GET /upgrade`."""
+"""The endpoints `POST /upgrade` and `GET /upgrade`, and what else the upgrade attaches to the REST API."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from ...domain.node import Request
 from ...domain.values import parse_int
 from ...rest import http
 from ...rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, Schema, text
+from ...rest.feature import RestFeature
 from ...rest.fields import check_fields, report_ignored
 from ...rest.handlers import Handlers
 from ...rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
 from ...rest.manual import translate
 from ...rest.schemas import INTEGER, OBJECT, TEXT, object_of
+from . import reports
 from .requests import CancelUpgrade, FinishUpgrade, RevertUpgrade, StartUpgrade
 
 FIELDS = ("action", "to", "bin_dir", "keep", "timeout")
@@ -144,3 +146,5 @@ ENDPOINTS = (
         recalled=True, answers={200: Answer("the key", OBJECT), 404: text("there was none")},
     ),
 )  # fmt: skip
+
+UPGRADE = RestFeature(endpoints=ENDPOINTS, metrics=reports.metrics, awaited=reports.awaited)

@@ -6,7 +6,7 @@ The explanation uses one view of the DCS and one round of answers from the membe
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from datetime import datetime
 from typing import Any
 
@@ -19,7 +19,6 @@ from ...domain.dynamic import Dynamic
 from ...domain.health import Ability, Fault, Health, Probe, Vitals
 from ...domain.model import DataDir, HistoryLine, PeerAnswer, PgState, Role, ServerSnapshot
 from ...domain.values import format_lsn
-from .. import data_version
 from ..asking import AnswersNeeded
 from ..failover import candidates, election
 from ..memory import LoopMemory, election_memory, health_memory, observed_memory, rewind_memory
@@ -68,6 +67,10 @@ class Facts(Struct, frozen=True):
     published_age: float | None = None
     trouble: tuple[str, ...] = ()
     """Why the server of `told_by` cannot serve, and what follows."""
+
+
+AwaitedLines = Callable[[Facts], Iterable[str]]
+"""Returns what the cluster is waiting for because of one feature."""
 
 
 class Candidacy(Struct, frozen=True):
@@ -141,7 +144,7 @@ class Explanation(Struct, frozen=True):
         return content
 
 
-def explain(facts: Facts) -> Explanation:
+def explain(facts: Facts, *, features: Iterable[AwaitedLines]) -> Explanation:
     """Return the whole explanation. If the request would be refused, it describes the cluster without the request."""
     refusal = _refusal(facts) if facts.request else ()
     judged = replace(facts, request=None) if refusal else facts
@@ -151,7 +154,7 @@ def explain(facts: Facts) -> Explanation:
         facts.cluster.leader_name,
         _why(facts),
         field,
-        _awaited(facts),
+        _awaited(facts, features),
         _after_request(judged, field) or _guarantees(judged, field),
         round(facts.age, 3),
         _requested(facts.request) if facts.request else None,
@@ -387,12 +390,6 @@ def _refusal(facts: Facts) -> tuple[Reason, ...]:
 # ------------------------------------------------------------------------------------------ what is awaited, what holds
 
 
-def _pending_upgrade(member: Member) -> str:
-    if member.upgrade == data_version.KEPT:
-        return f"`patronictl upgrade --finish`, or `--back`: {member.name} keeps the data from before the upgrade"
-    return f"the new version on {member.name} ({member.upgrade})"
-
-
 def _all_old(cluster: Cluster) -> bool:
     """Return True if all present members have data from before an upgrade."""
     return all(member.upgrade for member in cluster.members)
@@ -424,7 +421,7 @@ def _awaited_leader(facts: Facts) -> list[str]:
     return found
 
 
-def _awaited(facts: Facts) -> tuple[str, ...]:
+def _awaited(facts: Facts, features: Iterable[AwaitedLines]) -> tuple[str, ...]:
     cluster, found = facts.cluster, []
     if facts.dynamic.pause:
         found.append("the end of the pause: nobody takes over by itself until `patronictl resume`")
@@ -434,13 +431,7 @@ def _awaited(facts: Facts) -> tuple[str, ...]:
         found += _awaited_leader(facts)
     if _commits_wait(facts):
         found.append("a synchronous standby: synchronous_mode_strict is on, so commits wait until one confirms them")
-    if cluster.upgrade is not None and cluster.upgrade.pending:
-        key = cluster.upgrade
-        found.append(
-            f"the upgrade to PostgreSQL {key.to_version} ({key.phase}). If {key.leader} is lost meanwhile, another "
-            f"member leads with {key.from_version}, and the upgrade is cancelled"
-        )
-    found += [_pending_upgrade(m) for m in cluster.members if m.upgrade]
+    found += [line for lines in features for line in lines(facts)]
     request = cluster.failover
     if request is not None:
         when = f" at {request.scheduled_at.isoformat()}" if request.scheduled_at else ""

@@ -2,5 +2,5 @@
 
 `command` parses the options, and `look` reads the state of the members. For a minor version, `plan` makes the decisions
 and `rolling` carries them out. For a major version, `major` runs the checks and `run` starts and follows the upgrade.
-`doctor` has the check for `patronictl doctor`.
+`attachments` has the notes for `patronictl list` and the check for `patronictl doctor`.
 """

@@ -1,0 +1,28 @@
+"""The points at which a feature attaches to the commands of `patronictl`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from ..domain.cluster import Cluster, Member
+
+if TYPE_CHECKING:
+    from .doctor.facts import MemberFacts
+    from .doctor.results import CheckResult
+    from .session import Store
+
+
+class CliFeature(Struct, frozen=True, kw_only=True):
+    """What one feature adds to the core's commands. `ctl.py` passes a tuple of these to `Session`.
+
+    Every command loads the module that defines the value, so a check must import large modules only when it runs."""
+
+    notes: Callable[[Cluster], Iterable[str]] = lambda cluster: ()
+    """Returns the lines to print below the member table. Each begins with a space."""
+    down_on_purpose: Callable[[Cluster, Member], CheckResult | None] = lambda cluster, member: None
+    """Returns a result for `doctor` if the feature keeps the member down. It replaces the usual checks."""
+    checks: Callable[[Store, Cluster, Sequence[MemberFacts]], Iterable[CheckResult]] = lambda store, cluster, facts: ()
+    """Returns further results for `doctor`. It runs after the core's checks."""

@@ -1,0 +1,24 @@
+"""The points at which a feature attaches to the REST API."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from ..rules.reporting.explain import AwaitedLines
+from .metrics import MetricSource
+
+if TYPE_CHECKING:
+    from .endpoint import Endpoint
+
+
+class RestFeature(Struct, frozen=True, kw_only=True):
+    """What one feature adds to the REST API. The daemon passes a tuple of these to `RestApi`."""
+
+    endpoints: Sequence[Endpoint] = ()
+    metrics: MetricSource = lambda facts: ()
+    """Returns its samples for `/metrics`. It runs on the I/O thread, so it must answer from memory."""
+    awaited: AwaitedLines = lambda facts: ()
+    """Returns what the cluster is waiting for. `explain` prints each string in a line that begins with `Awaited:`."""

@@ -1,0 +1,77 @@
+"""What a feature attaches to the REST API, to the member key and to `patronictl` reaches the output."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from patroni_clone.api import RestApi
+from patroni_clone.cli.feature import CliFeature
+from patroni_clone.cli.session import Session, Store
+from patroni_clone.domain.upgrading import Phase, Upgrade
+from patroni_clone.loop.feature import Feature
+from patroni_clone.rest.feature import RestFeature
+from patroni_clone.rules.cycle import FeatureRules
+from patroni_clone.simulate.world import World
+from tests.support.api import LivingNode, call, free_ports, node_status, view
+
+UPGRADING = replace(view(), upgrade=Upgrade("a", "15", "18", "n0", Phase.CONVERT))
+
+
+def served(**features: Any) -> tuple[str, str]:
+    """Return the bodies of `/metrics` and `/explain` during an upgrade."""
+    port = free_ports(1)[0]
+    node = LivingNode(replace(node_status(), cluster=UPGRADING))
+    api = RestApi(node, {"restapi": {"listen": f"127.0.0.1:{port}"}}, **features)
+    api.start()
+    try:
+        return call(port, "GET", "/metrics").text, call(port, "GET", "/explain").text
+    finally:
+        api.close()
+
+
+def test_metrics_and_lines_of_explain() -> None:
+    feature = RestFeature(
+        metrics=lambda facts: [("paused_clients", "gauge", "Paused clients.", 7)],
+        awaited=lambda facts: [f"the poolers of {facts.scope}"],
+    )
+    metrics, explanation = served(features=(feature,))
+    assert 'patroni_paused_clients{scope="batman",name="n1"} 7\n' in metrics
+    assert "Awaited: the poolers of batman." in json.loads(explanation)["text"]
+    assert "upgrade" not in metrics + explanation
+
+
+def test_an_api_without_the_argument_reports_the_upgrade() -> None:
+    metrics, explanation = served()
+    assert 'patroni_upgrade_phase{scope="batman",name="n1"} 1\n' in metrics
+    assert "Awaited: the upgrade to PostgreSQL 18 (convert)." in json.loads(explanation)["text"]
+
+
+def test_notes_below_the_member_table() -> None:
+    def last_line(session: Session) -> str:
+        return Store("batman", None, cast(Any, None), session).table(UPGRADING).splitlines()[-1]
+
+    assert last_line(Session(features=(CliFeature(notes=lambda cluster: [" Clients paused"]),))) == " Clients paused"
+    assert last_line(Session()) == " Upgrade 15 -> 18: convert"
+
+
+def test_a_member_field_reaches_the_dcs() -> None:
+    world = World(1, 2)
+    world.start()
+    world.run(30.0)
+    feature = Feature(rules=FeatureRules(lambda obs: None), member_fields=lambda obs: {"pooler": obs.name})
+    world.nodes["n1"].loop._features = (*world.nodes["n1"].loop._features, feature)
+    world.run(30.0)
+    assert json.loads(world.store.keys["members/n1"].value)["pooler"] == "n1"
+    world.end()
+
+
+def test_the_notes_of_the_upgrade_load_neither_the_loop_nor_the_checks() -> None:
+    program = "import sys, patroni_clone.features.upgrade.cli.attachments; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    large = ("loop", "rest", "rules", "postgresql", "cli.doctor.facts")
+    assert not {f"patroni_clone.{name}" for name in large} & set(loaded)
