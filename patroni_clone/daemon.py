@@ -309,7 +309,7 @@ class _Daemon:
     def _make_supervision(self) -> None:
         """Create the parts that watch the server and the other members, and the recorder."""
         from .postgresql.directory.sidecar_notes import Note
-        from .postgresql.health import Fitness
+        from .postgresql.health import HealthChecker
 
         config, settings = self._config, self._server.settings
         self._claims.append(Claim(settings.data_dir))
@@ -320,7 +320,7 @@ class _Daemon:
         program = os.path.basename(settings.program("postgres"))
         self._guard = Guard(settings.data_dir, program, self._guardian_killed)
         self._watchdog = Watchdog(config.effective["watchdog"], config.timing, self._guard)
-        self._fitness = Fitness(
+        self._fitness = HealthChecker(
             self._server.runtime, self._watchdog.execute, self._server_streams, self._watchdog.ready
         )
         self._known_peers = KnownPeers(config.effective["name"], Note(settings.data_dir, "members"), self._peers.ask)

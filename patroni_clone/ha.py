@@ -385,7 +385,7 @@ class HaLoop:
             logger.info("Replication slot '%s' for absent cluster member is expired after %d sec.", name, ttl)
         if seen != obs.memory.replication.slots_seen:
             self._state.apply(replication_memory.slots_needed(seen))
-        idle = slots.idle(obs)
+        idle = slots.idle_slots(obs)
         if idle != obs.memory.replication.slots_idle:
             self._state.apply(replication_memory.idle_slots_observed(idle))
 

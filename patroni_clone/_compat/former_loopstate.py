@@ -60,7 +60,7 @@ class LoopState(state.LoopState):
         self.scheduled_restart, self.checkpoint_epoch = scheduled_restart, checkpoint_epoch
         self.fatal, self.leave_server, self.gave_way = fatal, leave_server, gave_way or {}
         self.publish, self.touch, self.note, self.wake = publish, touch, note, wake
-        self.tidying, self.ending, self.drained, self.undead = tidying, ending, drained, undead
+        self.tidying, self.ending, self.drained, self.killed_processes_left = tidying, ending, drained, undead
         self.lease = Lease(
             parts,
             self.failsafe,

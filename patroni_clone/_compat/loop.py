@@ -54,3 +54,9 @@ def _renamed_attribute(name: str) -> property:
 
 outrun = _renamed_attribute("superseded")
 beside = _renamed_attribute("parallel_work")
+
+
+undead = property(
+    lambda state: state.killed_processes_left,
+    lambda state, value: setattr(state, "killed_processes_left", value),
+)

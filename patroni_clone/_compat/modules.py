@@ -100,7 +100,7 @@ _MOVED = {
     "postgresql.fitness.plugins": "postgresql.health.plugins",
     "postgresql.fitness.prober": "postgresql.health.prober",
     "postgresql.fitness.signs": "postgresql.health.signs",
-    "postgresql.fitness.trial": "postgresql.health.trial",
+    "postgresql.fitness.trial": "postgresql.health.probe_history",
     "postgresql.fitness.wal_end": "postgresql.health.wal_end",
     "postgresql.guc": "postgresql.configuration.guc",
     "postgresql.keeping": "postgresql.directory.kept_copies",

@@ -178,7 +178,11 @@ NAMES: dict[str, dict[str, str]] = {
     "domain.key": {
         "Key.fits": "domain.key:Key.is_valid",
     },
-    "domain.ports": {"CriticalTask.outrun": "_compat.loop:outrun"},
+    "domain.ports": {
+        "Fitness": "domain.ports:HealthChecker",
+        "NothingProved": "domain.ports:NoHealthChecks",
+        "CriticalTask.outrun": "_compat.loop:outrun",
+    },
     # ------------------------------------------------------------------------------------ loop
     "loop.error_policy": {
         "FailedCycles.none": "loop.error_policy:FailedCycles.record_success",
@@ -212,12 +216,38 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "loop.requests": {"Desk": "loop.requests:RequestQueue"},
     "loop.scheduler": {"Pace": "loop.scheduler:Scheduler"},
-    "loop.state": {"LoopState.remember": "_compat.memory:remember_in_state"},
-    "loop.stepping_down": {"fence_beside": "loop.stepping_down:kill_in_parallel"},
+    "loop.state": {"LoopState.undead": "_compat.loop:undead", "LoopState.remember": "_compat.memory:remember_in_state"},
+    "loop.stepping_down": {
+        "give_way": "loop.stepping_down:run_step_down",
+        "fence_beside": "loop.stepping_down:kill_in_parallel",
+    },
     "loop.shutdown": {"Leaving": "loop.shutdown:Shutdown"},
     # ------------------------------------------------------------------------------------ postgresql
+    "postgresql.copies.missing_wal": {
+        "shared": "postgresql.copies.missing_wal:common_wal",
+    },
+    "postgresql.health": {
+        "Fitness": "postgresql.health:HealthChecker",
+    },
+    "postgresql.health.connect": {
+        "ConnectProver": "postgresql.health.connect:ConnectProber",
+    },
+    "postgresql.health.disk": {
+        "DiskProver": "postgresql.health.disk:DiskProber",
+    },
+    "postgresql.server.processes": {
+        "harmless": "postgresql.server.processes:cannot_run",
+        "family": "postgresql.server.processes:server_processes",
+    },
+    "postgresql.directory.sidecar_notes": {
+        "stamped": "postgresql.directory.sidecar_notes:parse_stamp",
+    },
     "postgresql.server.installed": {"OFTEN_SECONDS": "_compat.constants:OFTEN_SECONDS"},
-    "postgresql.health.trial": {"LATE_SECONDS": "_compat.constants:LATE_SECONDS"},
+    "postgresql.health.probe_history": {
+        "Trial": "postgresql.health.probe_history:ProbeHistory",
+        "trouble_of": "postgresql.health.probe_history:fault_of",
+        "LATE_SECONDS": "_compat.constants:LATE_SECONDS",
+    },
     "postgresql.health.prober": {
         "OTHER_SECONDS": "_compat.constants:OTHER_SECONDS",
         "DOUBT_SECONDS": "_compat.constants:DOUBT_SECONDS",
@@ -229,6 +259,7 @@ NAMES: dict[str, dict[str, str]] = {
         "left": "postgresql.directory.unfinished:find_leftover",
     },
     "postgresql.directory.directories": {
+        "unmounted": "postgresql.directory.directories:check_tablespace_mounts",
         "removed": "postgresql.directory.directories:remove_data_directory",
         "vacated": "postgresql.directory.directories:vacate",
         "renamed": "postgresql.directory.directories:rename_and_recreate",
@@ -236,6 +267,7 @@ NAMES: dict[str, dict[str, str]] = {
         "moved_aside": "postgresql.directory.directories:move_aside",
     },
     "postgresql.copies.rehearsal": {
+        "planned": "postgresql.copies.rehearsal:is_plan_line",
         "missing_room": "postgresql.copies.rehearsal:missing_space",
         "missing_right": "postgresql.copies.rehearsal:missing_privilege",
     },
@@ -295,6 +327,13 @@ NAMES: dict[str, dict[str, str]] = {
         "Facts.serves": "rest.status:Facts.can_serve",
     },
     # ------------------------------------------------------------------------------------ rules
+    "rules.changes": {
+        "suspects": "rules.changes:primaries_without_lock",
+        "guarded": "rules.changes:remaining_primary",
+    },
+    "rules.failover.history": {
+        "taken": "rules.failover.history:used_timelines",
+    },
     "rules.memory.loop_memory": {
         f"LoopMemory.{name}": f"_compat.memory:Attributes.{name}" for name in _UNGROUPED.split()
     },
@@ -306,6 +345,9 @@ NAMES: dict[str, dict[str, str]] = {
         "VoteRequest": "rules.memory.election_memory:VoteRequest",
         "Vote": "rules.memory.election_memory:Vote",
         "Checkpoint": "rules.memory.promotion_memory:Checkpoint",
+    },
+    "rules.replication.slots": {
+        "idle": "rules.replication.slots:idle_slots",
     },
     "rules.steps": {
         "GiveWay": "rules.steps:StepDown",
@@ -344,21 +386,32 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "rules.failover.missing_peers": {"awaited": "rules.failover.missing_peers:wait_reason"},
     "rules.failover.precedence": {"judge": "rules.failover.precedence:compare"},
-    "rules.failover.quorum_barrier": {"awaited": "rules.failover.quorum_barrier:wait_for_promises"},
+    "rules.failover.quorum_barrier": {
+        "elected": "rules.failover.quorum_barrier:remember_election",
+        "awaited": "rules.failover.quorum_barrier:wait_for_promises",
+    },
     "rules.failover.still_writing": {
         "may_write": "_compat.rules:may_write",
         "promoted_before": "_compat.rules:promoted_before",
         "still_primary": "_compat.rules:still_primary",
     },
     "rules.health.step_down": {
+        "described": "rules.health.step_down:describe_faults",
         "kept_down": "rules.health.step_down:wait_for_disk",
         "noticed": "rules.health.step_down:note_health",
     },
-    "rules.replication.sync_standbys": {"noticed": "rules.replication.sync_standbys:update_memory"},
+    "rules.replication.sync_standbys": {
+        "doubtful": "rules.replication.sync_standbys:reply_is_overdue",
+        "noticed": "rules.replication.sync_standbys:update_memory",
+    },
     "rules.replication.following": {
         "whom": "rules.replication.following:choose_upstream",
     },
     "rules.replication.sync": {
+        "keep": "rules.replication.sync:maintain",
+        "watched": "rules.replication.sync:must_check_standbys",
+        "covered": "rules.replication.sync:commits_are_replicated",
+        "released": "rules.replication.sync:release_step",
         "give_back": "rules.replication.sync:restore_previous",
         "look": "rules.replication.sync:next_change",
         "at_birth": "rules.replication.sync:names_for_new_cluster",
@@ -367,12 +420,17 @@ NAMES: dict[str, dict[str, str]] = {
         "in_circle": "rules.replication.cascade:forms_cycle",
     },
     "rules.health.assessment": {
+        "unfit": "_compat.rules:unfit",
         "roomy": "rules.health.assessment:has_ample_space",
         "cramped": "rules.health.assessment:is_low_on_space",
         "first_look": "rules.health.assessment:awaits_first_probe",
     },
     "rules.startup.bootstrap": {"awaited": "rules.startup.bootstrap:wait_for_creator"},
-    "rules.startup.divergence": {"armed": "rules.startup.divergence:request_check"},
+    "rules.startup.divergence": {
+        "departed": "rules.startup.divergence:has_left_history",
+        "pending": "rules.startup.divergence:may_need_rewind",
+        "armed": "rules.startup.divergence:request_check",
+    },
     # ------------------------------------------------------------------------------------ simulate
     "simulate.world": {"SimConfig": "simulate.machine:SimConfig", "SimPeers": "simulate.machine:SimPeers"},
     # ------------------------------------------------------------------------------------ system and watchdog

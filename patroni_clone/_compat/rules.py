@@ -1,7 +1,9 @@
-"""The released rules that return either a result or the `Decision` to ask other members first."""
+"""The released rules that return either a result or the `Decision` to ask other members first, and those
+whose arguments have been renamed."""
 
 from __future__ import annotations
 
+from ..domain.model import PeerAnswer
 from ..rules.asking import asks, require_peers
 from ..rules.failover import (
     candidates,
@@ -13,9 +15,11 @@ from ..rules.failover import (
     positions,
     still_writing,
 )
+from ..rules.health import assessment
+from ..rules.model import Observation
+from ..rules.steps import Decision
 
 need_peers = asks(require_peers)
-failover_possible = asks(candidates.check_candidates)
 judge = asks(clean_stop.check_commits)
 healthiest = asks(election.evaluate)
 manual = asks(election_on_request.evaluate)
@@ -25,3 +29,20 @@ barred = asks(failsafe.veto)
 may_write = asks(still_writing.check_switchover_leader)
 promoted_before = asks(still_writing.check_unsupervised_server)
 still_primary = asks(still_writing.check_last_leader)
+
+
+def failover_possible(
+    obs: Observation,
+    *,
+    at_least: int | None = None,
+    exclude: str | None = None,
+    planned: bool = False,
+    for_room: bool = False,
+    again: bool = False,
+) -> candidates.Verdict | Decision:
+    check = asks(candidates.check_candidates)
+    return check(obs, at_least=at_least, exclude=exclude, planned=planned, for_room=for_room, last_resort=again)
+
+
+def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool = False) -> str | None:
+    return assessment.why_no_better(obs, answer, for_room=for_room, last_resort=again)

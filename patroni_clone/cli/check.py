@@ -38,7 +38,11 @@ def refuse_unsafe_change(
         if remark := changes.lost_pause(before, after):
             click.echo(f"Warning: {remark}", err=True)
     if changes.ends_pause(before, after):
-        leader, suspects, found = changes.guarded(cluster, after), changes.suspects(cluster), dict[str, str]()
+        leader, suspects, found = (
+            changes.remaining_primary(cluster, after),
+            changes.primaries_without_lock(cluster),
+            dict[str, str](),
+        )
         for member in (*suspects, *([leader] if leader else [])):
             try:
                 status = store.session.request(member, "GET", "/patroni").json()

@@ -511,7 +511,7 @@ class Watchdog(Protocol):
     def disable(self) -> None: ...
 
 
-class Fitness(Protocol):
+class HealthChecker(Protocol):
     """Probes the health of the local server, and kills an unhealthy one. No method raises or waits for a disk."""
 
     def look(self, watch: Watch | None) -> Vitals:
@@ -554,8 +554,8 @@ class Fitness(Protocol):
         ...
 
 
-class NothingProved:
-    """A `Fitness` that runs no probes, so the server never counts as unhealthy."""
+class NoHealthChecks:
+    """A `HealthChecker` that runs no probes, so the server never counts as unhealthy."""
 
     def look(self, watch: Watch | None) -> Vitals:
         return Vitals()

@@ -138,4 +138,4 @@ def _can_fail_over(obs: Observation, lsn: int, answers: Mapping[str, PeerAnswer]
         obs.memory.handover.shutting_down or candidates.requested(obs.cluster) is not None
     )  # even if no member has more space
     found = replace(obs, answers=Answers(peers=answers))
-    return candidates.has_candidate(found, at_least=lsn, for_room=full and not leaves, again=True)
+    return candidates.has_candidate(found, at_least=lsn, for_room=full and not leaves, last_resort=True)

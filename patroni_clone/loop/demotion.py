@@ -55,7 +55,7 @@ def _is_replaceable(state: LoopState) -> bool:
     This matters if the server was killed during its shutdown, as after `primary_stop_timeout`, because starting it
     again would take as long as crash recovery."""
     obs = state.latest_observation()
-    if obs is None or obs.pause or not sync.covered(obs):
+    if obs is None or obs.pause or not sync.commits_are_replicated(obs):
         return False
     answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
     return candidates.has_candidate(replace(obs, server=state.parts.server.live_status(), answers=answers))

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from msgspec import Struct
 
 from ..dcs import Dcs
-from ..domain.ports import Fitness, KeptVerdict, NothingProved, Peers, Runtime, Server, Watchdog
+from ..domain.ports import HealthChecker, KeptVerdict, NoHealthChecks, Peers, Runtime, Server, Watchdog
 from ..domain.tags import Tags
 from ..domain.timing import Timing
 from ..rules.reporting.member_key import Identity
@@ -47,7 +47,7 @@ class Parts(Struct, frozen=True):
     watchdog: Watchdog
     runtime: Runtime
     identity: Callable[[], Identity]
-    fitness: Fitness = NothingProved()
+    fitness: HealthChecker = NoHealthChecks()
     upgrader: object = None
     """The port of the upgrade feature. The core does not use it; see `features.upgrade.port`."""
     fellows: KnownPeers | None = None

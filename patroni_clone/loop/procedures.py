@@ -47,7 +47,7 @@ from .following import follow_current_leader, forget_sync_names, leave_sync, rem
 from .handover import RESTART, HandOver, report_promoted
 from .log import logger
 from .state import LoopState
-from .stepping_down import give_way
+from .stepping_down import run_step_down
 
 
 def run(procedure: Procedure, state: LoopState, task: CriticalTask, *, features: Iterable[Feature]) -> bool:
@@ -262,6 +262,6 @@ _PROCEDURES: dict[type[Procedure], Callable[..., bool]] = {
     RewindFrom: _rewind,
     Promote: _promote,
     GracefulDemote: graceful_demote,
-    StepDown: give_way,
+    StepDown: run_step_down,
     DemoteCluster: demote_cluster,
 }

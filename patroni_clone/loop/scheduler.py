@@ -72,7 +72,7 @@ class Scheduler:
         Meanwhile the primary checks its synchronous standbys, because one that is down blocks every commit."""
         until = self._parts.runtime.monotonic() + seconds
         waiting = True
-        while self._state.last is not None and sync.watched(self._state.last):
+        while self._state.last is not None and sync.must_check_standbys(self._state.last):
             left = until - self._parts.runtime.monotonic()
             every = sync.HURRY_SECONDS if waiting else sync.WATCH_SECONDS
             if every >= left:

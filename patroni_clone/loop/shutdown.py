@@ -66,7 +66,7 @@ class Shutdown:
         self._stop_server()
         parts.dcs.answer_by = float("inf")  # no more writes are possible, so the release needs no deadline
         state.apply(handover_memory.SHUTDOWN_ENDED)
-        if parts.server.observe().postmaster_alive or state.undead:
+        if parts.server.observe().postmaster_alive or state.killed_processes_left:
             logger.error("PostgreSQL shutdown failed, leader key not removed. Leaving watchdog running.")
         else:
             state.disarm()

@@ -62,7 +62,7 @@ class LoopState:
     """True once the daemon is shutting down, so the server must not be started again."""
     drained: bool = False
     """True once the last client of the stopping server has disconnected, so no more writes are possible."""
-    undead: bool = False
+    killed_processes_left: bool = False
     """True while processes of a killed server are left. They may still accept writes, so the watchdog stays armed."""
 
     def __post_init__(self) -> None:
@@ -108,13 +108,13 @@ class LoopState:
 
     def clients_gone(self) -> None:
         """Record that the stopping server has no clients, so neither the watchdog nor the enforcer is needed."""
-        if not self.undead:
+        if not self.killed_processes_left:
             self.drained = True
             self.parts.watchdog.disable()
 
     def disarm(self) -> None:
         """Disable the watchdog, unless processes of a killed server are left."""
-        if not self.undead:
+        if not self.killed_processes_left:
             self.parts.watchdog.disable()
 
     def stopped_at(self, lsns: ShutdownLsns, holders: tuple[str, ...] = ()) -> Status:

@@ -37,7 +37,7 @@ _STOP_SECONDS = 10.0
 _PAUSED = "the cluster was paused, and no other member would take over"
 
 
-def give_way(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
+def run_step_down(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
     """Step down, or cancel the attempt. Return True if the loop should run a cycle at once."""
     try:
         return _WAYS[procedure.way](procedure, state, task)
@@ -79,11 +79,11 @@ def _record_step_down(state: LoopState, why: str, position: int) -> None:
     text = f"{why}: the lock is released, and another member leads"
     # If no other member can take over, a server that crashes now and then is better than none.
     usable = state.memory.faults.health.trouble is Fault.CRASHES
-    again = state.parts.runtime.monotonic() if usable else None
+    retry_from = state.parts.runtime.monotonic() if usable else None
     state.apply(
         health_memory.READ_ONLY_ENDED
         | health_memory.stepped_down(state.parts.runtime.wall().timestamp())
-        | health_memory.successor_missing(again)
+        | health_memory.successor_missing(retry_from)
     )
     state.gave_way = {**state.gave_way, why: state.gave_way.get(why, 0) + 1}
     state.note(done("gave way", reasons=(Reason("able", text, value=position, warning=True),)))
@@ -159,7 +159,7 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
 def _sync_standby_suffices(procedure: StepDown, state: LoopState) -> bool:
     """Return True if a synchronous standby can replace a leader without disk space although it lacks some WAL."""
     planned = candidates.requested(state.view) is not None
-    covered = state.last is not None and sync.covered(state.last)
+    covered = state.last is not None and sync.commits_are_replicated(state.last)
     return covered and procedure.for_room and not planned and _may_lag(procedure, state)
 
 
@@ -211,14 +211,14 @@ def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) 
     try:
         known = fitness.flushed()
         end = known or state.view.status.optime  # unknown if the server hung before this daemon started
-        again = "the disk has answered: WAL is flushed again"
+        flushing = "the disk has answered: WAL is flushed again"
         if procedure.still and 0 < server.flush_lsn < end:  # 0 means unknown, as when the disk hangs
-            why = again
+            why = flushing
         else:
             holders = wait_for_catchup(state, end, seconds=_FROZEN_SECONDS)
             why = "" if holders or _may_lag(procedure, state) else "no other member has received all WAL"
             if procedure.still and fitness.flushed() > end:
-                why = again
+                why = flushing
             if state.dynamic(state.view).pause:
                 why = _PAUSED
     finally:
@@ -239,7 +239,7 @@ def _may_lag(procedure: StepDown, state: LoopState) -> bool:
     if obs is None:
         return False
     answers = Answers(peers=state.parts.peers.ask([*candidates.candidates(obs), *candidates.barred_voters(obs)]))
-    return candidates.has_candidate(replace(obs, answers=answers), for_room=procedure.for_room, again=True)
+    return candidates.has_candidate(replace(obs, answers=answers), for_room=procedure.for_room, last_resort=True)
 
 
 def _commit_to_kill(state: LoopState, task: CriticalTask) -> bool:
@@ -260,7 +260,7 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
     if isinstance(task, _ParallelTask):
         task.begin_kill()
     while left := parts.fitness.kill():
-        state.undead = True
+        state.killed_processes_left = True
         if not told:
             told = True
             text = f"These processes cannot be killed, and may still take writes: {', '.join(left)}"
@@ -270,7 +270,7 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
                 logger.error("The leader lock is not renewed any more, so that the watchdog resets this machine")
                 state.lease.withhold()
         parts.runtime.sleep(_POLL_SECONDS)
-    state.undead = False
+    state.killed_processes_left = False
     state.lease.withhold(False)
     state.clients_gone()
     if told and state.lease.left <= 0:

@@ -14,7 +14,7 @@ from ..domain.model import PeerAnswer
 from ..domain.node import Node, NodeStatus
 from ..domain.python310 import UTC
 from ..rules.data_version import comparable
-from ..rules.health.step_down import described
+from ..rules.health.step_down import describe_faults
 from ..rules.reporting.explain import AwaitedLines, Explanation, Facts
 from ..rules.reporting.explain import explain as explained
 from .http import Reply, error_page, refuse
@@ -110,7 +110,7 @@ def explain_view(
             told_by=status.name,
             decided=status.message,
             published_age=None if since is None else now - since,
-            trouble=(*described(status, now), *describe_crashes(status), *connection_limit),
+            trouble=(*describe_faults(status, now), *describe_crashes(status), *connection_limit),
         ),
         features=features,
     )

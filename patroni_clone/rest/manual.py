@@ -152,7 +152,7 @@ def _refuse_harmful_change(node: Node, before: Mapping[str, Any], after: Mapping
     refusal = changes.own_source(status.cluster, before, after) if status.cluster else ""
     if changes.ends_pause(before, after):
         cluster = node.fresh_cluster()
-        leader, suspects = changes.guarded(cluster, after), changes.suspects(cluster)
+        leader, suspects = changes.remaining_primary(cluster, after), changes.primaries_without_lock(cluster)
         asked = [*suspects, *([leader] if leader and leader.name != status.name else [])]
         answers = node.ask_members(asked) if asked else {}
         found = {m.name: answers[m.name].system_identifier for m in suspects if m.name in answers}

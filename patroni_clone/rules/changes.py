@@ -57,14 +57,14 @@ def ends_pause(before: Mapping[str, object], after: Mapping[str, object]) -> boo
     return Dynamic(before).pause and not Dynamic(after).pause
 
 
-def suspects(cluster: Cluster) -> list[Member]:
+def primaries_without_lock(cluster: Cluster) -> list[Member]:
     """Return the primaries without the leader lock. They must be asked for their system identifiers."""
     if not cluster.initialized:
         return []
     return [m for m in cluster.members if m.name != cluster.leader_name and primary_role(m.role or "")]
 
 
-def guarded(cluster: Cluster, after: Mapping[str, object]) -> Member | None:
+def remaining_primary(cluster: Cluster, after: Mapping[str, object]) -> Member | None:
     """Return the leader if it remains a primary after the change, and may therefore need a watchdog."""
     leads = cluster.leader_member is not None and primary_role(cluster.leader_member.role or "")
     return cluster.leader_member if leads and Dynamic(after).standby_cluster is None else None
@@ -81,7 +81,7 @@ def without_watchdog(name: str) -> str:
 
 def refusal(scope: str, cluster: Cluster, identifiers: Mapping[str, str]) -> str:
     """Return why the pause must not end yet and what to do, or else ''. `identifiers` has the answers of the
-    `suspects`."""
+    `primaries_without_lock`."""
     for name, found in identifiers.items():
         if found and found != cluster.initialize:
             return (

@@ -236,7 +236,7 @@ def _server_down(obs: Observation) -> Decision | None:
         return done("removed leader lock because postgres is not running", *steps, ReleaseLock())
     # An operator has stopped the server, so it is started only after a completed rewind.
     decision = recovery.recover(obs) if obs.memory.divergence.rewind is Rewind.SUCCESS else None
-    if decision is None and divergence.pending(obs):
+    if decision is None and divergence.may_need_rewind(obs):
         decision = divergence.resolve(obs)
     if decision is None:
         return done("postgres is not running", *steps)

@@ -32,7 +32,11 @@ def action(obs: Observation) -> Decision:
     if obs.owner and obs.answers.renewed is None:
         return ask(renewal(obs))
     if obs.owner and obs.answers.renewed:
-        ended = _overruled(obs, running) or _crash_recovery_overdue(obs, running) or step_down.end_action(obs, running)
+        ended = (
+            _abort_for_failover(obs, running)
+            or _crash_recovery_overdue(obs, running)
+            or step_down.end_action(obs, running)
+        )
         return ended or done(f"updated leader lock during {running.name}")
     if obs.memory.bootstrap.bootstrapping and obs.cluster.leader_name not in (None, obs.name):
         # A member with data of this cluster was quicker. `bootstrap.finish` discards what has been created.
@@ -70,7 +74,7 @@ def _cancel(obs: Observation, message: str) -> Decision | None:
     return done(message) if obs.answers.cancelled else None
 
 
-def _overruled(obs: Observation, running: RunningAction) -> Decision | None:
+def _abort_for_failover(obs: Observation, running: RunningAction) -> Decision | None:
     """Abort this leader's crash recovery if the operator requests a failover, and thereby accepts a loss."""
     request = requested(obs.cluster)
     starts = obs.server.starting and running.kind in (StartPrimary, StartStandby)

@@ -133,7 +133,7 @@ def enforce_primary(obs: Observation, message: str, promote_message: str, *, idl
     if obstacle is not None:
         return obstacle
     if server.primary:
-        kept = sync.keep(obs)
+        kept = sync.maintain(obs)
         return kept if isinstance(kept, Decision) else done(message, *kept, *_primary_upkeep(obs), idle=idle)
     if server.role is Role.PROMOTED:
         return done(message, idle=idle)  # Recovery is ending.
@@ -199,7 +199,7 @@ def _promote(obs: Observation, promote_message: str) -> Decision:
     return done(
         promote_message,
         promotion_memory.POSTPONEMENT_ENDED | promotion_memory.CHECKPOINT_NEEDED,
-        Begin("promote", Promote(obs.dynamic.timing.loop_wait, history.taken(obs))),
+        Begin("promote", Promote(obs.dynamic.timing.loop_wait, history.used_timelines(obs))),
     )
 
 
@@ -219,7 +219,7 @@ def _verify_found_lock(obs: Observation) -> Decision:
     if replays:
         return done(REPLAYING, promotion_memory.postponed(since), reasons=(ahead,))
     text = "released leader key voluntarily because another member has more WAL than the leader that the store names"
-    return done(text, *sync.restore_previous(obs), sync.released(obs), reasons=(ahead,))
+    return done(text, *sync.restore_previous(obs), sync.release_step(obs), reasons=(ahead,))
 
 
 def _postpone(obs: Observation, decision: Decision) -> Decision:

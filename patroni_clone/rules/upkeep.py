@@ -52,8 +52,8 @@ def _pause(obs: Observation) -> Steps:
     if obs.server.primary:
         return observed_memory.PAUSE_ENDED, rewind_memory.RESET
     # A streaming standby may no longer need its postponed rewind, because the right member may be the primary again.
-    again = obs.server.replication_state == "streaming"
-    return observed_memory.PAUSE_ENDED, rewind_memory.CHECK_REQUIRED if again else divergence.request_check(obs)
+    streaming = obs.server.replication_state == "streaming"
+    return observed_memory.PAUSE_ENDED, rewind_memory.CHECK_REQUIRED if streaming else divergence.request_check(obs)
 
 
 def _rewind_in_pause(obs: Observation) -> Steps:
@@ -278,7 +278,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     sync.note_checkpointer,
     sync.keep_on_standby,
     _note_voter_addresses,
-    quorum_barrier.expired,
+    quorum_barrier.forget_expired_vote,
     _note_streaming,
     _forget_failsafe_position,
     _forget_promotion,

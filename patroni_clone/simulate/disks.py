@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from ..domain.health import DiskSpace, Fault, Probe, Vitals, Watch
-from ..postgresql.health.trial import Trial
+from ..postgresql.health.probe_history import ProbeHistory
 from .ports import Node
 
 Kind = Literal["able", "low", "slow", "full", "hanging", "failing", "stopped"]
@@ -20,7 +20,7 @@ _AGAIN_SECONDS = 40.0  # after a fault, the probes must succeed for this long
 
 
 class SimDisk:
-    """A disk, together with the `domain.ports.Fitness` that probes it. The results are collected once per cycle."""
+    """A disk with the `domain.ports.HealthChecker` that probes it. The results are collected once per cycle."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -43,7 +43,7 @@ class SimDisk:
 
     def forget(self) -> None:
         """Clear the probe results and the crashes, as when a new daemon starts."""
-        self._trials: dict[Probe, Trial] = {}
+        self._trials: dict[Probe, ProbeHistory] = {}
         self.crashes: list[float] = []
 
     # ------------------------------------------------------------------------------ for the world and the server
@@ -90,7 +90,7 @@ class SimDisk:
         return Vitals(tried, {"data": room, "wal": room}, _SEGMENT, tuple(self.crashes), self.reserve)
 
     def _run_probe(self, proof: Probe, watch: Watch, now: float) -> None:
-        trial = self._trials.setdefault(proof, Trial())
+        trial = self._trials.setdefault(proof, ProbeHistory())
         known = trial.look(now)
         young = known.row_since is not None and now - known.row_since < _AGAIN_SECONDS
         rest = min(30.0, watch.after / 2) if watch.leads else 60.0

@@ -293,8 +293,8 @@ def test_a_server_in_a_container_is_never_killed(unharmed: Member) -> None:
             (inside,) = eventually(lambda: psutil.Process(container.pid).children())
             eventually(lambda: inside.exe() == str(server))
             assert not guardian.belongs(inside.pid, data_dir, "postgres")
-            assert inside.pid not in processes.family(data_dir, {"postgres"})
-            assert unharmed.pid() in processes.family(data_dir, {"postgres"})
+            assert inside.pid not in processes.server_processes(data_dir, {"postgres"})
+            assert unharmed.pid() in processes.server_processes(data_dir, {"postgres"})
         finally:
             container.kill()
 

@@ -21,9 +21,9 @@ import pytest
 from patroni_clone.domain.health import Fault, Probe, ProbeState, Vitals, Watch
 from patroni_clone.domain.model import PgState, Role, StartResult, StopMode
 from patroni_clone.postgresql.directory import ballast
-from patroni_clone.postgresql.health import Fitness
+from patroni_clone.postgresql.health import HealthChecker
 from patroni_clone.postgresql.health.commit import commit
-from patroni_clone.postgresql.health.connect import ConnectProver
+from patroni_clone.postgresql.health.connect import ConnectProber
 from patroni_clone.postgresql.health.wal_end import wal_end
 from patroni_clone.postgresql.server import controldata, processes
 from patroni_clone.postgresql.server.time_limits import DEFAULT_LIMITS
@@ -43,7 +43,7 @@ class Probed:
     def __init__(self, member: Member) -> None:
         self.member, self.woken = member, threading.Event()
         guard = Guard(member.settings.data_dir)
-        self.fitness = Fitness(member.server.runtime, guard.execute, self.woken.set)
+        self.fitness = HealthChecker(member.server.runtime, guard.execute, self.woken.set)
 
     def look(self, watch: Watch | None = LEADER) -> Vitals:
         self.member.server.observe()
@@ -200,7 +200,7 @@ def test_the_question_to_the_postmaster_leaves_no_line_in_the_log(
     certificate, key = Authority(tmp_path).issue("server")
     config = member_config(tmp_path, parameters={"ssl": "on", "ssl_cert_file": certificate, "ssl_key_file": key})
     with primary(config) as member:
-        prover, answered = ConnectProver(), None
+        prover, answered = ConnectProber(), None
         assert prover.begin({"host": "127.0.0.1", "port": member.settings.port})
         while answered is None:
             poller = select.poll()

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.model import HistoryLine, PgState, RewindResult, Role, SlotPlan, StartResult, StopMode
 from patroni_clone.domain.values import parse_lsn
-from patroni_clone.postgresql.copies.missing_wal import MissingWal, shared
+from patroni_clone.postgresql.copies.missing_wal import MissingWal, common_wal
 from patroni_clone.postgresql.server.commands import Commands
 from tests.postgresql.test_rewind import checkpointed, comes_back, pair, promote
 from tests.support.postgres import eventually
@@ -133,10 +133,10 @@ def test_wal_that_a_stopped_primary_has_removed_comes_from_the_leader(tmp_path: 
 
 def test_wal_is_the_same_only_before_the_histories_part() -> None:
     one, two, other = HistoryLine(1, 100), HistoryLine(2, 200), HistoryLine(1, 90)
-    assert shared([], 1, [one, two]) == {1: 100}
-    assert shared([one], 2, [one, two]) == {1: 100, 2: 200}
-    assert shared([other], 2, [one, two]) == {1: 90}, "both have a timeline 2, which is not the same"
-    assert shared([one], 3, [one, two]) == {1: 100}
+    assert common_wal([], 1, [one, two]) == {1: 100}
+    assert common_wal([one], 2, [one, two]) == {1: 100, 2: 200}
+    assert common_wal([other], 2, [one, two]) == {1: 90}, "both have a timeline 2, which is not the same"
+    assert common_wal([one], 3, [one, two]) == {1: 100}
 
 
 def test_demoted_site_is_rewound_with_wal_from_its_own_archive(tmp_path: Path) -> None:

@@ -196,13 +196,13 @@ def divergence_unchecked(patch: Patch) -> None:
 @mutant(focus="promotion_frozen")
 def announced_timeline_ignored(patch: Patch) -> None:
     """A promotion uses the number of a timeline that a leader has begun, and had no time to tell in /history."""
-    original = history.taken
+    original = history.used_timelines
 
     def taken(obs: m.Observation) -> Any:
         view = replace(obs.cluster, status=replace(obs.cluster.status, announced=None))
         return original(replace(obs, cluster=view))
 
-    patch.setattr(history, "taken", taken)
+    patch.setattr(history, "used_timelines", taken)
 
 
 # ------------------------------------------------------------------------------------------------- the watchdog

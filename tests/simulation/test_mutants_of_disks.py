@@ -8,7 +8,7 @@ import pytest
 
 from patroni_clone.domain.health import Fault
 from patroni_clone.loop import stepping_down
-from patroni_clone.postgresql.health.trial import Trial
+from patroni_clone.postgresql.health.probe_history import ProbeHistory
 from patroni_clone.rules.health import assessment
 from patroni_clone.rules.health import step_down as rules
 from patroni_clone.rules.leading import NO_ROOM
@@ -69,15 +69,15 @@ def patience_never_doubled(patch: Patch) -> None:
 @mutant("slow_disks")
 def a_late_success_does_not_count(patch: Patch) -> None:
     """A disk that is slow looks like one that hangs."""
-    original = Trial.succeeded
+    original = ProbeHistory.succeeded
 
-    def succeeded(trial: Trial, now: float) -> None:
+    def succeeded(trial: ProbeHistory, now: float) -> None:
         before = trial.tried
         original(trial, now)
         if before.trouble is Fault.SILENT:
             trial.tried = before
 
-    patch.setattr(Trial, "succeeded", succeeded)
+    patch.setattr(ProbeHistory, "succeeded", succeeded)
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.mutant.__name__)

@@ -53,17 +53,17 @@ def test_processes_that_outlive_the_lease_leave_nothing_behind_when_they_end() -
     state = leader.loop._state
     leader.disk.becomes("hanging")
     leader.disk.undying = 10**6
-    while not state.undead:
+    while not state.killed_processes_left:
         world.run(1.0)
     leader.dcs.cut()
     world.run(3 * world.ttl)
-    assert state.undead
+    assert state.killed_processes_left
     assert world.store.keys[LEADER].value != leader.name
     leader.disk.undying = 0
     leader.disk.becomes("able")
     leader.dcs.mend()
     world.settle(120.0)
-    assert not state.undead
+    assert not state.killed_processes_left
 
 
 def test_a_daemon_that_ends_does_not_keep_the_lock_for_a_server_that_cannot_stop() -> None:

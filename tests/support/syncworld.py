@@ -152,7 +152,7 @@ class SyncWorld:
             return True
         obs = self.observation()
         for _ in range(15):
-            decision = sync.keep(obs) if self.promoted else sync.before_promotion(obs)
+            decision = sync.maintain(obs) if self.promoted else sync.before_promotion(obs)
             if not isinstance(decision, Decision):
                 for note in decision or ():
                     obs = self._carry_out(note, obs)

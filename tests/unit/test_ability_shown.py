@@ -21,7 +21,7 @@ from patroni_clone.rest.checks import health
 from patroni_clone.rest.explain import describe_crashes
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
-from patroni_clone.rules.health.step_down import described
+from patroni_clone.rules.health.step_down import describe_faults
 from patroni_clone.system.peers import parse_answer
 from tests.support.api import node_status
 from tests.support.rules import cluster, member
@@ -86,7 +86,7 @@ def test_metrics() -> None:
 
 def test_explain_tells_the_probes_the_way_and_the_loss() -> None:
     found = status(outlook=Outlook("n2 takes over", True))
-    text = "\n".join(described(found, found.published_at))
+    text = "\n".join(describe_faults(found, found.published_at))
     for part in (
         "is unable to serve: data disk full for 50 s",
         "No space left",
@@ -95,9 +95,9 @@ def test_explain_tells_the_probes_the_way_and_the_loss() -> None:
         "lost: nothing",
     ):
         assert part in text
-    assert described(replace(found, health=Health()), found.published_at) == ()
+    assert describe_faults(replace(found, health=Health()), found.published_at) == ()
     paused = replace(found, dynamic=Dynamic({"pause": True}))
-    assert "in pause only people act" in described(paused, found.published_at)[-1]
+    assert "in pause only people act" in describe_faults(paused, found.published_at)[-1]
 
 
 def listed(**trouble: Any) -> str:

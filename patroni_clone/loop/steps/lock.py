@@ -43,7 +43,9 @@ def _acquire(loop: Context, step: s.Acquire, obs: m.Observation) -> m.Observatio
     except DcsError as error:
         return loop.unavailable(obs, error)
     if acquired:
-        obs = loop.apply(obs, replication_memory.sync_changed(quorum_barrier.elected(obs, unproven=step.unproven)))
+        obs = loop.apply(
+            obs, replication_memory.sync_changed(quorum_barrier.remember_election(obs, unproven=step.unproven))
+        )
     return answered(obs, acquired=acquired, reloaded=False)
 
 

@@ -81,10 +81,10 @@ def _detach(loop: Context, step: s.Detach, obs: m.Observation) -> m.Observation:
 def _comparable(answers: Mapping[str, PeerAnswer], obs: m.Observation) -> dict[str, PeerAnswer]:
     """Return the answers with positions that can be compared with this member's."""
     known = comparable(answers, newest(obs.cluster, obs.memory.upgrade))
-    return {name: _shared(answer, obs.cluster.status) for name, answer in known.items()}
+    return {name: _without_diverged_wal(answer, obs.cluster.status) for name, answer in known.items()}
 
 
-def _shared(answer: PeerAnswer, status: Status) -> PeerAnswer:
+def _without_diverged_wal(answer: PeerAnswer, status: Status) -> PeerAnswer:
     """Return the answer without the WAL that lies past the cluster's divergence point."""
     if answer.error or not answer.in_recovery:
         return answer

@@ -80,9 +80,9 @@ def _set_sync_names(loop: Context, step: s.SetSyncNames, obs: m.Observation) -> 
     logger.info("Setting synchronous_standby_names to '%s'", step.value or "")
     if step.value is None:
         loop.state.apply(replication_memory.sync_names_read(None))
-    again = loop.parts.runtime.monotonic() + sync.RETRY_SECONDS
+    retry_at = loop.parts.runtime.monotonic() + sync.RETRY_SECONDS
     loop.state.apply(
-        replication_memory.sync_changed(replace(obs.memory.replication.sync, retry_at=again))
+        replication_memory.sync_changed(replace(obs.memory.replication.sync, retry_at=retry_at))
     )  # applies if the next line fails
     loop.parts.server.set_synchronous_standby_names(step.value, prevail=True)
     asked = (step.value, loop.parts.runtime.monotonic())

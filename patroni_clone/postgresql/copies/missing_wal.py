@@ -113,7 +113,7 @@ class MissingWal:
         size = parse_int(control.labels.get("Bytes per WAL segment", "")) or 0
         last, timeline = parse_int(control.labels.get("Latest checkpoint's TimeLineID", "")) or 0, int(segment[:8], 16)
         directory = wal_dir(self._settings.data_dir, major_version(self._settings.data_dir))
-        end = shared(local_history(directory, last), last, theirs).get(timeline, 0)
+        end = common_wal(local_history(directory, last), last, theirs).get(timeline, 0)
         if not size or segment >= segment_name(timeline, end, size):
             return False
         path = os.path.join(directory, segment)
@@ -132,7 +132,7 @@ class MissingWal:
         return True
 
 
-def shared(mine: Sequence[HistoryLine], last: int, theirs: Sequence[HistoryLine]) -> dict[int, int]:
+def common_wal(mine: Sequence[HistoryLine], last: int, theirs: Sequence[HistoryLine]) -> dict[int, int]:
     """Return, for each timeline, the LSN up to which two servers have the same WAL.
 
     `last` is the local server's current timeline, which follows `mine`. Equal timeline numbers alone prove nothing.

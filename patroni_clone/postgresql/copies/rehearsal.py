@@ -15,7 +15,7 @@ _BLOCKS = "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)"
 _MAY_READ = f"SELECT pg_catalog.has_function_privilege('{_BLOCKS}', 'EXECUTE')"
 
 
-def planned(line: str) -> bool:
+def is_plan_line(line: str) -> bool:
     """Return True for the line in which pg_rewind reports what it will copy, after reading the WAL and both file
     lists."""
     return _PLAN.search(line) is not None

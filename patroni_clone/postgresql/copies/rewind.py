@@ -473,7 +473,7 @@ class Rewinder:
             env = {**secrets, "PGOPTIONS": self._session_options(), **marker_environment(self._settings.data_dir)}
             for _ in range(_SEGMENT_ROUNDS):
                 done = self._commands.run(
-                    argv, env=env, c_locale=True, listener=reader.line, enough=rehearsal.planned if more else None
+                    argv, env=env, c_locale=True, listener=reader.line, enough=rehearsal.is_plan_line if more else None
                 )
                 segment = missing_segment(done.stderr)
                 if done.ok or not segment or segment in fetched:

@@ -32,7 +32,7 @@ def linked_directories(data_dir: str) -> dict[str, str]:
     return {link: os.path.realpath(link) for link in links if os.path.islink(link) and os.path.isdir(link)}
 
 
-def unmounted(data_dir: str) -> str:
+def check_tablespace_mounts(data_dir: str) -> str:
     """Return an error message if a tablespace is empty because its file system is not mounted, or else ''.
 
     Every tablespace has a directory for the server's version from its creation. PostgreSQL would recreate that, replay

@@ -24,7 +24,13 @@ from msgspec.structs import replace
 
 from ...system.threads import try_start_thread
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
-from .directories import empty_directory, linked_directories, remove_renamed, rename_and_recreate, unmounted
+from .directories import (
+    check_tablespace_mounts,
+    empty_directory,
+    linked_directories,
+    remove_renamed,
+    rename_and_recreate,
+)
 from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
@@ -159,7 +165,7 @@ def missing_external_dirs(data_dir: str) -> str:
         places.settle()
     except OSError as error:
         logger.error("What a copy has left outside %s cannot be removed: %s", data_dir, error)
-    return unmounted(data_dir)
+    return check_tablespace_mounts(data_dir)
 
 
 def user_of(path: str, programs: Collection[str] = (), limits: TimeLimits = DEFAULT_LIMITS) -> str:
@@ -168,14 +174,14 @@ def user_of(path: str, programs: Collection[str] = (), limits: TimeLimits = DEFA
     A server whose disk does not answer counts as a possible user.
     """
     place = os.path.realpath(path)
-    for data_dir in _served(programs):
+    for data_dir in _data_dirs_in_use(programs):
         links = _links(data_dir, limits.foreign_directory)
         if links is None or place in links:
             return data_dir
     return ""
 
 
-def _served(programs: Collection[str]) -> Collection[str]:
+def _data_dirs_in_use(programs: Collection[str]) -> Collection[str]:
     """Return the resolved data directories of all servers and base backups that run on this machine."""
     found = set()
     for process in psutil.process_iter():

@@ -19,7 +19,7 @@ from ..server.controldata import read_head
 from ..server.settings import PgSettings
 from . import reuse, unfinished
 from .directories import linked_directories, remove_data_directory, remove_renamed, rename_aside
-from .sidecar_notes import stamp, stamped
+from .sidecar_notes import parse_stamp, stamp
 
 logger = logging.getLogger(__name__)
 
@@ -90,7 +90,7 @@ def _is_kept_suffix(ending: str) -> bool:
 
 
 def _kept_at(path: str) -> float:
-    return stamped(path.rpartition(".kept-")[2][:16])
+    return parse_stamp(path.rpartition(".kept-")[2][:16])
 
 
 class Keeper:

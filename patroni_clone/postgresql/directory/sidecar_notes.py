@@ -122,6 +122,6 @@ def stamp(moment: float | None = None) -> str:
     return time.strftime(_STAMP, time.gmtime(moment))
 
 
-def stamped(text: str) -> float:
+def parse_stamp(text: str) -> float:
     """Parse the result of `stamp`. Raises ValueError."""
     return calendar.timegm(time.strptime(text, _STAMP))

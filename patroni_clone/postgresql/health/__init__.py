@@ -1,5 +1,5 @@
 """Health probes of the local server and its disks, and the means to freeze and kill an unhealthy primary."""
 
-from .checker import Fitness
+from .checker import HealthChecker
 
-__all__ = ["Fitness"]
+__all__ = ["HealthChecker"]

@@ -1,4 +1,4 @@
-"""Implements `ports.Fitness`: probes the health of the local server, and freezes or kills an unhealthy one."""
+"""Implements `ports.HealthChecker`: probes the health of the local server, and freezes or kills an unhealthy one."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ _SENDER = re.compile("wal ?sender")
 _POSITION = "SELECT pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_flush_lsn(), '0/0')::bigint"
 
 
-class Fitness:
-    """Implements `ports.Fitness` for the server of `runtime`.
+class HealthChecker:
+    """Implements `ports.HealthChecker` for the server of `runtime`.
 
     * `execute` kills the server with the given working directory, without accessing any disk.
     * `on_change` is called from another thread when a probe has changed the results.
@@ -154,14 +154,14 @@ class Fitness:
             {postmaster.pid, *(p.pid for p in processes.children(postmaster.pid))} if postmaster and alive else set()
         )
         programs = {"postgres", "postmaster", os.path.basename(runtime.settings.program("postgres"))}
-        if not place and (known or processes.family(runtime.place, programs)):
+        if not place and (known or processes.server_processes(runtime.place, programs)):
             place = runtime.place  # the server has not become ready since this daemon started
         if place:
             runtime.killed = True
             self._execute(place)
-            known |= set(processes.family(place, programs))
-            wait_until(lambda: all(map(processes.harmless, known)), _KILL_SECONDS)
-        left = [pid for pid in sorted(known) if not processes.harmless(pid)]
+            known |= set(processes.server_processes(place, programs))
+            wait_until(lambda: all(map(processes.cannot_run, known)), _KILL_SECONDS)
+        left = [pid for pid in sorted(known) if not processes.cannot_run(pid)]
         if left:
             return [f"{pid} ({processes.title(pid) or 'unknown'})" for pid in left]
         self._frozen, self._prober.frozen = {}, False

@@ -18,7 +18,7 @@ _TABLES = {socket.AF_INET: "/proc/net/tcp", socket.AF_INET6: "/proc/net/tcp6"}
 _DEFAULT_SOCKETS = ("/var/run/postgresql", "/tmp")  # libpq's default differs between builds
 
 
-class ConnectProver:
+class ConnectProber:
     """Runs one probe at a time without blocking. If the postmaster's backlog is full, `connect` itself fails or
     waits."""
 

@@ -36,7 +36,7 @@ class DiskAnswer(Struct, frozen=True):
     spaces: bool = False
 
 
-class DiskProver:
+class DiskProber:
     """Probes one directory. At most one probe runs at a time; a probe that hangs is itself the result."""
 
     def __init__(self, directory: str, watch_space: bool = False) -> None:

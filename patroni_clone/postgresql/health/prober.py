@@ -34,10 +34,10 @@ from ..server.connection import Connection
 from ..server.postmaster import Postmaster
 from ..server.runtime import Runtime
 from .commit import WalProgress, commit
-from .connect import ConnectProver, waits
-from .disk import DiskAnswer, DiskProver
+from .connect import ConnectProber, waits
+from .disk import DiskAnswer, DiskProber
+from .probe_history import ProbeHistory, fault_of, words
 from .signs import Children, Writes
-from .trial import Trial, trouble_of, words
 
 logger = logging.getLogger(__name__)
 
@@ -61,13 +61,13 @@ class Prober:
         self._asking = threading.Lock()
         self._watch: Watch | None = None
         self._trials = {
-            proof: Trial(lambda: runtime.settings.limits) for proof in (Probe.COMMIT, *DISKS, Probe.CONNECT)
+            proof: ProbeHistory(lambda: runtime.settings.limits) for proof in (Probe.COMMIT, *DISKS, Probe.CONNECT)
         }
-        self._disks = {Probe.DATA: DiskProver(runtime.settings.data_dir, watch_space=True)}
+        self._disks = {Probe.DATA: DiskProber(runtime.settings.data_dir, watch_space=True)}
         self._answers: dict[Probe, DiskAnswer] = {}
         # A separate process, because a hanging tablespace is no fault.
-        self._spaces = DiskProver(runtime.settings.data_dir)
-        self._connect = ConnectProver()
+        self._spaces = DiskProber(runtime.settings.data_dir)
+        self._connect = ConnectProber()
         self._signs: dict[Probe, Writes | Children] = {}  # signs of progress for the running probes
         self._progress = WalProgress()
         self._commit_number = 0  # serial number of the last commit probe
@@ -462,7 +462,7 @@ class Prober:
             return
         for prover in (*self._disks.values(), self._spaces):
             prover.close()
-        self._disks, self._spaces = {Probe.DATA: DiskProver(place, watch_space=True)}, DiskProver(place)
+        self._disks, self._spaces = {Probe.DATA: DiskProber(place, watch_space=True)}, DiskProber(place)
         self._answers.clear()
         for proof in DISKS:
             self._trials[proof].forget()
@@ -494,7 +494,7 @@ class Prober:
                 self._signs[proof] = Writes(prover.device)  # the device is reported before the first probe ends
             return
         self._answers[proof] = answer
-        trouble = trouble_of(answer.error)
+        trouble = fault_of(answer.error)
         if trouble is None and answer.total and self._is_full(proof, answer):
             trial.failed(now, Fault.NO_ROOM, f"{answer.free >> 10} kB free")
         elif trouble is not None:
@@ -524,13 +524,13 @@ class Prober:
         if apart and Probe.WAL not in self._disks:
             runtime = self._runtime
             directory = controldata.wal_dir(runtime.settings.data_dir, runtime.known_major)
-            self._disks[Probe.WAL] = DiskProver(directory, watch_space=True)
+            self._disks[Probe.WAL] = DiskProber(directory, watch_space=True)
         elif not apart and Probe.WAL in self._disks:
             self._disks.pop(Probe.WAL).close()
             self._answers.pop(Probe.WAL, None)
             self._trials[Probe.WAL].forget()
 
-    def _maintain_ballast(self, prover: DiskProver, answer: DiskAnswer) -> None:
+    def _maintain_ballast(self, prover: DiskProber, answer: DiskAnswer) -> None:
         """Maintain the ballast file at a tenth of the free space, up to the size that a shutdown checkpoint needs.
 
         Even a small one lets the server start read-only. The file grows when more space becomes free.

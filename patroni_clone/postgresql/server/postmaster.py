@@ -21,7 +21,7 @@ from ...domain.timing import milliseconds
 from ...system.threads import start_thread
 from .. import spawn as _spawn_program
 from .commands import kill_all, kill_tree, missing_program, run_short
-from .processes import harmless
+from .processes import cannot_run
 
 logger = logging.getLogger(__name__)
 
@@ -158,7 +158,7 @@ class Postmaster:
         family = [self._process]
         with contextlib.suppress(psutil.Error):
             family += kill_tree(self._process)
-        return wait_until(lambda: all(harmless(process.pid) for process in family), _KILL_SECONDS)
+        return wait_until(lambda: all(cannot_run(process.pid) for process in family), _KILL_SECONDS)
 
 
 def await_ends(processes: Iterable[psutil.Process], seconds: float) -> None:

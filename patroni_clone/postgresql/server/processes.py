@@ -127,7 +127,7 @@ def thaw(stopped: Mapping[int, Process]) -> None:
         send(process, signal.SIGCONT)
 
 
-def family(place: str, programs: Collection[str]) -> list[int]:
+def server_processes(place: str, programs: Collection[str]) -> list[int]:
     """Return all server processes with this working directory, including those that have outlived their postmaster.
 
     Processes in containers are left out, because a different directory may have the same name there.
@@ -149,7 +149,7 @@ def _status(pid: int) -> str:
         return stream.read()
 
 
-def harmless(pid: int) -> bool:
+def cannot_run(pid: int) -> bool:
     """Return True if a killed process can run no more code: it is gone, a zombie, or in state D with SIGKILL
     pending."""
     try:

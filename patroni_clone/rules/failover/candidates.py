@@ -99,7 +99,7 @@ def check_candidates(
     exclude: str | None = None,
     planned: bool = False,
     for_room: bool = False,
-    again: bool = False,
+    last_resort: bool = False,
 ) -> Verdict:
     """Return whether another member could be promoted. This may raise `AnswersNeeded`.
 
@@ -107,7 +107,7 @@ def check_candidates(
     * `exclude`: this member is no candidate, even if the request names it.
     * `planned`: the primary is about to stop, so the candidate must be streaming, or it would miss the last WAL.
     * `for_room`: the primary's disk is full, so the candidate must have free disk space.
-    * `again`: a member that has recently stepped down is acceptable.
+    * `last_resort`: a member that has recently stepped down is acceptable.
     """
     members = candidates(obs, exclude=exclude)
     if not members:
@@ -118,7 +118,7 @@ def check_candidates(
         reason = _ineligible(obs, member, at_least) or (_not_streaming(obs, member) if planned else None)
         if reason is None:
             voters.append(member)  # A member that is too unhealthy to be promoted still has a vote.
-            reason = _no_better(obs, member, for_room, again)
+            reason = _no_better(obs, member, for_room, last_resort)
         if reason is None:
             good.append(member)
         else:
@@ -130,11 +130,11 @@ def check_candidates(
 
 
 def has_candidate(
-    obs: Observation, *, at_least: int | None = None, for_room: bool = False, again: bool = False
+    obs: Observation, *, at_least: int | None = None, for_room: bool = False, last_resort: bool = False
 ) -> bool:
     """Return True if the answers at hand show that another member could be promoted; see `check_candidates`."""
     try:
-        return check_candidates(obs, at_least=at_least, for_room=for_room, again=again).ok
+        return check_candidates(obs, at_least=at_least, for_room=for_room, last_resort=last_resort).ok
     except AnswersNeeded:
         return False
 
@@ -184,7 +184,7 @@ def _not_streaming(obs: Observation, member: Member) -> Reason | None:
     return Reason("streaming", f"Member {member.name} is not streaming", member.name, warning=True)
 
 
-def _no_better(obs: Observation, member: Member, for_room: bool, again: bool) -> Reason | None:
+def _no_better(obs: Observation, member: Member, for_room: bool, last_resort: bool) -> Reason | None:
     """Return why the member's health or divergence excludes it, or None.
 
     Neither counts if the operator has requested a failover to the member. In a switchover to it, only a recent
@@ -193,11 +193,11 @@ def _no_better(obs: Observation, member: Member, for_room: bool, again: bool) ->
     if request is not None and request.candidate == member.name:
         if not request.leader:
             return None
-        again = True
+        last_resort = True
     if member.diverged:
         text = f"Member {member.name} has diverged, and waits to be reinitialized"
         return Reason("diverged", text, member.name, warning=True)
-    problem = assessment.unfit(obs, obs.answers.peers[member.name], for_room=for_room, again=again)
+    problem = assessment.why_no_better(obs, obs.answers.peers[member.name], for_room=for_room, last_resort=last_resort)
     return None if problem is None else Reason("able", f"Member {member.name}: {problem}", member.name, warning=True)
 
 

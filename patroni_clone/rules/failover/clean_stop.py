@@ -56,7 +56,7 @@ def of_sync_leader(obs: Observation) -> CleanStop | None:
 def has_commits(obs: Observation, stop: CleanStop | None) -> bool:
     """Return True if there was a clean stop and this server has every commit from before it."""
     server = obs.server
-    if stop is None or divergence.departed(obs):
+    if stop is None or divergence.has_left_history(obs):
         return False
     return _has_all(obs, stop, server.timeline, server.position, server.timeline_begun)
 

@@ -69,7 +69,7 @@ def _just_released_lock(obs: Observation) -> Verdict | None:
     released_at = obs.memory.election.yielded_at
     if released_at is None or obs.now >= released_at + obs.dynamic.timing.ttl:
         return None
-    if not check_candidates(obs, again=True).ok:
+    if not check_candidates(obs, last_resort=True).ok:
         return None
     return refuse("promotion", "backoff: skip leader race after releasing the lock because this member could not lead")
 

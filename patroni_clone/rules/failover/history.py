@@ -60,7 +60,7 @@ def rows(lines: Sequence[HistoryLine], stored: History | None, me: str, keep: in
     return result[-keep:] if keep else result
 
 
-def taken(obs: Observation) -> tuple[HistoryLine, ...]:
+def used_timelines(obs: Observation) -> tuple[HistoryLine, ...]:
     """Return the later timelines whose numbers a promotion must not use again.
 
     These are the timelines in `/history`, and one that a leader has announced but may not have written there."""
@@ -77,7 +77,7 @@ def taken(obs: Observation) -> tuple[HistoryLine, ...]:
 
 def next_timeline(obs: Observation) -> int:
     """Return the timeline that a promotion would begin now."""
-    return max(_own_timeline(obs), *(line.timeline + 1 for line in taken(obs)), 0) + 1
+    return max(_own_timeline(obs), *(line.timeline + 1 for line in used_timelines(obs)), 0) + 1
 
 
 def _own_timeline(obs: Observation) -> int:

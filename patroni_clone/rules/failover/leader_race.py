@@ -66,7 +66,7 @@ def _foreign_wal(obs: Observation, race: _Race) -> Verdict | None:
 
 
 def _diverged(obs: Observation, race: _Race) -> Verdict | None:
-    if not divergence.departed(obs) or patience(obs) <= 0:
+    if not divergence.has_left_history(obs) or patience(obs) <= 0:
         return None
     text = "My data have left the cluster's history (to mend it: patronictl reinit)"
     return refuse("diverged", f"{text}: others may lead instead for {patience(obs):.0f} seconds")

@@ -66,7 +66,7 @@ def diverged(obs: Observation, member: Member) -> bool:
     """Return True if the member has diverged from the cluster's history and this member has not.
 
     If both have diverged, their positions are compared as usual."""
-    return member.diverged and not divergence.departed(obs)
+    return member.diverged and not divergence.has_left_history(obs)
 
 
 def check_lock_holder(obs: Observation) -> Reason | None:

@@ -32,7 +32,7 @@ PATIENCE_SECONDS = 3.0
 _REQUEST_SECONDS = 5.0  # the winner repeats its request for as long as it waits
 
 
-def elected(obs: Observation, *, unproven: bool) -> SyncMemory:
+def remember_election(obs: Observation, *, unproven: bool) -> SyncMemory:
     """Return what the winner of an election remembers for its promotion."""
     return replace(
         obs.memory.replication.sync,
@@ -138,7 +138,7 @@ def vote(obs: Observation) -> Decision | None:
     return ask(divergence.request_check(obs), Detach(request.candidate, upstream, may_stop=not obs.pause))
 
 
-def expired(obs: Observation) -> tuple[Step, ...]:
+def forget_expired_vote(obs: Observation) -> tuple[Step, ...]:
     """Forget a vote as soon as this member may follow a server other than the candidate, the election is over, or
     this member has won it after all."""
     given = obs.memory.election.vote

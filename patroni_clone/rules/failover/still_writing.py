@@ -29,7 +29,7 @@ def check_unsupervised_server(obs: Observation) -> Verdict | None:
     """While paused, refuse the promotion if a server without a daemon is still a primary.
 
     Stopping the daemon of a paused cluster leaves PostgreSQL running, so that server is asked directly."""
-    server = _unsupervised(obs) if obs.pause else None
+    server = _unsupervised_server(obs) if obs.pause else None
     if server is None or server.name == obs.name or not server.conn_kwargs:
         return None
     if obs.answers.divergence is None:
@@ -46,7 +46,7 @@ def check_unsupervised_server(obs: Observation) -> Verdict | None:
     return Verdict(False, (Reason("primary", text, server.name, warning=True),), clear_failover=refused)
 
 
-def _unsupervised(obs: Observation) -> Upstream | None:
+def _unsupervised_server(obs: Observation) -> Upstream | None:
     """Return the server that may have been the last primary: the candidate of an unfinished switchover, the last
     leader, or else the server that this standby streams from."""
     status, former = obs.cluster.status, obs.memory.election.last_led_view

@@ -231,16 +231,16 @@ def _some_room(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:
     return all(room.free >= _ROOMY_SEGMENTS * wal_segment for where, room in rooms.items() if where in PLACES)
 
 
-def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool = False) -> str | None:
+def why_no_better(obs: Observation, answer: PeerAnswer, *, for_room: bool, last_resort: bool = False) -> str | None:
     """Return why the member is no better than this one, or None if it may be.
 
     A member that reports nothing, such as Patroni, counts as able. A running server is better than none, so a member's
-    past counts against it only while this server is up. `again` means that no better member was found in time."""
+    past counts against it only while this server is up. `last_resort` means that no better member was found in time."""
     health, server = obs.memory.faults.health, obs.server
     writes_between_crashes = health.trouble is Fault.CRASHES and server.running
     if answer.trouble and (answer.trouble != CRASH_LOOP or writes_between_crashes):
         return answer.trouble
-    choosy = server.running and not again
+    choosy = server.running and not last_resort
     troubled = health.ability is not Ability.ABLE  # A healthy leader may hand over to a busy member.
     if choosy and troubled and answer.rooms and not answer.able and not answer.trouble:
         return "no probe of its disks has succeeded lately"
@@ -248,16 +248,16 @@ def unfit(obs: Observation, answer: PeerAnswer, *, for_room: bool, again: bool =
     if choosy and member is not None and "gave_way" in member.data:
         remedy = f"patronictl switchover --candidate {member.name}"
         return f"it gave way itself within the last 10 minutes (to go there all the same: {remedy})"
-    return _lacks_disk_space(obs, answer, again) if for_room else None
+    return _lacks_disk_space(obs, answer, last_resort) if for_room else None
 
 
-def _lacks_disk_space(obs: Observation, answer: PeerAnswer, again: bool) -> str | None:
+def _lacks_disk_space(obs: Observation, answer: PeerAnswer, last_resort: bool) -> str | None:
     """Return why the member has too little disk space to replace a primary whose disk is full, or None."""
     segment = obs.vitals.wal_segment
-    if has_ample_space(answer.rooms, segment) or (again and _some_room(answer.rooms, segment)):
+    if has_ample_space(answer.rooms, segment) or (last_resort and _some_room(answer.rooms, segment)):
         return None
     if (
-        again
+        last_resort
         and obs.memory.faults.read_only
         and all(segment_fits(room.free, segment) for room in answer.rooms.values())
     ):

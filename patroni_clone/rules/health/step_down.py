@@ -215,7 +215,7 @@ def _check_better_member(obs: Observation, health: Health, way: str) -> Verdict:
         obs,
         # A member with little disk space is still better than a server that is down.
         for_room=health.no_room and way != ABANDON and not _change_requested(obs),
-        again=health.unable_at is not None and obs.now >= health.unable_at + obs.dynamic.timing.ttl,
+        last_resort=health.unable_at is not None and obs.now >= health.unable_at + obs.dynamic.timing.ttl,
     )
     must_stream = way == CLEAN or (way == FENCE and not _may_lag(obs, health))
     possible = judge(planned=must_stream, at_least=_required_position(obs, health, way))
@@ -232,7 +232,7 @@ def _required_position(obs: Observation, health: Health, way: str) -> int | None
     A candidate can still receive what it lacks from a server that will run read-only. It receives nothing from a server
     that is down, so the operator gets a second `after` to repair that server if WAL is known to be missing. A server
     that crashes now and then can serve meanwhile, and does not wait for a candidate that lacks much."""
-    if way == ABANDON and not _waited_twice(obs, health) and not sync.covered(obs):
+    if way == ABANDON and not _waited_twice(obs, health) and not sync.commits_are_replicated(obs):
         return obs.cluster.status.optime
     return 0 if way == READ_ONLY and health.trouble is not Fault.CRASHES else None
 
@@ -250,7 +250,7 @@ def _waited_twice(obs: Observation, health: Health) -> bool:
 def _may_lag(obs: Observation, health: Health) -> bool:
     """Return True if a candidate may lack some WAL of the running server: a synchronous standby has every acknowledged
     commit, or `may_lose` is set and its wait is over."""
-    return sync.covered(obs) or (obs.dynamic.unable_may_lose and _waited_twice(obs, health))
+    return sync.commits_are_replicated(obs) or (obs.dynamic.unable_may_lose and _waited_twice(obs, health))
 
 
 def _called_off(obs: Observation) -> bool:
@@ -320,7 +320,7 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
     stuck = _is_stuck(health, running, way)
     if not stuck and not _start_is_futile(health, running):
         return None
-    possible = check_candidates(obs, again=True) if stuck and lossy else _check_better_member(obs, health, way)
+    possible = check_candidates(obs, last_resort=True) if stuck and lossy else _check_better_member(obs, health, way)
     if not possible.ok:
         return None
     if not stuck:
@@ -428,7 +428,7 @@ def replay_timed_out(obs: Observation) -> bool:
 
     It may unless every other member is known to lack WAL that this server is about to pass on."""
     published = obs.cluster.status.optime
-    return sync.covered(obs) or any((member.lsn or 0) >= published > 0 for member in candidates(obs))
+    return sync.commits_are_replicated(obs) or any((member.lsn or 0) >= published > 0 for member in candidates(obs))
 
 
 def _wait_for_probes(obs: Observation) -> Decision | None:
@@ -457,7 +457,7 @@ def wait_for_disk(obs: Observation) -> Decision | None:
 # ------------------------------------------------------------------------------------------ for the operator
 
 
-def described(status: NodeStatus, now: float) -> tuple[str, ...]:
+def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
     """Return what `explain` reports about this member's fault and its full tablespaces."""
     health, dynamic = status.health, status.dynamic
     rooms = {where: room for where, room in status.vitals.rooms.items() if where not in PLACES}

@@ -95,7 +95,7 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
         return done(demote_message, divergence.request_check(obs), Demote())
     if server.primary:
         return _demote(obs, demote_message)
-    if obs.pause and not (divergence.pending(obs) and obs.cluster.leader_name):
+    if obs.pause and not (divergence.may_need_rewind(obs) and obs.cluster.leader_name):
         if server.role is not Role.STANDBY_LEADER:
             steps.append(SetRole(Role.REPLICA))
         if target is None:

@@ -121,7 +121,7 @@ def complaints(obs: Observation) -> list[str]:
     return [*(colliding_members(obs) if obs.owner else []), *_permanent(obs).wrong, *given_up]
 
 
-def idle(obs: Observation) -> Mapping[str, tuple[int, float]]:
+def idle_slots(obs: Observation) -> Mapping[str, tuple[int, float]]:
     """Return the new value of `Memory.slots_idle`. A slot that has moved was in use, or was advanced by this daemon."""
     found = {}
     for name, slot in obs.server.slots.items():
@@ -149,7 +149,7 @@ def _slots_to_drop(obs: Observation) -> list[SlotInfo]:
         *(slot_name(m.name) for m in obs.cluster.members),
     } - obs.dynamic.slots.keys()
     later = members & _failover_only(obs)
-    unused = [name for name, (_, at) in idle(obs).items() if name in later or (at <= since and name in members)]
+    unused = [name for name, (_, at) in idle_slots(obs).items() if name in later or (at <= since and name in members)]
     much = min(share, max(room.free, share // _LITTLE))  # A disk may normally have less than the share free.
     found = [obs.server.slots[name] for name in unused]
     kept = [

@@ -65,7 +65,7 @@ class Plan(Struct, frozen=True):
 # ------------------------------------------------------------------------------------------- a primary
 
 
-def keep(obs: Observation) -> Decision | tuple[Step, ...]:
+def maintain(obs: Observation) -> Decision | tuple[Step, ...]:
     """Return the primary's next change as a decision. If there is none, return the steps that only remember and log."""
     if obs.server.in_recovery is not False or obs.answers.sync_done:
         return ()
@@ -81,7 +81,7 @@ def keep(obs: Observation) -> Decision | tuple[Step, ...]:
     return ask(*steps, plan.step) if plan.step else (*steps, *name_conflicts.warnings(obs))
 
 
-def watched(obs: Observation) -> bool:
+def must_check_standbys(obs: Observation) -> bool:
     """Return True if this member must check its standbys between cycles."""
     leads = obs.owner and obs.dcs_error is None and obs.server.in_recovery is False
     return leads and obs.action is None and obs.dynamic.synchronous_mode != "off"
@@ -117,7 +117,7 @@ def next_change(obs: Observation) -> Plan:
     return _plan_for(obs, memory, published, move, log)
 
 
-def covered(obs: Observation) -> bool:
+def commits_are_replicated(obs: Observation) -> bool:
     """Return True if other members have every commit that this leader has acknowledged, and one may be promoted."""
     published = obs.cluster.sync
     mine = published.active and published.leader == obs.name
@@ -306,14 +306,14 @@ def before_promotion(obs: Observation) -> Decision | None:
             # The election was based on other standbys than those the former leader relied on last.
             return done(
                 POSTPONED,
-                released(obs),
+                release_step(obs),
                 reasons=(Reason("sync", "The /sync key has changed since the election, releasing the lock"),),
             )
         return ask(WriteSync(obs.name, tuple(sorted(published.voters)), published.quorum, sync.revision))
     return _require(obs, required)
 
 
-def released(obs: Observation) -> Step:
+def release_step(obs: Observation) -> Step:
     """Return the step with which a standby releases the leader lock.
 
     If a later timeline was announced, the previous daemon may have signalled the server to promote. The server is then
@@ -356,8 +356,8 @@ def _prepare_forced_failover(obs: Observation) -> Decision | None:
     """Prepare a requested failover to a member that may lack acknowledged commits.
 
     Those commits are lost only with the promotion. Until then `/sync` names the members that have them, so that one of
-    those is promoted if this promotion does not complete. The server acknowledges nothing until `keep` has written this
-    member to `/sync` as the leader."""
+    those is promoted if this promotion does not complete. The server acknowledges nothing until `maintain` has written
+    this member to `/sync` as the leader."""
     return _require(obs, BLOCKING)
 
 

@@ -100,7 +100,7 @@ def _silent_since(obs: Observation, owing: Mapping[str, Owing], absent: Set[str]
     the primary closes such a connection itself."""
     silent = {name: since for name, since in obs.memory.replication.sync.silent_since.items() if name in absent}
     for name, debt in owing.items():
-        if debt.unanswered_since is not None or doubtful(debt, obs.now):
+        if debt.unanswered_since is not None or reply_is_overdue(debt, obs.now):
             silent[name] = debt.since if debt.unanswered_since is None else debt.unanswered_since
     return silent
 
@@ -140,7 +140,7 @@ def _owing(obs: Observation, senders: Senders) -> Mapping[str, Owing]:
             result[member.name] = Owing(obs.now, lsn, age)
             continue
         answer = obs.answers.peers.get(member.name)
-        if answer is None or not doubtful(before, obs.now):
+        if answer is None or not reply_is_overdue(before, obs.now):
             result[member.name] = before
         elif answer.error:
             result[member.name] = replace(before, silent=True)
@@ -155,7 +155,7 @@ def _replied(before: Owing, age: float | None, now: float) -> bool:
     return age is not None and before.age is not None and age - before.age < (now - before.since) / 2
 
 
-def doubtful(owing: Owing | None, now: float) -> bool:
+def reply_is_overdue(owing: Owing | None, now: float) -> bool:
     """Return True if the standby has not replied for so long that its daemon must be asked."""
     return owing is not None and (owing.silent or now >= owing.since + SILENT_SECONDS)
 
@@ -169,7 +169,7 @@ def to_probe(obs: Observation, memory: SyncMemory, counting: Iterable[str]) -> t
             m
             for m in obs.cluster.members
             if m.name in counting and m.api_url and m.name not in obs.answers.peers
-            if doubtful(memory.owing.get(m.name), obs.now) and not memory.owing[m.name].silent
+            if reply_is_overdue(memory.owing.get(m.name), obs.now) and not memory.owing[m.name].silent
         )
     )
 
@@ -213,7 +213,7 @@ def _preference(standby: Standby) -> tuple[bool, bool, int, str, int]:
 
 def _is_silent(owing: Owing | None, counts: bool, now: float) -> bool:
     """Return True if the standby is silent. One that is not synchronous yet is given up without asking its daemon."""
-    return owing is not None and (owing.silent or (not counts and doubtful(owing, now)))
+    return owing is not None and (owing.silent or (not counts and reply_is_overdue(owing, now)))
 
 
 def _is_eligible(obs: Observation, member: Member, senders: Senders) -> bool:
@@ -248,7 +248,7 @@ def _without_lagging(obs: Observation, found: list[Standby]) -> list[Standby]:
 
 def confirms(senders: Senders, memory: SyncMemory, name: str, now: float) -> bool:
     """Return True if commits can currently rely on this standby."""
-    return senders[name].lsn is not None and not doubtful(memory.owing.get(name), now)
+    return senders[name].lsn is not None and not reply_is_overdue(memory.owing.get(name), now)
 
 
 def confirmed(senders: Senders, memory: SyncMemory, names: Iterable[str]) -> frozenset[str]:

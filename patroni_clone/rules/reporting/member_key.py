@@ -52,7 +52,7 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["checkpoint_after_promote"] = False
     if obs.memory.handover.shutting_down:
         data["leaving"] = True
-    if divergence.departed(obs):
+    if divergence.has_left_history(obs):
         data["diverged"] = True
     if server.collation_mismatch:
         data["collation_mismatch"] = True

@@ -36,7 +36,7 @@ def request_check(obs: Observation) -> UpdateMemory:
     return rewind_memory.check_requested(obs.memory.divergence.rewind)
 
 
-def departed(obs: Observation) -> bool:
+def has_left_history(obs: Observation) -> bool:
     """Return True if the data have diverged beyond repair, or are on a timeline that the cluster never had.
 
     Such a timeline comes from a former remote primary or a manual promotion. Its WAL does not count in an election."""
@@ -46,7 +46,7 @@ def departed(obs: Observation) -> bool:
     return obs.memory.divergence.rewind is Rewind.NEED and unknown
 
 
-def pending(obs: Observation) -> bool:
+def may_need_rewind(obs: Observation) -> bool:
     """Return True if a rewind is needed and possible, or may turn out to be after a check."""
     return obs.memory.divergence.rewind in (Rewind.CHECK, Rewind.NEED) and (
         obs.rewind_support.usable or not obs.rewind_support.known or obs.options.remove_on_diverged_timelines
@@ -118,13 +118,13 @@ def _may_pass_switchpoint(facts: DivergenceFacts) -> bool:
 def resolve(obs: Observation) -> Decision | None:
     """Return the next step of the divergence check or of the repair, or None to continue following the leader."""
     state = obs.memory.divergence.rewind
-    again = state is Rewind.FAILED and obs.memory.divergence.recheck  # The flag lasts until there is a result.
-    if state not in (Rewind.CHECK, Rewind.NEED) and not again:
+    recheck = state is Rewind.FAILED and obs.memory.divergence.recheck  # The flag lasts until there is a result.
+    if state not in (Rewind.CHECK, Rewind.NEED) and not recheck:
         return None
     source = compared_with(obs)
     if source is None:
         return None
-    if state is Rewind.CHECK or again:
+    if state is Rewind.CHECK or recheck:
         facts = obs.answers.divergence
         if remote.configured(obs) and obs.server.receiving and (obs.owner or not began_here(obs)):
             # The upstream server has accepted its position. "streaming" would not prove that, because a walreceiver

@@ -53,7 +53,7 @@ def attempt_ended(obs: Observation) -> Decision | None:
         return ask(*steps)
     if (
         obs.memory.divergence.rewind is Rewind.NEED
-        and divergence.pending(obs)
+        and divergence.may_need_rewind(obs)
         and divergence.compared_with(obs) is not None
     ):
         return ask(recovery_memory.START_WITHDRAWN)

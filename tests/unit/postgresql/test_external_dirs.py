@@ -129,7 +129,7 @@ def test_a_server_whose_disk_hangs_holds_up_no_copy(tmp_path: Path, monkeypatch:
     """It may have its WAL there, so the place is not touched."""
     hung, wal = data(tmp_path / "hung"), tmp_path / "wal"
     wal.mkdir()
-    monkeypatch.setattr(external_dirs, "_served", lambda _: [str(hung)])
+    monkeypatch.setattr(external_dirs, "_data_dirs_in_use", lambda _: [str(hung)])
     assert user_of(str(wal)) == ""
     fifo = tmp_path / "gate"
     os.mkfifo(fifo)

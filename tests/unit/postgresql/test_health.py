@@ -20,13 +20,13 @@ import pytest
 from patroni_clone.domain.health import Fault
 from patroni_clone.domain.model import StopMode
 from patroni_clone.domain.timing import Timing
-from patroni_clone.postgresql.health import Fitness, disk_program
+from patroni_clone.postgresql.health import HealthChecker, disk_program
 from patroni_clone.postgresql.health.commit import WalProgress
 from patroni_clone.postgresql.health.connect import waits
-from patroni_clone.postgresql.health.disk import DiskAnswer, DiskProver
+from patroni_clone.postgresql.health.disk import DiskAnswer, DiskProber
 from patroni_clone.postgresql.health.disk_program import attempt, reserve, tablespaces
+from patroni_clone.postgresql.health.probe_history import ProbeHistory, fault_of
 from patroni_clone.postgresql.health.signs import Children, Writes, completed_writes
-from patroni_clone.postgresql.health.trial import Trial, trouble_of
 from patroni_clone.postgresql.lifecycle.stop import stop
 from patroni_clone.postgresql.server import processes
 from patroni_clone.postgresql.server.postmaster import Postmaster
@@ -38,7 +38,7 @@ from tests.support.postgres import eventually, member_config, settings_of
 
 
 def test_a_late_answer_is_a_silence_that_counts_from_the_beginning_and_ends_with_the_success() -> None:
-    trial = Trial()
+    trial = ProbeHistory()
     trial.begin(100.0)
     assert trial.look(104.9).trouble is None
     late = trial.look(105.0)
@@ -49,7 +49,7 @@ def test_a_late_answer_is_a_silence_that_counts_from_the_beginning_and_ends_with
 
 
 def test_failures_are_certain_only_if_all_are() -> None:
-    trial = Trial()
+    trial = ProbeHistory()
     for begun in (10.0, 20.0):
         trial.begin(begun)
         trial.failed(begun + 1, Fault.NO_ROOM, "full")
@@ -62,7 +62,7 @@ def test_failures_are_certain_only_if_all_are() -> None:
 
 def test_a_try_that_could_not_be_made_leaves_no_silence() -> None:
     """A busy server may need long to refuse the session for it."""
-    trial = Trial()
+    trial = ProbeHistory()
     trial.begin(1.0)
     trial.succeeded(2.0)
     before = trial.tried
@@ -73,7 +73,7 @@ def test_a_try_that_could_not_be_made_leaves_no_silence() -> None:
 
 
 def test_a_try_that_could_not_be_made_changes_nothing() -> None:
-    trial = Trial()
+    trial = ProbeHistory()
     trial.begin(1.0)
     trial.skipped(2.0)
     assert not trial.known
@@ -81,7 +81,7 @@ def test_a_try_that_could_not_be_made_changes_nothing() -> None:
 
 
 def test_a_sign_of_work_starts_the_time_of_a_late_try_again_and_hides_no_full_disk() -> None:
-    trial = Trial()
+    trial = ProbeHistory()
     trial.begin(0.0)
     for now in range(5, 600, 5):
         trial.goes_on(float(now))
@@ -146,7 +146,7 @@ def test_a_connection_waits_until_it_is_accepted() -> None:
     ],
 )
 def test_what_an_error_says_of_a_disk(number: int, trouble: Fault | None) -> None:
-    assert trouble_of(number) is trouble
+    assert fault_of(number) is trouble
 
 
 def test_wal_that_moves_or_has_nowhere_to_go_is_proof_enough() -> None:
@@ -201,13 +201,13 @@ def test_only_tablespaces_on_other_file_systems_are_told(tmp_path: Path) -> None
 
 
 def test_a_child_that_cannot_be_started_gives_no_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    prover = DiskProver(str(tmp_path))
+    prover = DiskProber(str(tmp_path))
     monkeypatch.setattr("sys.executable", str(tmp_path / "removed"))
     assert not prover.begin()
     assert prover.answer() is None  # the thread that waits may have been told of an earlier child
 
 
-def tried(prover: DiskProver) -> DiskAnswer:
+def tried(prover: DiskProber) -> DiskAnswer:
     """The answer to a try. The device of the disk is told before it."""
     assert prover.begin()
     while True:
@@ -220,7 +220,7 @@ def tried(prover: DiskProver) -> DiskAnswer:
 
 def test_the_child_tells_of_tablespaces_so_that_the_daemon_looks_at_no_disk(tmp_path: Path) -> None:
     (links := tmp_path / "pg_tblspc").mkdir()
-    prover = DiskProver(str(tmp_path))
+    prover = DiskProber(str(tmp_path))
     for there in (False, True):
         if there:
             (links / "16001").symlink_to(tmp_path)
@@ -231,7 +231,7 @@ def test_the_child_tells_of_tablespaces_so_that_the_daemon_looks_at_no_disk(tmp_
 def test_a_reserve_is_known_as_soon_as_it_is_made(tmp_path: Path) -> None:
     (tmp_path / "global").mkdir()
     (tmp_path / "global" / "pg_control").touch()
-    prover = DiskProver(str(tmp_path))
+    prover = DiskProber(str(tmp_path))
 
     tried(prover)
     assert prover.reserved is None
@@ -276,7 +276,7 @@ def test_a_server_that_never_came_up_is_killed_or_known_to_be_gone(
 ) -> None:
     """Its working directory was not read while it ran. The lock is kept as long as a process may be left."""
     data_dir, program = runtime.settings.data_dir, shutil.copy("/bin/sleep", tmp_path / "postgres")
-    fitness = Fitness(runtime, Guard(data_dir).execute, lambda: None)
+    fitness = HealthChecker(runtime, Guard(data_dir).execute, lambda: None)
     with subprocess.Popen([program, "60"], cwd=data_dir) as server:
         try:
             runtime.adopt(Postmaster(server.pid))
@@ -297,7 +297,7 @@ def test_a_server_that_could_not_be_killed_is_not_frozen(
         raise PermissionError(errno.EPERM, "a seccomp profile")
 
     monkeypatch.setattr(os, "pidfd_open", refused)
-    fitness = Fitness(runtime, Guard(runtime.settings.data_dir).execute, lambda: None)
+    fitness = HealthChecker(runtime, Guard(runtime.settings.data_dir).execute, lambda: None)
     with subprocess.Popen(["sleep", "60"], cwd=runtime.settings.data_dir) as server:
         try:
             runtime.adopt(Postmaster(server.pid))
@@ -343,7 +343,7 @@ def test_a_file_system_that_refuses_every_look_is_broken(tmp_path: Path, monkeyp
         raise OSError(errno.EIO, os.strerror(errno.EIO), path)
 
     monkeypatch.setattr(os, "stat", refused)
-    assert trouble_of(attempt(str(tmp_path))) is Fault.BROKEN
+    assert fault_of(attempt(str(tmp_path))) is Fault.BROKEN
 
 
 @pytest.mark.parametrize(("free", "told"), [(0, "0 0 0"), (5, "0 20480 40960")])

@@ -169,15 +169,15 @@ def test_only_the_disk_counts_for_the_leader_of_a_standby_cluster() -> None:
 )
 def test_a_candidate_has_room_where_the_leader_has_none(rooms: dict[str, DiskSpace], for_room: bool, fit: bool) -> None:
     answer = peer("n2", rooms=rooms, able=bool(rooms) or None)
-    assert (assessment.unfit(observation(), answer, for_room=for_room) is None) is fit
+    assert (assessment.why_no_better(observation(), answer, for_room=for_room) is None) is fit
 
 
 def test_a_candidate_that_probes_its_disks_has_proved_them_lately() -> None:
     busy, well = peer("n2", rooms={"data": ROOMY}), observation()
     sick = observation(memory=memory_with(health=Health(Ability.UNABLE, Probe.DATA, Fault.BROKEN, 900.0, 930.0)))
-    assert assessment.unfit(sick, busy, for_room=False) is not None
-    assert assessment.unfit(sick, busy, for_room=False, again=True) is None, "nobody else has taken over"
-    assert assessment.unfit(well, busy, for_room=False) is None, "a switchover that a person asks for"
+    assert assessment.why_no_better(sick, busy, for_room=False) is not None
+    assert assessment.why_no_better(sick, busy, for_room=False, last_resort=True) is None, "nobody else has taken over"
+    assert assessment.why_no_better(well, busy, for_room=False) is None, "a switchover that a person asks for"
 
 
 def test_a_server_that_works_again_is_healing_and_one_without_room_is_not() -> None:

@@ -190,7 +190,7 @@ def test_nothing_is_given_up_while_it_is_unknown_whether_pg_rewind_can_be_used(a
         assert decision.steps == ()
         assert decision.message is not None
         assert "pg_control could not be read" in decision.message
-    assert divergence.pending(obs)
+    assert divergence.may_need_rewind(obs)
 
 
 def test_no_check_before_the_leader_has_finished_its_promotion() -> None:

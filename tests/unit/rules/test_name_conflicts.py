@@ -27,7 +27,7 @@ class Primary:
         self.obs = replace(obs, options=replace(obs.options, use_slots=slots))
 
     def warns(self) -> bool:
-        return "application_name of member n2" in str(sync.keep(self.obs))
+        return "application_name of member n2" in str(sync.maintain(self.obs))
 
     def run(self, seconds: int, *senders: str) -> tuple[set[str], set[str]]:
         """Write for some seconds, and return the names in `/sync` and in synchronous_standby_names. A sender is a

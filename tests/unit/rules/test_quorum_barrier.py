@@ -169,5 +169,5 @@ def test_replicatefrom_does_not_lead_a_voter_back_to_the_former_primary(role: st
 def test_a_voter_that_acquires_the_lock_withdraws_its_vote() -> None:
     """Otherwise it would answer the next request with its vote, although it is the primary by then."""
     memory = memory_with(vote=Vote("n3", peer("n1", detached=True), binding_until=NOW + 20))
-    assert not quorum_barrier.expired(observation(STANDBY, cluster("n2"), QUORUM, memory=memory))
-    assert quorum_barrier.expired(observation(STANDBY, cluster("n1"), QUORUM, memory=memory))
+    assert not quorum_barrier.forget_expired_vote(observation(STANDBY, cluster("n2"), QUORUM, memory=memory))
+    assert quorum_barrier.forget_expired_vote(observation(STANDBY, cluster("n1"), QUORUM, memory=memory))

@@ -290,12 +290,14 @@ def test_between_the_modes() -> None:
 
 def test_mode_off_removes_the_key() -> None:
     obs = looking(published=SyncState("n1", ("n2",), 0, 5), dynamic={"synchronous_mode": "off"})
-    decision = sync.keep(obs)
+    decision = sync.maintain(obs)
     assert isinstance(decision, Decision)
     assert decision.steps == (DeleteSync(5),)
-    assert sync.keep(looking(published=SyncState(), dynamic={"synchronous_mode": "off"})) == ()
+    assert sync.maintain(looking(published=SyncState(), dynamic={"synchronous_mode": "off"})) == ()
     # the key is gone, and the answer was lost: commits still wait
-    decision = sync.keep(looking(published=SyncState(), dynamic={"synchronous_mode": "off"}, standbys_required=True))
+    decision = sync.maintain(
+        looking(published=SyncState(), dynamic={"synchronous_mode": "off"}, standbys_required=True)
+    )
     assert isinstance(decision, Decision)
     assert decision.steps == (DeleteSync(None),)
 
@@ -407,11 +409,11 @@ def test_whoever_replies_is_not_silent(lsn, age) -> None:
 
 
 def test_the_loop_watches_only_where_it_leads() -> None:
-    assert sync.watched(looking())
-    assert not sync.watched(looking(dynamic={}))
-    assert not sync.watched(replace(looking(), dcs_error="away"))
-    assert not sync.watched(replace(looking(), server=STANDBY))
-    assert not sync.watched(replace(looking(), cluster=cluster("n2")))
+    assert sync.must_check_standbys(looking())
+    assert not sync.must_check_standbys(looking(dynamic={}))
+    assert not sync.must_check_standbys(replace(looking(), dcs_error="away"))
+    assert not sync.must_check_standbys(replace(looking(), server=STANDBY))
+    assert not sync.must_check_standbys(replace(looking(), cluster=cluster("n2")))
 
 
 # ------------------------------------------------------------------------------------------- promotion

@@ -18,7 +18,7 @@ _TROUBLES = {
 }
 
 
-def trouble_of(number: int) -> Fault | None:
+def fault_of(number: int) -> Fault | None:
     """Classify an errno as a disk fault. Return None if it is none, such as a missing directory or a denied access."""
     return _TROUBLES.get(number)
 
@@ -27,7 +27,7 @@ def words(number: int) -> str:
     return os.strerror(number)
 
 
-class Trial:
+class ProbeHistory:
     """The history of one probe. Times are monotonic seconds. Not thread-safe."""
 
     def __init__(self, limits: Callable[[], TimeLimits] = lambda: DEFAULT_LIMITS) -> None:
