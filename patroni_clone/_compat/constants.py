@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from ..config.keys.shared import KEYS
+from ..config.schema import LOCAL
 from ..domain.key import Key
 
 RIGHT_ALIGNED = frozenset(("Group", "TL", "LSN", "Receive LSN", "Receive Lag", "Replay LSN", "Replay Lag", "Lag"))
+MAX_BACKLOG = int(LOCAL["restapi.request_queue_size"].maximum or 0)
 JOURNAL_BYTES = 4 << 20
 RECEIVER_QUERY = "SELECT conninfo, slot_name FROM pg_catalog.pg_stat_get_wal_receiver() WHERE pid IS NOT NULL"
 ETCD_SECTION, ETCD3_SECTION = "etcd", "etcd3"

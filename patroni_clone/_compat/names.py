@@ -321,6 +321,7 @@ NAMES: dict[str, dict[str, str]] = {
         "LOOK_SECONDS": "rest.manual:POLL_SECONDS",
         "PATIENCE_SECONDS": "rest.manual:CANDIDATE_WAIT_SECONDS",
     },
+    "rest.settings": {"MAX_BACKLOG": "_compat.constants:MAX_BACKLOG"},
     "rest.status": {
         "Facts.holds": "rest.status:Facts.is_current",
         "Facts.leads": "rest.status:Facts.acts_as_leader",

@@ -8,8 +8,7 @@ from typing import Any
 from ..domain.dynamic import Dynamic
 from ..domain.timing import Timing
 from . import schema
-
-_DEFAULT_NAMESPACE = "/service"
+from .section import default_of
 
 
 def merge(local: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing) -> dict[str, Any]:
@@ -18,7 +17,7 @@ def merge(local: Mapping[str, Any], dynamic: Mapping[str, Any], timing: Timing) 
     The arguments are not modified.
     """
     result: dict[str, Any] = {k: v for k, v in local.items() if k not in schema.DYNAMIC or k == "postgresql"}
-    result["namespace"] = local.get("namespace") or _DEFAULT_NAMESPACE
+    result["namespace"] = local.get("namespace") or default_of("namespace")
     for name in ("restapi", "ctl", "tags", "log", "watchdog"):
         result[name] = dict(local.get(name) or {})
     result["watchdog"].setdefault("mode", "automatic")

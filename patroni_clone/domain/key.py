@@ -171,6 +171,24 @@ class Key(Struct, frozen=True):
         number = read(value, self.unit)
         return read(in_units_of_postgres(value, self.unit), self.unit) if number is None else number
 
+    def convert(self, value: Any) -> Any:
+        """Return a valid value as the program uses it.
+
+        A number is in `unit`, a choice is in lower case, and a list of either spelling is a tuple. The value of any
+        other structured type is returned unchanged."""
+        match self.kind:
+            case "boolean":
+                return parse_bool(value)
+            case "integer" | "number":
+                return self._number(value)
+            case "text":
+                return str(value).strip().lower() if self.choices else str(value)
+            case "list" | "names" if isinstance(value, str):
+                return tuple(part.strip() for part in value.split(",") if part.strip())
+            case "list" | "names":
+                return tuple(value)
+        return value
+
     def portable(self, value: Any) -> Any:
         """Normalize a valid value for the rest of the program. Sizes and times get PostgreSQL's own units."""
         if self.octal:

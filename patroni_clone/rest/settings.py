@@ -6,17 +6,18 @@ import base64
 import logging
 import platform
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any
 
 from .. import __version__
-from ..config import schema
-from ..domain.values import is_true, join_host_port, parse_int, split_host_port
+from ..config.section import Section, default_of
+from ..domain.key import Key
+from ..domain.values import join_host_port, parse_int, split_host_port
 
 logger = logging.getLogger(__name__)
 
-BACKLOG = int(schema.LOCAL["restapi.request_queue_size"].default)
-MAX_BACKLOG, MIN_THREADS = 4096, 5
+BACKLOG: int = default_of("restapi.request_queue_size")
+MIN_THREADS: int = default_of("restapi.thread_pool_size")
 SERVER = "BaseHTTP/0.6"
 """The name by which http.server announces itself. This server uses it for compatibility."""
 
@@ -34,7 +35,7 @@ class TlsSettings:
     keyfile_password: str | None = field(default=None, repr=False)
     cafile: str | None = None
     ciphers: str | None = None
-    verify_client: str = "none"
+    verify_client: str = default_of("restapi.verify_client")
 
 
 @dataclass(frozen=True)
@@ -81,21 +82,31 @@ def advertised_url(restapi: Mapping[str, Any]) -> str:
 def read_settings(restapi: Mapping[str, Any]) -> Settings:
     """Read the `restapi` section. Raises RestConfigError if `listen` is missing or malformed."""
     host, port = _address(restapi, "listen")
-    tls = _tls(restapi)
+    values, tls = Section("restapi", restapi, _report_invalid), _tls(restapi)
     return Settings(
         host="" if host == "*" else host,
         port=port,
         tls=tls,
-        credentials=_credentials(restapi.get("authentication")),
-        allowlist=_names(restapi.get("allowlist")),
-        allowlist_include_members=is_true(restapi.get("allowlist_include_members")),
-        commands_without_authentication=is_true(restapi.get("commands_without_authentication")),
-        extra_headers=_extra_headers(restapi, "http_extra_headers")
-        | (_extra_headers(restapi, "https_extra_headers") if tls else {}),
-        server=_server_header(restapi.get("server_tokens")),
-        backlog=_number(restapi, "request_queue_size", BACKLOG, 0, MAX_BACKLOG),
-        threads=_number(restapi, "thread_pool_size", MIN_THREADS, None, None),
+        credentials=_credentials(values["authentication"]),
+        allowlist=tuple(name for item in values["allowlist"] or () if (name := str(item).strip())),
+        allowlist_include_members=values["allowlist_include_members"],
+        commands_without_authentication=values["commands_without_authentication"],
+        extra_headers=_extra_headers(values, "http_extra_headers")
+        | (_extra_headers(values, "https_extra_headers") if tls else {}),
+        server=_server_header(values["server_tokens"]),
+        backlog=values["request_queue_size"],
+        threads=values["thread_pool_size"],
     )
+
+
+def _report_invalid(key: Key, value: object) -> None:
+    """Log an invalid value. A thread pool that is merely too small is enlarged without a message."""
+    if key.path == "restapi.verify_client":
+        logger.error('Bad value in the "restapi.verify_client": %s', value)
+    elif key.choices:
+        logger.warning("%s: %r is none of %s; using %s", key.path, value, ", ".join(key.choices), key.default)
+    elif key.kind == "integer" and (key.path != "restapi.thread_pool_size" or parse_int(value) is None):
+        logger.warning("%s: %r is not usable, using %d", key.path, value, key.default)
 
 
 def _address(restapi: Mapping[str, Any], key: str) -> tuple[str, int]:
@@ -110,66 +121,33 @@ def _address(restapi: Mapping[str, Any], key: str) -> tuple[str, int]:
         ) from None
 
 
-def _text(restapi: Mapping[str, Any], key: str) -> str | None:
-    value = restapi.get(key)
-    return str(value) if value else None
-
-
 def _tls(restapi: Mapping[str, Any]) -> TlsSettings | None:
-    certfile = _text(restapi, "certfile")
-    if not certfile:
+    """Return the TLS settings, or None without `certfile`. Here a value such as `certfile: false` is not set."""
+    values = Section("restapi", {name: value for name, value in restapi.items() if value}, _report_invalid)
+    if not restapi.get("certfile"):
         return None
-    verify = str(restapi.get("verify_client") or "none").lower()
-    if verify not in ("none", "optional", "required"):
-        logger.error('Bad value in the "restapi.verify_client": %s', restapi.get("verify_client"))
-        verify = "none"
-    return TlsSettings(
-        certfile,
-        _text(restapi, "keyfile"),
-        _text(restapi, "keyfile_password"),
-        _text(restapi, "cafile"),
-        _text(restapi, "ciphers"),
-        verify,
-    )
+    if values["certfile"] is None:  # An invalid value must not turn TLS off.
+        raise RestConfigError('Invalid "restapi" config: expected the name of a file for "certfile"')
+    return TlsSettings(**{each.name: values[each.name] for each in fields(TlsSettings)})
 
 
-def _credentials(section: object) -> bytes | None:
-    if not isinstance(section, Mapping) or not (section.get("username") and section.get("password")):
+def _credentials(login: Mapping[str, Any]) -> bytes | None:
+    if not (login.get("username") and login.get("password")):
         return None
-    return base64.b64encode(f"{section['username']}:{section['password']}".encode())
+    return base64.b64encode(f"{login['username']}:{login['password']}".encode())
 
 
-def _names(value: object) -> tuple[str, ...]:
-    items = value.split(",") if isinstance(value, str) else value
-    return tuple(str(i).strip() for i in items if str(i).strip()) if isinstance(items, (list, tuple)) else ()
-
-
-def _extra_headers(restapi: Mapping[str, Any], key: str) -> dict[str, str]:
-    value = restapi.get(key)
-    result = {str(k): str(v) for k, v in value.items()} if isinstance(value, Mapping) else {}
+def _extra_headers(values: Section, key: str) -> dict[str, str]:
+    result = {str(k): str(v) for k, v in values[key].items()}
     for name in [n for n, v in result.items() if set("\r\n") & set(n + v)]:
         logger.warning("restapi.%s: header %r contains a line break, it is not sent", key, name)
         del result[name]
     return result
 
 
-def _server_header(tokens: object) -> str:
-    wanted = str(tokens or "original").lower()
-    if wanted == "productonly":
+def _server_header(tokens: str) -> str:
+    if tokens == "productonly":
         return "Patroni"
-    if wanted == "minimal":
+    if tokens == "minimal":
         return f"Patroni/{__version__}"
-    if wanted != "original":
-        logger.warning("restapi.server_tokens: %r is none of original, minimal, productonly; using original", tokens)
     return f"{SERVER} Python/{platform.python_version()}"
-
-
-def _number(restapi: Mapping[str, Any], key: str, default: int, low: int | None, high: int | None) -> int:
-    value = restapi.get(key)
-    if value is None:
-        return default
-    number = parse_int(value)
-    if number is None or (low is not None and number < low) or (high is not None and number > high):
-        logger.warning("restapi.%s: %r is not usable, using %d", key, value, default)
-        return default
-    return number if low is not None else max(number, default)

@@ -10,10 +10,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TextIO
 
-from ..config.schema import LOCAL
-from ..domain.values import is_true, parse_int
+from ..config.section import Section, default_of
 from .log_file import LogFile
-from .logger_names import logger_names
+from .logger_names import levels_by_logger
 from .threads import Thread, start_thread
 
 logger = logging.getLogger(__name__)
@@ -22,18 +21,6 @@ _LEVELS = ("CRITICAL", "FATAL", "ERROR", "WARN", "WARNING", "INFO", "DEBUG", "NO
 _HEARTBEATS = ("no action. ", "PAUSE: no action")
 _LOCK_OWNER = "Lock owner: "
 _STOP: Any = object()
-
-
-def _default(name: str) -> Any:
-    return LOCAL[f"log.{name}"].default
-
-
-def _number(section: Mapping[str, Any], name: str) -> int:
-    """Return the configured number, or the default if the setting is missing or invalid."""
-    key = LOCAL[f"log.{name}"]
-    value = section.get(name)
-    number = parse_int(value, key.unit) if value is not None and key.is_valid(value) else None
-    return int(key.default) if number is None else number
 
 
 def _message(record: logging.LogRecord) -> str:
@@ -84,7 +71,7 @@ class _QueueHandler(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self.queue: queue.Queue[logging.LogRecord] = queue.Queue(_default("max_queue_size"))
+        self.queue: queue.Queue[logging.LogRecord] = queue.Queue(default_of("log.max_queue_size"))
         self.lost = 0
         self.hold_back = False
         self.deduplicate = False
@@ -144,7 +131,7 @@ class Logs:
     def __init__(self, stream: TextIO | None = None) -> None:
         self._stream = stream
         self._target: logging.Handler = _Stream(stream)
-        self._target.setFormatter(_Formatter(_default("format"), None, brief=False))
+        self._target.setFormatter(_Formatter(default_of("log.format"), None, brief=False))
         self._entry = _QueueHandler()
         self._entry.direct = self._target
         self._thread: Thread | None = None
@@ -177,13 +164,14 @@ class Logs:
 
     def reload(self, section: Mapping[str, Any]) -> None:
         """Apply the `log` section. An invalid setting is reported in the log and replaced by its default."""
-        level = self._level(section.get("level"))
-        self._set_levels(section.get("loggers"))
+        given = {name: value for name, value in section.items() if value is not False}  # `dir: no` is not a name
+        values, level = Section("log", given), self._level(section.get("level"))
+        self._set_levels(values["loggers"])
         logging.getLogger().setLevel(level)
-        self._entry.resize(_number(section, "max_queue_size"))
+        self._entry.resize(values["max_queue_size"])
         self._entry.hold_back = level == logging.INFO
-        self._entry.deduplicate = is_true(section.get("deduplicate_heartbeat_logs"))
-        self._set_output(section)
+        self._entry.deduplicate = values["deduplicate_heartbeat_logs"]
+        self._set_output(values, _formatter(values, section.get("format")))
 
     def close(self, timeout: float = 5.0) -> bool:
         """Write the queued records and stop the thread. Return False if that times out, so that records are lost."""
@@ -220,28 +208,25 @@ class Logs:
     @staticmethod
     def _level(name: object) -> int:
         names: dict[str, int] = {level: getattr(logging, level) for level in _LEVELS}
-        wanted = str(name or _default("level")).strip().upper()
+        wanted = str(name or default_of("log.level")).strip().upper()
         if wanted not in names:
             logger.warning("log level %r is unknown: using INFO. Known: %s", name, ", ".join(names))
         return names.get(wanted, logging.INFO)
 
-    def _set_levels(self, loggers: object) -> None:
-        given = loggers.items() if isinstance(loggers, Mapping) else ()
-        own_names_last = sorted(given, key=lambda item: str(item[0]).startswith("patroni_clone"))
-        wanted = {each: level for name, level in own_names_last for each in logger_names(str(name))}
+    def _set_levels(self, loggers: Mapping[Any, object]) -> None:
+        wanted = levels_by_logger(loggers)
         for name in self._levels - wanted.keys():
             logging.getLogger(name).setLevel(logging.NOTSET)
         self._levels = set(wanted)
         for name, level in wanted.items():
             logging.getLogger(name).setLevel(self._level(level))
 
-    def _set_output(self, section: Mapping[str, Any]) -> None:
+    def _set_output(self, values: Section, formatter: logging.Formatter) -> None:
         """Switch to another output if the settings require it, and set the formatter."""
         target = self._target
-        directory = section.get("dir")
+        directory = values["dir"]
         if directory:
-            mode = None if section.get("mode") is None else parse_int(section["mode"])
-            wanted = (str(directory), _number(section, "file_size"), _number(section, "file_num"), mode)
+            wanted = (directory, values["file_size"], values["file_num"], values["mode"])
             if getattr(target, "made_from", None) != wanted:
                 try:
                     target = LogFile(*wanted)
@@ -254,7 +239,7 @@ class Logs:
                     )
         elif self.in_file:
             target = _Stream(self._stream)
-        target.setFormatter(_formatter(section))
+        target.setFormatter(formatter)
         old, self._target = self._target, target
         if self._entry.direct is not None:
             self._entry.direct = target
@@ -267,25 +252,25 @@ def _warning_record(text: str) -> logging.LogRecord:
     return logging.LogRecord(__name__, logging.WARNING, __file__, 0, text, (), None)
 
 
-def _formatter(section: Mapping[str, Any]) -> logging.Formatter:
-    form, dateformat = section.get("format"), section.get("dateformat") or None
-    if str(section.get("type") or "plain").lower() == "json":
+def _formatter(values: Section, form: Any) -> logging.Formatter:
+    """Return the configured formatter. `form` is `log.format` as it was written, because a warning quotes it."""
+    dateformat = values["dateformat"]
+    if values["type"] == "json":
         try:
-            return _json_formatter(form, dateformat, section.get("static_fields"))
+            return _json_formatter(values["format"], dateformat, values["static_fields"])
         except ImportError as error:
             logger.error('Failed to import "python-json-logger" library: %s. Falling back to the plain logger', error)
-    default = _default("format")
+    default = default_of("log.format")
     if form is not None:
         try:
             logging.Formatter(form)
         except (ValueError, TypeError, AttributeError):
             logger.warning("log.format %r cannot be used with plain lines: using the default %s", form, default)
             form = None
-    brief = str(section.get("traceback_level") or "ERROR").upper() == "DEBUG"
-    return _Formatter(form or default, None if dateformat is None else str(dateformat), brief)
+    return _Formatter(form or default, dateformat, brief=values["traceback_level"] == "debug")
 
 
-def _json_formatter(form: object, dateformat: Any, static_fields: object) -> logging.Formatter:
+def _json_formatter(form: object, dateformat: str | None, static_fields: Mapping[str, Any]) -> logging.Formatter:
     """Return a formatter that writes one JSON object per line.
 
     `form` is a format string, or a list whose items are record fields or mappings from a field to its name in the
@@ -296,14 +281,13 @@ def _json_formatter(form: object, dateformat: Any, static_fields: object) -> log
     except ModuleNotFoundError:
         library = importlib.import_module("pythonjsonlogger.jsonlogger")  # This is the name before version 3.
     renamed: dict[str, str] = {}
-    fields = form or _default("format")
+    fields = form
     if isinstance(fields, list):
         for item in fields:
             if isinstance(item, Mapping):
                 renamed.update({str(field): str(name) for field, name in item.items()})
         names = [str(n) for item in fields for n in (item if isinstance(item, Mapping) else [item])]
         fields = " ".join(f"%({name})s" for name in names)
-    extra = dict(static_fields) if isinstance(static_fields, Mapping) else {}
-    formatter = library.JsonFormatter(str(fields), dateformat, rename_fields=renamed, static_fields=extra)
+    formatter = library.JsonFormatter(str(fields), dateformat, rename_fields=renamed, static_fields=dict(static_fields))
     assert isinstance(formatter, logging.Formatter)
     return formatter

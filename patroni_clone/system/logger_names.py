@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from .._compat.modules import MODULES
 
 _PACKAGE = "patroni_clone"
@@ -12,7 +15,6 @@ _DIFFERENT = {
     "request": ("system.peers",),
     "dcs.etcd": ("dcs.etcd", "dcs.etcd_common"),
     "postmaster": ("postgresql.server.postmaster",),
-    "postgresql": ("postgresql", "features.upgrade.postgresql"),
     "postgresql.callback_executor": ("postgresql.server.callbacks",),
     "postgresql.cancellable": ("postgresql.server.commands",),
     "postgresql.bootstrap": ("postgresql.copies.bootstrap", "postgresql.copies.replica"),
@@ -24,10 +26,29 @@ _DIFFERENT = {
 """Patroni's loggers whose messages come from modules with other names here."""
 
 
+def levels_by_logger(configured: Mapping[Any, object]) -> dict[str, object]:
+    """Return the level of each logger that `log.loggers` refers to.
+
+    If several names refer to one logger, this package's names override Patroni's, and then the most specific applies.
+    """
+    levels = {str(name): level for name, level in configured.items()}
+    ordered = sorted(levels, key=lambda name: (name.startswith(_PACKAGE), name.count(".")))
+    return {logger: levels[name] for name in ordered for logger in logger_names(name)}
+
+
 def logger_names(name: str) -> tuple[str, ...]:
     """Return the loggers to which the level that is configured for `name` applies."""
     package, _, module = name.partition(".")
     if package != "patroni":
-        return (MODULES.get(name, name),)
+        return _current_names(name)
     names = (f"{_PACKAGE}.{each}".rstrip(".") for each in _DIFFERENT.get(module, (module,)))
-    return tuple(MODULES.get(each, each) for each in names)
+    return tuple(current for each in names for current in _current_names(each))
+
+
+def _current_names(name: str) -> tuple[str, ...]:
+    """Return the current path of a module, and those of the modules that have moved out of it if it is a package.
+
+    A logger that inherits its level from another one in the result is left out, so that a level configured for a
+    package between the two still reaches it."""
+    found = {MODULES.get(name, name), *(new for old, new in MODULES.items() if old.startswith(f"{name}."))}
+    return tuple(sorted(each for each in found if not any(each.startswith(f"{other}.") for other in found)))

@@ -9,9 +9,10 @@ from typing import Any
 
 from msgspec import Struct
 
+from ..config.section import Section, default_of
+from ..domain.key import Key
 from ..domain.timing import Timing
 from ..domain.values import parse_int
-from .devices import DRIVERS
 
 logger = logging.getLogger(__name__)
 
@@ -52,25 +53,20 @@ class Settings(Struct, frozen=True):
     @classmethod
     def read(cls, section: Mapping[str, Any], timing: Timing) -> Settings:
         """Read the `watchdog` section. An unknown mode turns the watchdog off, with a warning."""
-        word = str(section.get("mode", "automatic")).strip().lower()
+        word = str(section.get("mode", default_of("watchdog.mode"))).strip().lower()
         if word not in _MODES:
             logger.warning("watchdog.mode %r is unknown, the watchdog is off. Use off, automatic or required.", word)
-        driver = str(section.get("driver") or "default").lower()
-        if driver not in DRIVERS and driver != GUARDIAN:
-            logger.warning("watchdog.driver %r is unknown: using the default", driver)
-            driver = "default"
-        given = parse_int(section.get("safety_margin"))
-        default_margin = min(5, timing.ttl // 4)
+        values = Section("watchdog", section, _report_invalid)
+        given = parse_int(section.get("safety_margin"))  # The default depends on ttl, so it applies only below.
+        default_margin = min(default_of("watchdog.safety_margin"), timing.ttl // 4)
         latest = timing.ttl - (default_margin if given in (None, -1) else given)
         timeout = timing.ttl // 2 if given == -1 else latest
-        return cls(
-            _MODES.get(word, Mode.OFF),
-            str(section.get("device") or "/dev/watchdog"),
-            driver,
-            timeout,
-            timeout - timing.loop_wait,
-            latest,
-        )
+        mode = _MODES.get(word, Mode.OFF)
+        return cls(mode, values["device"], values["driver"], timeout, timeout - timing.loop_wait, latest)
+
+
+def _report_invalid(key: Key, value: object) -> None:
+    logger.warning("%s %r is unknown: using the default", key.path, value)
 
 
 def seconds_to_give(timeout: int, latest: int, since: float | None, now: float) -> int:

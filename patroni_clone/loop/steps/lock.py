@@ -9,6 +9,7 @@ from ...rules import model as m
 from ...rules import steps as s
 from ...rules.failover import quorum_barrier
 from ...rules.memory import replication_memory
+from .. import known_peers
 from ..leader_lock import Renewal
 from ..log import logger
 from .handlers import AS_OUTAGE, IGNORE, Context, Handlers, answered
@@ -52,7 +53,8 @@ def _acquire(loop: Context, step: s.Acquire, obs: m.Observation) -> m.Observatio
 @HANDLERS.add(s.DeclineLock)
 def _decline_lock(loop: Context, step: s.DeclineLock, obs: m.Observation) -> m.Observation:
     assert loop.parts.fellows is not None
-    logger.error("This member does not take the lock: %s", loop.parts.fellows.describe_conflict(step.primary))
+    conflict = loop.parts.fellows.describe_conflict(step.primary)
+    known_peers.logger.error("This member does not take the lock: %s", conflict)
     return answered(obs, acquired=False)
 
 

@@ -13,8 +13,8 @@ import shutil
 import time
 from collections.abc import Callable, Container
 
+from ...config.section import Section
 from ...domain.model import Unfinished
-from ...domain.values import is_true, parse_int
 from ..server.controldata import read_head
 from ..server.settings import PgSettings
 from . import reuse, unfinished
@@ -25,7 +25,6 @@ logger = logging.getLogger(__name__)
 
 _KEPT = re.compile(r"^\.kept-(\d{8}T\d{6}Z)(-\d+)?$")
 _DAY = 86400
-_DEFAULT = {"count": 1, "days": 14, "required": True}
 _SPACE_FACTOR = 1.05  # a base backup also contains WAL
 _WAL = ("pg_wal", "pg_xlog")
 _WAL_BYTES = 64 << 20  # the minimum space for a new clone's WAL
@@ -102,10 +101,10 @@ class Keeper:
         """`keep_data` means that the replica method restores over the old files, so `clear` leaves them or a copy in
         place."""
         self._data_dir, self._keep_data, self._cancelled = settings.data_dir, keep_data, cancelled
-        section = settings.keep_data_directories
-        given = {**_DEFAULT, **{key: value for key, value in section.items() if value is not None}}
-        self._count, self.days = (parse_int(given[key]) or 0 for key in ("count", "days"))
-        self._required = is_true(given["required"])
+        values = Section("postgresql.keep_data_directories", settings.keep_data_directories)
+        self._count: int = values["count"]
+        self.days: int = values["days"]
+        self._required: bool = values["required"]
 
     def clear(self, keep: str, needed: int) -> bool:
         """Clear the data directory for a clone of `needed` bytes, or of the current size if that is 0.

@@ -6,13 +6,16 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any
+from typing import Any, Generic, TypeVar, cast
 
+from ...config.section import Section
 from ...domain.dynamic import Dynamic
 from ...domain.timing import Timing
-from ...domain.values import computed_once, is_true, join_host_port, parse_int, split_host_port
+from ...domain.values import computed_once, join_host_port, split_host_port
 from ...system import programs
 from .time_limits import DEFAULT_LIMITS, TimeLimits
+
+T = TypeVar("T")
 
 _EMPTY: Mapping[str, Any] = MappingProxyType({})
 _TLS_KEYS = (
@@ -70,17 +73,27 @@ class Credentials:
 
     @classmethod
     def read(cls, section: Mapping[str, Any]) -> Credentials:
-        def text(key: str) -> str | None:
-            value = section.get(key)
-            return None if value is None or value == "" else str(value)
-
-        options = {key: value for key in _TLS_KEYS if (value := text(key)) is not None}
-        return cls(text("username"), text("password"), options)
+        values = Section("postgresql.authentication.superuser", section)  # All three roles have the same keys.
+        options = {key: value for key in _TLS_KEYS if (value := values[key]) is not None}
+        return cls(values["username"], values["password"], options)
 
     def conn_kwargs(self) -> dict[str, str]:
         """Return the login as libpq connection parameters."""
         login = {"user": self.username, "password": self.password}
         return {**{key: value for key, value in login.items() if value}, **self.options}
+
+
+class _Setting(Generic[T]):
+    """An attribute of `PgSettings` that returns the converted value of a key, by default the key of the same name."""
+
+    def __init__(self, key: str = "") -> None:
+        self._key = key
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._key = self._key or name
+
+    def __get__(self, settings: PgSettings, owner: type | None = None) -> T:
+        return cast(T, self if settings is None else settings._value(self._key))
 
 
 @dataclass(frozen=True)
@@ -156,9 +169,9 @@ class PgSettings:
 
     # -- paths
 
-    @property
-    def config_base_name(self) -> str:
-        return str(self.raw.get("config_base_name") or "postgresql")
+    config_base_name = _Setting[str]()
+    bin_name = _Setting[Mapping[str, Any]]()
+    krbsrvname = _Setting[str | None]()
 
     @computed_once
     def postgresql_conf(self) -> str:
@@ -167,7 +180,7 @@ class PgSettings:
     @property
     def custom_conf(self) -> str | None:
         """The user's included file. None also if it is the file that the daemon writes, which would include itself."""
-        given = self._text("custom_conf")
+        given: str | None = self._value("custom_conf")
         ours = given and os.path.join(self.config_dir, given) == self.postgresql_conf
         return None if ours else given
 
@@ -176,11 +189,6 @@ class PgSettings:
         """The directory of the server programs, or '' to search PATH."""
         return programs.directory(self.raw)
 
-    @property
-    def bin_name(self) -> Mapping[str, Any]:
-        value = self.raw.get("bin_name")
-        return value if isinstance(value, Mapping) else _EMPTY
-
     def program(self, name: str) -> str:
         """Return the path of a server program such as `pg_ctl`, or its bare name if PATH is to be searched."""
         file_name = str(self.bin_name.get(name) or name)
@@ -188,33 +196,15 @@ class PgSettings:
 
     @computed_once
     def pgpass(self) -> str:
-        return os.path.abspath(os.path.expanduser(str(self.raw.get("pgpass") or "~/pgpass")))
-
-    @property
-    def krbsrvname(self) -> str | None:
-        return self._text("krbsrvname")
+        return os.path.abspath(os.path.expanduser(str(self._value("pgpass"))))
 
     # -- addresses
 
-    @property
-    def database(self) -> str:
-        return str(self.raw.get("database") or "postgres")
-
-    @property
-    def connect_address(self) -> str | None:
-        return self._text("connect_address")
-
-    @property
-    def proxy_address(self) -> str | None:
-        return self._text("proxy_address")
-
-    @property
-    def use_unix_socket(self) -> bool:
-        return self._flag("use_unix_socket")
-
-    @property
-    def use_unix_socket_repl(self) -> bool:
-        return self._flag("use_unix_socket_repl")
+    database = _Setting[str]()
+    use_unix_socket = _Setting[bool]()
+    use_unix_socket_repl = _Setting[bool]()
+    connect_address = _Setting[str | None]()
+    proxy_address = _Setting[str | None]()
 
     @property
     def local_host(self) -> str:
@@ -282,11 +272,19 @@ class PgSettings:
 
     # -- behaviour
 
+    before_stop = _Setting[str | None]()
+    pre_promote = _Setting[str | None]()
+    recovery_conf = _Setting[Mapping[str, Any]]()
+    use_pg_rewind = _Setting[bool]()
+    remove_on_rewind_failure = _Setting[bool]("remove_data_directory_on_rewind_failure")
+    remove_on_diverged_timelines = _Setting[bool]("remove_data_directory_on_diverged_timelines")
+    keep_data_directories = _Setting[Mapping[str, Any]]()
+    """Which replaced data directories are kept; see `directory.kept_copies`."""
+
     @property
     def pg_ctl_timeout(self) -> int:
-        """The seconds to wait for a start or stop. Zero means not to wait."""
-        value = self.raw.get("pg_ctl_timeout", 60)
-        return 0 if not value else (parse_int(value, "s") or 0)
+        """The seconds to wait for a start or stop. Zero, or a key without a value, means not to wait."""
+        return int(self._value("pg_ctl_timeout")) if self.raw.get("pg_ctl_timeout", True) else 0
 
     @property
     def pg_hba(self) -> tuple[str, ...] | None:
@@ -303,23 +301,14 @@ class PgSettings:
 
     @property
     def callbacks(self) -> Mapping[str, str]:
-        value = self.raw.get("callbacks")
-        return {str(k): str(v) for k, v in value.items() if v} if isinstance(value, Mapping) else {}
-
-    @property
-    def before_stop(self) -> str | None:
-        return self._text("before_stop")
-
-    @property
-    def pre_promote(self) -> str | None:
-        return self._text("pre_promote")
+        return {str(event): str(command) for event, command in self._value("callbacks").items() if command}
 
     @property
     def create_replica_methods(self) -> tuple[str, ...]:
-        value = self.raw.get("create_replica_methods") or self.raw.get("create_replica_method")
-        if isinstance(value, str):
-            return tuple(name.strip() for name in value.split(",") if name.strip())
-        return tuple(str(name) for name in value) if isinstance(value, list) and value else ("basebackup",)
+        key = "create_replica_methods"
+        if not self.raw.get(key) and self.raw.get("create_replica_method"):
+            key = "create_replica_method"
+        return tuple(map(str, self._value(key) or ()))
 
     def method(self, name: str) -> Mapping[str, Any]:
         """Return the section of a replica creation method, which is empty if there is none."""
@@ -337,42 +326,14 @@ class PgSettings:
         return self.raw.get("rewind")
 
     @property
-    def recovery_conf(self) -> Mapping[str, Any]:
-        value = self.raw.get("recovery_conf")
-        return value if isinstance(value, Mapping) else _EMPTY
-
-    @property
-    def use_pg_rewind(self) -> bool:
-        return self._flag("use_pg_rewind")
-
-    @property
-    def remove_on_rewind_failure(self) -> bool:
-        return self._flag("remove_data_directory_on_rewind_failure")
-
-    @property
-    def remove_on_diverged_timelines(self) -> bool:
-        return self._flag("remove_data_directory_on_diverged_timelines")
-
-    @property
-    def keep_data_directories(self) -> Mapping[str, Any]:
-        """Which replaced data directories are kept; see `directory.kept_copies`."""
-        value = self.raw.get("keep_data_directories")
-        return value if isinstance(value, Mapping) else _EMPTY
-
-    @property
     def use_slots(self) -> bool:
         return self.dynamic.use_slots
 
-    def _text(self, key: str) -> str | None:
-        value = self.raw.get(key)
-        return None if value is None or value == "" else str(value)
-
-    def _flag(self, key: str) -> bool:
-        return is_true(self.raw.get(key))
+    def _value(self, key: str) -> Any:
+        return Section("postgresql", self.raw)[key]
 
     def _lines(self, key: str) -> tuple[str, ...] | None:
-        value = self.raw.get(key)
-        return tuple(str(line) for line in value) if isinstance(value, list) and value else None
+        return tuple(map(str, self._value(key) or ())) or None
 
 
 def _mapping(parent: Mapping[str, Any], key: str, where: str) -> Mapping[str, Any]:
