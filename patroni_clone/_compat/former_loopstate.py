@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from operator import attrgetter
-from typing import Any
+from typing import Any, cast
 
 from ..domain.cluster import Cluster, Status
 from ..domain.model import Role
@@ -19,8 +18,16 @@ from ..loop.parts import LoopConfig
 from ..rules.memory import LoopMemory
 from ..rules.model import Observation
 from ..rules.steps import Decision
+from .memory import Memory
 
 __all__ = ["DEFECT", "LongAction", "LoopConfig", "LoopState", "Parts", "logged", "logger"]
+
+
+def _of_lease(name: str) -> property:
+    """Return a property for an attribute of the lease. It can be assigned, because it was a field in 73cc3a5."""
+    return property(
+        lambda state: getattr(state.lease, name), lambda state, value: setattr(state.lease, f"_{name}", value)
+    )
 
 
 class Parts(current_parts.Parts, frozen=True):
@@ -56,7 +63,9 @@ class LoopState(state.LoopState):
         drained: bool = False,
         undead: bool = False,
     ) -> None:
-        super().__init__(parts, lock, memory or LoopMemory(), view or Cluster(), view_at, dcs_last_seen, last)
+        super().__init__(
+            parts, lock, memory or cast(LoopMemory, Memory()), view or Cluster(), view_at, dcs_last_seen, last
+        )
         self.scheduled_restart, self.checkpoint_epoch = scheduled_restart, checkpoint_epoch
         self.fatal, self.leave_server, self.gave_way = fatal, leave_server, gave_way or {}
         self.publish, self.touch, self.note, self.wake = publish, touch, note, wake
@@ -73,12 +82,12 @@ class LoopState(state.LoopState):
             unreleased_since=unreleased_since,
         )
 
-    lease_until = property(attrgetter("lease.until"))
-    confirmed_at = property(attrgetter("lease.confirmed_at"))
-    handed_over = property(attrgetter("lease.handed_over"))
-    released = property(attrgetter("lease.released"))
-    unreleased = property(attrgetter("lease.unreleased"))
-    unreleased_since = property(attrgetter("lease.unreleased_since"))
+    lease_until = _of_lease("until")
+    confirmed_at = _of_lease("confirmed_at")
+    handed_over = _of_lease("handed_over")
+    released = _of_lease("released")
+    unreleased = property(lambda self: self.lease.unreleased)
+    unreleased_since = _of_lease("unreleased_since")
 
     def grant_lease(self, since: float, *, by_consent: bool = False) -> None:
         self.lease.grant(since, by_consent=by_consent)

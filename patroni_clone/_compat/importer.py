@@ -57,6 +57,7 @@ class _ReleasedFeatures:
 
 
 def _add_default_features(module: ModuleType) -> None:
+    """Give the module's functions that `FEATURES` lists a default for their argument `features`."""
     for qualified, target in FEATURES.get(module.__name__.removeprefix(PACKAGE), {}).items():
         function: Any = module
         for name in qualified.split("."):
@@ -66,7 +67,10 @@ def _add_default_features(module: ModuleType) -> None:
 
 
 def _add_former_names(module: ModuleType) -> None:
-    former = NAMES.get(module.__name__.removeprefix(PACKAGE), {})
+    """Add the module's rows of `NAMES` to its classes, and serve the others through `__getattr__`."""
+    former = NAMES.get(module.__name__.removeprefix(PACKAGE))
+    if not former:
+        return
     for qualified, target in former.items():
         class_name, _, name = qualified.rpartition(".")
         if class_name:
@@ -74,6 +78,8 @@ def _add_former_names(module: ModuleType) -> None:
             setattr(owner, name, _FormerAttribute(owner, name, target))
 
     def lookup(name: str) -> Any:
+        if name == "__all__":  # Without it, `from module import *` would find only the current names.
+            return [each for each in listing() if not each.startswith("_")]
         if name not in former:
             raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
         return _resolve(former[name])
@@ -104,6 +110,8 @@ class _AliasLoader:
 
 
 class _Finder:
+    """Finds the modules that the tables mention, and leaves all others to Python."""
+
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
         if name in MODULES:

@@ -311,7 +311,7 @@ def _without_times(obs: m.Observation) -> m.Observation:
         stop_at=0.0,
         vitals=Vitals(),
         server=replace(obs.server, walsenders=senders),
-        memory=replace(obs.memory, replication=replace(obs.memory.replication, slots_seen={}, slots_idle={})),
+        memory=obs.memory.updated({"slots_seen": {}, "slots_idle": {}}),
     )
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.json import encode
+from msgspec.structs import replace
 from patroni_clone.loop.loopstate import LoopState, Parts
 
 import patroni_clone
@@ -194,6 +195,36 @@ def test_the_disk_program_answers_at_its_released_path(tmp_path: Path) -> None:
     assert answers[1].startswith("t ")
 
 
+@pytest.mark.parametrize("commit", RELEASED)
+def test_the_level_of_a_released_package_reaches_the_modules_that_were_in_it(commit: str) -> None:
+    logs = Logs()
+    try:
+        for package in {path.rpartition(".")[0] for path in RELEASED[commit]} - {""}:
+            logs.reload({"loggers": {package: "CRITICAL"}})
+            inside = [MODULES.get(path, path) for path in RELEASED[commit] if path.startswith(f"{package}.")]
+            assert [path for path in inside if logging.getLogger(path).isEnabledFor(logging.ERROR)] == [], package
+    finally:
+        logs.reload({})
+        logs.detach()
+
+
+@pytest.mark.parametrize("specific", ["postgresql.upgrade", "postgresql.upgrade.kept", "features.upgrade.postgresql"])
+def test_the_most_specific_name_sets_the_level_of_a_moved_logger(specific: str) -> None:
+    logs = Logs()
+    try:
+        logs.reload({"loggers": {f"patroni_clone.{specific}": "DEBUG", "patroni_clone.postgresql": "ERROR"}})
+        assert logging.getLogger("patroni_clone.features.upgrade.postgresql.kept").isEnabledFor(logging.DEBUG)
+    finally:
+        logs.reload({})
+        logs.detach()
+
+
+def test_a_wildcard_import_includes_the_former_names() -> None:
+    names: dict[str, object] = {}
+    exec("from patroni_clone.rules.steps import *", names)
+    assert names["GiveWay"] is names["StepDown"]
+
+
 def test_the_state_of_a_loop_is_made_and_read_with_its_former_names() -> None:
     node = World(1).nodes["n1"]
     dcs = SimDcs(node.world.store, node.host, node.name, node.config.timing, node.world.random)
@@ -209,6 +240,9 @@ def test_the_state_of_a_loop_is_made_and_read_with_its_former_names() -> None:
     )
     state.remember(told_position=7)
     assert state.memory.told_position == 7
+    assert replace(state.memory, told_position=8).told_position == 8
+    state.lease_until = 1040.0
+    assert state.lease.until == 1040.0
     state.drop_lease()
     assert state.lease_until == 0.0
 

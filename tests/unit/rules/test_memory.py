@@ -6,10 +6,10 @@ import inspect
 
 import pytest
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import asdict, astuple, replace
 
 from patroni_clone.loop.recorded_types import RENAMED_MEMORY_FIELDS
-from patroni_clone.loop.wire import decode
+from patroni_clone.loop.wire import decode, encode
 from patroni_clone.rules import model, steps
 from patroni_clone.rules.memory import LoopMemory, election_memory, recovery_memory, rewind_memory
 from patroni_clone.rules.memory.loop_memory import GROUP_OF
@@ -45,6 +45,24 @@ def test_the_released_memory_keeps_its_arguments_and_attributes() -> None:
     assert isinstance(memory, model.Memory)
     assert memory == model.Memory(**dict(zip(RELEASED_FIELDS, values, strict=True)))
     assert [getattr(memory, name) for name in RELEASED_FIELDS] == values
+
+
+@pytest.mark.parametrize("name", RELEASED_FIELDS)
+def test_a_released_field_can_be_replaced(name: str) -> None:
+    memory = replace(model.Memory(), **{name: 7})
+    assert asdict(memory)[name] == 7
+    assert memory == model.Memory(**{name: 7})
+    assert memory != model.Memory()
+    grouped = LoopMemory().updated(steps.remember(**{name: 7}).values)
+    assert grouped == memory == decode(encode(memory))
+    assert all(getattr(memory, group) == getattr(grouped, group) for group in LoopMemory.__struct_fields__)
+
+
+def test_the_released_memory_takes_every_transition_and_stays_replaceable() -> None:
+    values = {name: number for number, name in enumerate(GROUP_OF)}
+    memory = model.Memory().updated(values)
+    assert memory == LoopMemory().updated(values)
+    assert replace(memory, told_position=-1).election.failsafe_lsn == -1
 
 
 def test_the_released_step_accepts_the_released_field_names() -> None:
