@@ -8,7 +8,7 @@
 #   bin          programs taken out of their packages (consul, promtool)
 #   postgresql   other versions of PostgreSQL, see servers.sh
 #   tree-<key>   a copy of this checkout (src), and the commands `patroni` and `patronictl` of that copy (bin)
-#   released-<commit>   the program as it was released, for the tests of an upgrade
+#   released-<commit>   the program of each release, for the tests of an upgrade
 # Nothing is fetched when all of it is there already.
 
 checkout=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -303,26 +303,30 @@ need_tree() {
     touch "$tree"
 }
 
-# The copy has no git history, so the released program is taken out of it here. Sets `released`; empty: not available.
+# The copy has no git history, so the released programs are taken out of it here. Sets `released`: the directories of
+# those that are available, separated by colons.
 need_released() {
-    local commit=73cc3a5 new
-    released=$cache/released-$commit
-    if ! [ -d "$released" ]; then
-        new=$(mktemp -d "$cache/new.XXXXXX")
-        if git -C "$checkout" archive "$commit" patroni_clone 2>/dev/null | tar -C "$new" -xf - 2>/dev/null; then
-            chmod -R a+rX "$new"
-            mv -T "$new" "$released" 2>/dev/null || true
+    local commit directory new
+    released=
+    for commit in 73cc3a5 fd71c4f; do
+        directory=$cache/released-$commit
+        if ! [ -d "$directory" ]; then
+            new=$(mktemp -d "$cache/new.XXXXXX")
+            if git -C "$checkout" archive "$commit" patroni_clone 2>/dev/null | tar -C "$new" -xf - 2>/dev/null; then
+                chmod -R a+rX "$new"
+                mv -T "$new" "$directory" 2>/dev/null || true
+            fi
+            rm -rf "$new"
         fi
-        rm -rf "$new"
-    fi
-    if [ -d "$released/patroni_clone" ]; then
-        # its account may not write there, and each start would compile it again
-        [ -d "$released/patroni_clone/__pycache__" ] || "$venv/bin/python" -m compileall -q "$released" || true
-        touch "$released"
-    else
-        say "without the tests of an upgrade: git is missing, or commit $commit in its history"
-        released=
-    fi
+        if [ -d "$directory/patroni_clone" ]; then
+            # its account may not write there, and each start would compile it again
+            [ -d "$directory/patroni_clone/__pycache__" ] || "$venv/bin/python" -m compileall -q "$directory" || true
+            touch "$directory"
+            released+=${released:+:}$directory
+        else
+            say "without the tests of an upgrade from $commit: git is missing, or that commit in its history"
+        fi
+    done
 }
 
 remove_old() { # what no run has used for two weeks

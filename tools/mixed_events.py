@@ -28,6 +28,7 @@ from patroni_clone.demo.members import Member
 from tests.support import standstill
 from tests.support.networked import NetworkedCluster, networked_cluster
 from tests.support.primaries import one_primary
+from tests.support.released import released_tree
 from tools import events
 from tools.events import Cost
 from tools.random_events import COSTLY, EVENTS, HARMLESS, HEALTHY_SECONDS, MODES, TIMING, Trial, newly_missing
@@ -67,7 +68,7 @@ class Programs:
         if program == OURS:
             return ()
         if program == "released":
-            tree = os.environ["PATRONI_TEST_RELEASED"]
+            tree = str(released_tree())
             return ("env", "-C", tree, f"PYTHONPATH={tree}")
         return foreign_launcher(program_path())
 

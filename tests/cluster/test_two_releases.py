@@ -51,6 +51,25 @@ def test_released_and_new_members_lead_in_turn_and_lose_no_row(etcd: bool) -> No
         cluster.until_replayed(writer, new)
 
 
+def test_a_member_of_fd71c4f_and_a_new_one_are_each_promoted_and_lose_no_row() -> None:
+    tree = released_tree("fd71c4f")
+    dynamic = {"synchronous_mode": True, "failsafe_mode": True, "loop_wait": 1}
+    with running_cluster(plain=True, etcd=True, count=2, dynamic=dynamic) as cluster:
+        released, new = cluster.members
+        run_from(released, tree)
+        first = cluster.bootstrap()
+        second = new if first is released else released
+        assert released.process
+        assert os.path.samefile(f"/proc/{released.process.pid}/cwd", tree)
+        with cluster.writing() as writer:
+            for member in (second, first):
+                cluster.until_written(writer)
+                lead(cluster, member.name)
+            cluster.until_written(writer)
+        assert writer.missing(first.pg_port) == []
+        cluster.until_replayed(writer, second)
+
+
 def test_a_new_member_joins_a_cluster_whose_name_and_password_yaml_reads_otherwise() -> None:
     """The released version has created it as 83, with the password 302."""
     tree = released_tree()

@@ -19,16 +19,19 @@ from tests.support.etcd import PATIENT, wait_until
 from tests.support.ports import given_port
 from tests.support.raft import section
 
-FILES = Path(__file__).parents[1] / "released" / "73cc3a5" / "raft"
+
+@pytest.fixture(params=["73cc3a5", "fd71c4f"])
+def files(request: pytest.FixtureRequest) -> Path:
+    return Path(__file__).parents[1] / "released" / str(request.param) / "raft"
 
 
 @pytest.fixture
-def voters(tmp_path: Path) -> Iterator[list[Raft]]:
+def voters(files: Path, tmp_path: Path) -> Iterator[list[Raft]]:
     parts = [section(tmp_path, RAFT, index) for index in range(3)]
     for number, part in enumerate(parts, 1):
         directory = Path(part["data_dir"])
         directory.mkdir(mode=0o700)
-        for path in FILES.glob(f"voter{number}.*.gz"):
+        for path in files.glob(f"voter{number}.*.gz"):
             name = path.name.removesuffix(".gz").replace("voter", VOTER)
             (directory / name).write_bytes(gzip.decompress(path.read_bytes()))
     made = [Raft(DcsSettings("batman", f"n{number}", part, timing=PATIENT)) for number, part in enumerate(parts, 1)]
@@ -41,8 +44,8 @@ def voters(tmp_path: Path) -> Iterator[list[Raft]]:
         yield made
 
 
-def test_all_keys_are_there_and_can_be_written(voters: list[Raft]) -> None:
-    then: dict[str, Any] = json.loads((FILES / "view.json").read_text())
+def test_all_keys_are_there_and_can_be_written(files: Path, voters: list[Raft]) -> None:
+    then: dict[str, Any] = json.loads((files / "view.json").read_text())
     for dcs in voters:
         view = dcs.get_cluster()
         assert view.problems == ()

@@ -9,15 +9,15 @@ import pytest
 
 from patroni_clone.demo.members import Member
 
-COMMIT = "73cc3a5"
-_TREE = os.environ.get("PATRONI_TEST_RELEASED")  # read early: tests that run a command in this process may drop it
+_TREES = os.environ.get("PATRONI_TEST_RELEASED", "")  # read early: a command that runs in this process may drop it
 
 
-def released_tree() -> Path:
-    """The package's folder of the released commit; the test is skipped where the git history is not available."""
-    if not _TREE:
-        pytest.skip(f"the code of {COMMIT} is not available: scripts/test takes it from the git history")
-    return Path(_TREE)
+def released_tree(commit: str = "73cc3a5") -> Path:
+    """Return the directory with the package of a released commit. Skip the test if the git history is not available."""
+    for tree in map(Path, _TREES.split(":")):
+        if tree.name == f"released-{commit}":
+            return tree
+    pytest.skip(f"the code of {commit} is not available: scripts/test takes it from the git history")
 
 
 def run_from(member: Member, tree: Path | None) -> None:
