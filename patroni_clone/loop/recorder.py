@@ -29,6 +29,7 @@ from ..rules import model as m
 from ..rules import steps as s
 from ..rules.reporting.decision_log import account
 from ..system.claim import Claim
+from ..system.files import replacing
 from ..system.threads import Thread
 from .wire import encode
 
@@ -228,15 +229,15 @@ class Recorder:
         last, self._written = self._written, (decision.message, tuple(f"{r.test} {r.about}" for r in decision.reasons))
         return bool(decision.steps) or last != self._written
 
-    def close(self) -> None:
-        """Write the remaining decisions. Give up after a timeout if the disk hangs."""
+    def close(self, seconds: float = _CLOSE_SECONDS) -> None:
+        """Write the remaining decisions. Give up after `seconds` if the disk hangs."""
         if self._recent:
             self._enqueue(None)
         try:
             self._waiting.put_nowait(None)
         except queue.Full:
             return
-        self._thread.join(_CLOSE_SECONDS)
+        self._thread.join(seconds)
         self._claim = None
 
     def _enqueue(self, entry: _Entry | None) -> None:
@@ -291,10 +292,9 @@ class Recorder:
         if self._room >= 0 and self._idle.exists():
             _append(self._idle, lines)
             return
-        new = self._idle.with_suffix(".new")
-        new.unlink(missing_ok=True)
-        _append(new, [*self._read_idle(), *lines][-REMEMBERED:])
-        new.replace(self._idle)
+        kept = [*self._read_idle(), *lines][-REMEMBERED:]
+        with replacing(str(self._idle), sync=False, temporary=str(self._idle.with_suffix(".new"))) as file:
+            file.write("".join(f"{line}\n" for line in kept).encode())
         self._room = REMEMBERED
 
 

@@ -34,9 +34,11 @@ def resolve(host: str | None, port: int | None = None, *, listening: bool = Fals
 class Names:
     """A cache of host name lookups. If a lookup fails, the previous addresses stay in use. Thread-safe."""
 
-    def __init__(self, good_seconds: float = 600.0) -> None:
-        """After `good_seconds`, a name is looked up again in the background while callers get the cached addresses."""
-        self._good_seconds = good_seconds
+    def __init__(self, good_seconds: float = 600.0, retry_seconds: float = _RETRY_SECONDS) -> None:
+        """After `good_seconds`, a name is looked up again in the background while callers get the cached addresses.
+
+        A failed lookup is repeated after `retry_seconds`."""
+        self._good_seconds, self._retry_seconds = good_seconds, retry_seconds
         self._changed = threading.Condition()
         self._known: dict[str, tuple[str, ...]] = {}
         self._due: dict[str, float] = {}
@@ -56,7 +58,7 @@ class Names:
                 if try_start_thread(f"lookup of {host}", self._refresh, host):
                     self._in_progress.add(host)
                 elif host in self._known:  # For an unknown host, the next caller tries again at once.
-                    self._due[host] = time.monotonic() + _RETRY_SECONDS
+                    self._due[host] = time.monotonic() + self._retry_seconds
             if host not in self._known:
                 self._changed.wait_for(lambda: host not in self._in_progress, seconds)
             found = self._known.get(host)
@@ -73,6 +75,6 @@ class Names:
         with self._changed:
             if found:
                 self._known[host] = found
-            self._due[host] = time.monotonic() + (self._good_seconds if found else _RETRY_SECONDS)
+            self._due[host] = time.monotonic() + (self._good_seconds if found else self._retry_seconds)
             self._in_progress.discard(host)
             self._changed.notify_all()

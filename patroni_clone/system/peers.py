@@ -58,7 +58,8 @@ class Peers:
     mode must work even when the system cannot start another thread.
     """
 
-    def __init__(self, config: Mapping[str, Any]) -> None:
+    def __init__(self, config: Mapping[str, Any], *, ask_seconds: float = ASK_SECONDS) -> None:
+        self._ask_seconds = ask_seconds
         self._client = ApiClient(config)
         self._scope: str | None = config.get("scope")
         self._pool = WorkerPool("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
@@ -78,7 +79,7 @@ class Peers:
     ) -> dict[str, PeerAnswer]:
         """Send GET /patroni to all members in parallel, and return one answer for each.
 
-        The timeout is `ASK_SECONDS`, and there is no retry. A member that has not responded has an answer with an
+        The timeout is `ask_seconds`, and there is no retry. A member that has not responded has an answer with an
         error. The wait ends as soon as `enough` accepts the answers so far. Callers that pass `enough` poll, so their
         responses are logged only at DEBUG.
         """
@@ -86,7 +87,9 @@ class Peers:
         def call(client: ApiClient, member: Member, left: float) -> PeerAnswer:
             return self._ask(client, member, left, logging.INFO if enough is None else logging.DEBUG)
 
-        return self._in_parallel(members, call, lambda name, why: PeerAnswer(name, error=why), ASK_SECONDS, enough)
+        return self._in_parallel(
+            members, call, lambda name, why: PeerAnswer(name, error=why), self._ask_seconds, enough
+        )
 
     def request_votes(self, members: Sequence[Member], candidate: str, needed: int) -> dict[str, PeerAnswer]:
         """See `ports.Peers.request_votes`."""
@@ -109,7 +112,9 @@ class Peers:
         def enough(answers: Mapping[str, PeerAnswer]) -> bool:
             return sum(answer.detached for answer in answers.values()) >= needed
 
-        return self._in_parallel(members, call, lambda name, why: PeerAnswer(name, error=why), ASK_SECONDS, enough)
+        return self._in_parallel(
+            members, call, lambda name, why: PeerAnswer(name, error=why), self._ask_seconds, enough
+        )
 
     def request_consent(
         self, members: Sequence[Member], ping: FailsafePing, *, seconds: float, others: Sequence[Member] = ()

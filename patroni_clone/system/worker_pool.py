@@ -70,10 +70,20 @@ class WorkerPool:
     """Up to `threads` daemon threads, with a queue of at most `limit` waiting jobs.
 
     `kept` threads are permanent and run from `start` on; a pool for `rare` work has none. The pool adds a thread when
-    all its threads are busy.
+    all its threads are busy, and such a thread exits after `idle_seconds` without work.
     """
 
-    def __init__(self, name: str, threads: int, limit: int = 64, *, rare: bool = False, kept: int = 1) -> None:
+    def __init__(
+        self,
+        name: str,
+        threads: int,
+        limit: int = 64,
+        *,
+        rare: bool = False,
+        kept: int = 1,
+        idle_seconds: float = IDLE_SECONDS,
+    ) -> None:
+        self._idle_seconds = idle_seconds
         self._jobs: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
         self._name, self._max_threads, self._limit = name, threads, limit
         self._min_threads = 0 if rare else kept
@@ -133,7 +143,7 @@ class WorkerPool:
             with self._lock:
                 kept = self._threads <= self._min_threads
             try:
-                return self._jobs.get(timeout=None if kept else IDLE_SECONDS)
+                return self._jobs.get(timeout=None if kept else self._idle_seconds)
             except queue.Empty:
                 with self._lock:
                     if self._threads > self._min_threads and self._unfinished < self._threads:

@@ -18,7 +18,6 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import ControlData, PeerAnswer, PendingChange, Role, ServerOptions, Upstream
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.domain.tags import Tags
-from patroni_clone.loop import recorder as recorder_module
 from patroni_clone.loop.recorder import REMEMBERED, Lines, Recorder, line
 from patroni_clone.loop.wire import WireError, decode, encode
 from patroni_clone.replay import main, replay
@@ -34,12 +33,8 @@ from tests.support.etcd import wait_until
 from tests.support.rules import memory_with
 
 SECRETS = ("hunter2", "s3cr3t", "t0k3n")
-
-
-@pytest.fixture(autouse=True)
-def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a recorder has taken is in its files once it is closed, also on a busy machine."""
-    monkeypatch.setattr(recorder_module, "_CLOSE_SECONDS", 60.0)
+CLOSE_SECONDS = 60.0
+"""A recorder writes all its decisions within this time, even on a busy machine."""
 
 
 def observation(**changes: Any) -> Observation:
@@ -212,7 +207,7 @@ def test_journals_of_several_members_are_one_story(tmp_path: Path, capsys: pytes
     for recorder, text in zip((*recorders, *recorders), ("a", "b", "c", "d"), strict=True):
         recorder.noted(done(text, reasons=(Reason("sync", f"because of {text}"),)))
     for recorder in recorders:
-        recorder.close()
+        recorder.close(CLOSE_SECONDS)
     with recorders[0].paths[1].open("a") as file:
         file.write('{"time":"2030')  # cut by a power failure
     assert main([str(recorder.paths[1]) for recorder in recorders]) == 0
@@ -233,7 +228,7 @@ def test_replay_shows_what_changed_something(tmp_path: Path, capsys: pytest.Capt
 
 
 def entries(recorder: Recorder) -> list[dict[str, Any]]:
-    recorder.close()
+    recorder.close(CLOSE_SECONDS)
     path = recorder.paths[1]
     return [json.loads(text) for text in path.read_text().splitlines()] if path.exists() else []
 
@@ -369,7 +364,7 @@ def test_an_idle_cycle_writes_nothing(tmp_path: Path) -> None:
         recorder.decided(obs, idle)
     assert recorder._waiting.empty()
     assert os.listdir(tmp_path) == []
-    recorder.close()
+    recorder.close(CLOSE_SECONDS)
 
 
 def test_a_killed_daemon_takes_only_the_last_minute_along(tmp_path: Path) -> None:
@@ -394,9 +389,9 @@ def test_a_killed_daemon_takes_only_the_last_minute_along(tmp_path: Path) -> Non
         file.write(b'{"cut off by a power cut \xff\0')
     after = Recorder(tmp_path, "n1")
     after.decided(observation(now=5.0), Decision((), "promoted self"))
-    after.close()
+    after.close(CLOSE_SECONDS)
     assert len(flight.read_text().splitlines()) == REMEMBERED + 1
-    killed.close()
+    killed.close(CLOSE_SECONDS)
 
 
 def test_a_cluster_at_rest_is_recorded_by_its_first_and_last_cycle(tmp_path: Path) -> None:
@@ -406,7 +401,7 @@ def test_a_cluster_at_rest_is_recorded_by_its_first_and_last_cycle(tmp_path: Pat
         passed = {"wall": datetime.fromtimestamp(number, UTC), "memory": memory_with(slots_seen={"n2": float(number)})}
         recorder.decided(observation(now=10.0 * number, server=moved, **passed), idle)
     recorder.decided(observation(now=2000.0), Decision((), "promoted self"))
-    recorder.close()
+    recorder.close(CLOSE_SECONDS)
     lines = recorder.paths[0].read_text().splitlines()
     assert [decode(json.loads(text)["observation"]).now for text in lines] == [0, 60, 990, 1000, 1050, 1990, 2000]
 
@@ -416,7 +411,7 @@ def test_a_cycle_that_changes_nothing_is_one_line(tmp_path: Path) -> None:
     for last in (Decision((), "no action. I am (n1)", idle=True), Decision((), "promoted self")):
         for decision in (Decision((ReloadView(),)), Decision((ReloadView(),)), last):
             recorder.decided(obs, decision)
-    recorder.close()
+    recorder.close(CLOSE_SECONDS)
     lines = [json.loads(text)["decision"] for text in recorder.paths[0].read_text().splitlines()]
     assert [decode(line).message for line in lines] == ["no action. I am (n1)", None, None, "promoted self"]
 
@@ -434,13 +429,13 @@ def test_two_clusters_on_one_machine_have_files_of_their_own(tmp_path: Path) -> 
     assert [recorder.paths[1].name for recorder in (here, there)] == ["pg1.journal.jsonl", "15_other.pg1.journal.jsonl"]
     for recorder in (here, there):
         recorder.noted(done("paused"))
-        recorder.close()
+        recorder.close(CLOSE_SECONDS)
     assert [len(path.read_text().splitlines()) for path in tmp_path.glob("*.journal.jsonl")] == [1, 1]
     there, here = (Recorder(tmp_path, "pg1", scope=scope) for scope in ("15/other", "15-main"))
     assert here.paths[1].name == "pg1.journal.jsonl", "each keeps its files, whichever starts first"
     assert data.holder is None, "the data directory of the first is claimed by its daemon, too"
     for recorder in (here, there):
-        recorder.close()
+        recorder.close(CLOSE_SECONDS)
 
 
 def test_files_are_bounded(tmp_path: Path) -> None:
@@ -461,7 +456,7 @@ def test_a_directory_that_cannot_be_written_is_no_reason_to_stop(
     with caplog.at_level("INFO"):
         for number in range(3):
             recorder.decided(observation(), Decision((), f"message {number}"))
-        recorder.close()
+        recorder.close(CLOSE_SECONDS)
     assert len([r for r in caplog.records if "not recorded" in r.getMessage()]) == 1
     assert place.read_text() == ""
 
@@ -500,20 +495,18 @@ def test_what_happened_while_the_disk_was_full_is_written_when_it_has_room(
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
     recorder.noted(done("afterwards"))
-    recorder.close()
+    recorder.close(CLOSE_SECONDS)
     told = [json.loads(line)["message"] for line in journal.read_text().splitlines()]
     assert told == ["before", "it was full", "afterwards"]
 
 
-def test_a_disk_that_hangs_keeps_no_daemon_from_ending(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disk_that_hangs_keeps_no_daemon_from_ending(tmp_path: Path) -> None:
     silent = threading.Event()
     silent.set()
     recorder = Recorder(tmp_path, "n1", silent.is_set)
     recorder.noted(done("gave way"))
-    monkeypatch.setattr(recorder_module, "_CLOSE_SECONDS", 0.5)
-    recorder.close()
+    recorder.close(0.5)
     assert not list(tmp_path.iterdir())
-    monkeypatch.setattr(recorder_module, "_CLOSE_SECONDS", 60.0)
     silent.clear()
-    recorder.close()
+    recorder.close(CLOSE_SECONDS)
     assert "gave way" in recorder.paths[1].read_text()

@@ -15,7 +15,6 @@ from patroni_clone.domain.timing import Timing
 from patroni_clone.postgresql.server.connection import Connection, Unreachable
 from patroni_clone.rest.listener import bind
 from patroni_clone.rest.settings import RestConfigError, read_settings
-from patroni_clone.system import addresses
 from patroni_clone.system.addresses import Names, UnknownAddress
 from tests.support.ports import free_ports
 
@@ -83,8 +82,7 @@ def test_a_look_up_without_memory_is_not_the_last_one(monkeypatch: pytest.Monkey
         raise MemoryError
 
     monkeypatch.setattr(socket, "getaddrinfo", once)
-    monkeypatch.setattr(addresses, "_RETRY_SECONDS", 0.0)
-    names = Names()
+    names = Names(retry_seconds=0.0)
     with pytest.raises(UnknownAddress):
         names.lookup("ip6-localhost", 5)
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", ("::1", 0))])

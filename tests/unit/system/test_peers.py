@@ -72,13 +72,13 @@ def http(body: str, status: str = "200 OK") -> bytes:
 @pytest.fixture(autouse=True)
 def _patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """For members that answer. On a busy machine that may take seconds."""
-    monkeypatch.setattr("patroni_clone.system.peers.ASK_SECONDS", 60.0)
     monkeypatch.setattr("patroni_clone.system.peers.NAME_SECONDS", 60.0)
 
 
 @pytest.fixture
-def peers() -> Iterator[Peers]:
-    result = Peers({})
+def peers(request: pytest.FixtureRequest) -> Iterator[Peers]:
+    """A client with a long timeout, or with the one that the test passes as an indirect parameter."""
+    result = Peers({}, ask_seconds=getattr(request, "param", 60.0))
     yield result
     result.close()
 
@@ -153,8 +153,8 @@ def test_a_failure_is_told_again_when_it_is_news(
         assert told() == 4
 
 
-def test_silent_members_cost_two_seconds_together(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("patroni_clone.system.peers.ASK_SECONDS", 2.0)
+@pytest.mark.parametrize("peers", [2.0], indirect=True)
+def test_silent_members_cost_two_seconds_together(peers: Peers) -> None:
     with listening(None) as silent, running(GivenNode(node_status())) as (_, port):
         members = [at(f"s{n}", silent) for n in range(8)]
 
@@ -173,10 +173,10 @@ def test_silent_members_cost_two_seconds_together(peers: Peers, monkeypatch: pyt
 
 
 @pytest.mark.timeout(60)
+@pytest.mark.parametrize("peers", [600.0], indirect=True)
 def test_a_machine_that_is_gone_is_not_waited_for_like_a_slow_daemon(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("patroni_clone.system.peers.ASK_SECONDS", 600.0)
     monkeypatch.setattr("patroni_clone.system.httpclient.CONNECT_SECONDS", 600.0)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as full, contextlib.ExitStack() as stack:
         for _ in range(3):  # from then on the kernel answers nobody
@@ -206,16 +206,16 @@ def test_a_handshake_may_take_as_long_as_an_answer(tmp_path: Path) -> None:
         thread.join()
 
 
-def test_enough_ends_the_waiting(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_enough_ends_the_waiting(peers: Peers) -> None:
     with listening(None) as silent, running(GivenNode(node_status())) as (_, port):
         members = [at("n1", port), at("n2", silent)]
         with Stopwatch() as watch:
             got = peers.ask(members, enough=lambda answers: answers["n1"].position == 100 * MB)
         assert watch.seconds < 30
         assert (got["n1"].error, got["n2"].error) == (None, "it has not answered in time")
-        monkeypatch.setattr("patroni_clone.system.peers.ASK_SECONDS", 1.0)
         began = time.monotonic()
-        peers.ask(members, enough=lambda answers: answers["n1"].position == 1)
+        with contextlib.closing(Peers({}, ask_seconds=1.0)) as impatient:
+            impatient.ask(members, enough=lambda answers: answers["n1"].position == 1)
         assert time.monotonic() - began > 0.9
 
 
@@ -251,7 +251,7 @@ def test_old_and_odd_documents(document: dict[str, Any], expected: PeerAnswer) -
 
 def test_a_stranger_at_the_address_of_a_member_does_not_answer_for_it() -> None:
     """A container has ended, and another one got its address: its WAL is further, or it is a primary."""
-    ours = Peers({"scope": "batman"})
+    ours = Peers({"scope": "batman"}, ask_seconds=60.0)
     theirs = GivenNode(node_status(Role.PRIMARY, scope="robin"))
     with contextlib.closing(ours), running(theirs) as (_, other), running(GivenNode(node_status())) as (_, port):
         got = ours.ask([at("n1", port), at("n2", port), at("n3", other)])

@@ -7,7 +7,6 @@ import time
 
 import pytest
 
-from patroni_clone.system import worker_pool
 from patroni_clone.system.worker_pool import Job, WorkerPool, map_in_parallel
 
 
@@ -48,9 +47,8 @@ def test_too_many_waiting_jobs_are_refused_and_the_others_are_done_after_the_end
     assert done.acquire(timeout=20)
 
 
-def test_a_lane_for_rare_work_has_a_thread_only_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker_pool, "IDLE_SECONDS", 0.05)
-    lane, done = WorkerPool("rare", 2, rare=True), threading.Semaphore(0)
+def test_a_lane_for_rare_work_has_a_thread_only_meanwhile() -> None:
+    lane, done = WorkerPool("rare", 2, rare=True, idle_seconds=0.05), threading.Semaphore(0)
 
     def threads() -> int:
         return sum(thread.name.startswith("rare-") for thread in threading.enumerate())
