@@ -23,6 +23,9 @@ from .steps import (
     done,
 )
 
+STARTS_READ_ONLY = "PostgreSQL starts read-only: it still replays its WAL"
+SLOT_COPY_CANCELLED = "cancelled copying logical slots because the cluster has no leader"
+
 
 @asks
 def action(obs: Observation) -> Decision:
@@ -58,7 +61,7 @@ def _without_lock(obs: Observation, running: RunningAction) -> Decision | None:
         return _cancel(obs, "lost leader before promote") or (done(lost, Demote()) if too_late else None)
     if running.is_slot_copy and obs.cluster.unlocked and obs.server.running:
         # Without a leader there is no source, and this member may have to be promoted.
-        return _cancel(obs, "cancelled copying logical slots because the cluster has no leader")
+        return _cancel(obs, SLOT_COPY_CANCELLED)
     if obs.primary_starts:
         return done(lost, CancelAction(), AbortStart(), Demote())
     # No member of a standby cluster can become a primary, so the clean stop of a cluster demotion may finish.
@@ -112,5 +115,5 @@ def starting(obs: Observation) -> Decision | None:
     if requested is not None:
         return requested
     if left <= 0:
-        return done("PostgreSQL starts read-only: it still replays its WAL", recovery_memory.START_BEGUN)
+        return done(STARTS_READ_ONLY, recovery_memory.START_BEGUN)
     return done(f"PostgreSQL is still starting up, {left:.0f} seconds until timeout", recovery_memory.START_BEGUN)

@@ -39,6 +39,7 @@ from .steps import (
 PROMOTING = "waiting to become primary after promote..."
 REPLAYING = "Postponing promotion until this server has replayed its own WAL: another member may have more"
 NO_ROOM = "not promoted: the disk has no room for a primary"
+NOT_ANNOUNCED = "Postponing promotion because the new timeline could not be announced in DCS"
 
 
 def renewal(obs: Observation) -> Renew:
@@ -194,8 +195,7 @@ def _promote(obs: Observation, promote_message: str) -> Decision:
     if obs.answers.announced is None:
         return ask(AnnouncePromotion(history.next_timeline(obs)))
     if not obs.answers.announced:
-        text = "Postponing promotion because the new timeline could not be announced in DCS"
-        return _postpone(obs, done(text))
+        return _postpone(obs, done(NOT_ANNOUNCED))
     return done(
         promote_message,
         promotion_memory.POSTPONEMENT_ENDED | promotion_memory.CHECKPOINT_NEEDED,

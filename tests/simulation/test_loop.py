@@ -297,8 +297,10 @@ def test_a_refused_restart_tells_why_and_stops_nothing(world: World) -> None:
     node.server.restart_refusal = "its certificate is gone"
     asked = loop(node).submit(Restart())
     world.run(20.0)
-    text = "restart failed: the server runs on, because its certificate is gone"
-    assert (asked.result(0).status, asked.result(0).body) == (503, text)
+    answer = asked.result(0)
+    assert answer.status == 503
+    assert answer.body.startswith("restart failed")
+    assert node.server.restart_refusal in answer.body
     assert node.server.alive
 
 

@@ -11,6 +11,7 @@ from patroni_clone.domain.cluster import LEADER
 from patroni_clone.domain.model import PgState
 from patroni_clone.domain.node import ChangeConfig, Request, Restart, WriteFailover
 from patroni_clone.domain.tags import Tags
+from patroni_clone.rules.steps import Step, StepDown
 from patroni_clone.simulate import disks
 from patroni_clone.simulate.world import World
 
@@ -89,12 +90,13 @@ def test_a_leader_that_works_again_stays_though_others_are_better_proved() -> No
     world.run(80.0)
     leader.disk.becomes("able")
     world.run(10.0)
-    decided: list[str | None] = []
-    world.when_decided = lambda node, obs, decision: decided.append(decision.message)
+    decided: list[Step] = []
+    world.when_decided = lambda node, obs, decision: decided.extend(decision.steps)
     world._cut.clear()
     world.run(40.0)
     assert leader.server.writable
-    assert not [message for message in decided if message and message.startswith("giving way")]
+    assert decided
+    assert not [step for step in decided if isinstance(getattr(step, "procedure", None), StepDown)]
 
 
 def test_a_full_leader_that_replays_for_long_is_not_waited_for_if_others_have_all_commits(

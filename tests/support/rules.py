@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
@@ -22,6 +23,7 @@ from patroni_clone.domain.model import (
 )
 from patroni_clone.features.upgrade.attachments import UPGRADE
 from patroni_clone.rules import cycle
+from patroni_clone.rules.failover.candidates import Verdict
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.model import Answers, DivergenceFacts, Observation
 from patroni_clone.rules.steps import (
@@ -159,6 +161,16 @@ def switchover(candidate: str | None = None, leader: str | None = ME, **more: An
 
 def steps(decision: Decision, kind: type[Step]) -> list[Any]:
     return [s for s in decision.steps if isinstance(s, kind)]
+
+
+def codes(found: Decision | Verdict) -> list[tuple[str, str]]:
+    """Return the code of each reason, with the member that it concerns."""
+    return [(reason.test, reason.about) for reason in found.reasons]
+
+
+def mentions(text: str | None, *values: object) -> bool:
+    """Return True if a message contains these names, figures or commands as whole words, however it is worded."""
+    return all(re.search(rf"(?<!\w){re.escape(str(value))}(?!\w)", text or "") for value in values)
 
 
 ANSWERED_BY = {

@@ -75,6 +75,8 @@ LOSSES = {
 HEALING = Outlook("its probes succeed again, so it stays")
 _LATER_SECONDS = 60.0  # Each change is written to the member key, which wakes the other members.
 SETTLE_SECONDS = 5.0  # After a failed start the disks are probed again, because a full one would explain it.
+NO_CANDIDATES = "there is no other member that may lead"
+PROBING_DISKS = "failed to start postgres, looking at its disks"
 
 
 # ------------------------------------------------------------------------------------------ in every cycle
@@ -267,7 +269,7 @@ def _outlook(obs: Observation, possible: Verdict) -> Outlook:
             return Outlook(f"{assessment.listed(names)} could take over: the last attempt has failed, and is repeated")
         would = "takes over" if obs.dynamic.unable_mode == "on" else "could take over, but unable_primary.mode is watch"
         return Outlook(f"{assessment.listed(names)} {would}", True)
-    others = [r.text for r in possible.reasons if r.test != "candidates"] or ["there is no other member that may lead"]
+    others = [r.text for r in possible.reasons if r.test != "candidates"] or [NO_CANDIDATES]
     texts = [text.removeprefix("Member ") for text in against.values()] or others
     return Outlook(f"nobody is better: {', '.join(texts)}")
 
@@ -438,7 +440,7 @@ def _wait_for_probes(obs: Observation) -> Decision | None:
     settled = all(tried.succeeded_at is not None and tried.succeeded_at >= since for tried in disks)
     if settled or obs.now - since >= SETTLE_SECONDS or any(tried.trouble is not None for tried in disks):
         return None
-    return ask(renewal(obs)) if obs.answers.renewed is None else done("failed to start postgres, looking at its disks")
+    return ask(renewal(obs)) if obs.answers.renewed is None else done(PROBING_DISKS)
 
 
 def _full_disk(obs: Observation) -> tuple[Probe, Fault]:

@@ -39,6 +39,7 @@ from ..steps import (
 
 _IDLE = (PgState.STOPPED, "unknown")
 _CREATING = (PgState.INITDB, PgState.CUSTOM_BOOTSTRAP, PgState.BOOTSTRAP_STARTING)
+NOT_PUBLISHED = "PostgreSQL does not apply synchronous_standby_names yet: the new cluster is not published"
 
 
 def _listed_in_sync(obs: Observation) -> bool:
@@ -258,7 +259,7 @@ def finish(obs: Observation) -> Decision:
     born = sync.names_for_new_cluster(obs)
     if born is not None:
         if obs.answers.sync_set or obs.answers.sync_done:  # A failed step sets `sync_done` too.
-            return done("PostgreSQL does not apply synchronous_standby_names yet: the new cluster is not published")
+            return done(NOT_PUBLISHED)
         return ask(born)
     if obs.answers.acquired is None:
         return ask(FinishBootstrap())

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import History
-from patroni_clone.domain.health import Ability, DiskSpace, Fault, Health, Probe, ProbeState, Vitals
+from patroni_clone.domain.health import CRASH_LOOP, Ability, DiskSpace, Fault, Health, Probe, ProbeState, Vitals
 from patroni_clone.rules.health import assessment
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.model import Observation
@@ -131,7 +131,7 @@ def test_crashes_count_on_under_the_next_daemon() -> None:
     obs = seen({}, view=cluster("n1", me, member("n2")))
     obs = replace(obs, vitals=Vitals(crashes=(noon - 50, noon - 10)))
     assert assessment.crashes(obs) == (noon - 500, noon - 100, noon - 50, noon - 10)
-    assert assessment.health(obs).why == "the server crashes again and again"
+    assert assessment.health(obs).why == CRASH_LOOP
     published = record(obs, Identity("", ""))
     assert published["crashes"] == [noon - 500, noon - 100, noon - 50, noon - 10]
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Cluster, RawKey, Status, SyncState, ViewBuilder
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.model import PeerAnswer
+from patroni_clone.domain.values import format_lsn
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
@@ -21,8 +22,10 @@ from tests.support.rules import (
     STANDBY,
     answered,
     cluster,
+    codes,
     member,
     memory_with,
+    mentions,
     observation,
     peer,
     peers,
@@ -68,7 +71,9 @@ def test_the_wait_for_missing_commits_ends_after_primary_return_timeout(settings
     obs = replace(free(*SILENT), dynamic=Dynamic(settings))
     found = verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now - waited)))
     assert found.ok is promoted
-    assert not promoted or "loses the commits in 100 bytes of WAL" in found.reasons[0].text
+    if promoted:
+        assert codes(found)[0] == ("clean stop", "")
+        assert mentions(found.reasons[0].text, "100 bytes", "primary_return_timeout")
 
 
 def test_a_standby_with_the_last_commit_is_promoted_at_once_however_much_other_wal_it_lacks() -> None:
@@ -99,9 +104,8 @@ def test_the_wait_for_missing_commits_can_be_unlimited() -> None:
     found = verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=-1e6)))
     assert not found.ok
     (reason,) = found.reasons
-    assert "waiting for n2 or n3" in reason.text
-    assert "give up 100 bytes" in reason.text
-    assert "patronictl failover --candidate n1" in reason.text
+    assert (reason.test, reason.about, reason.value) == ("clean stop", "n2", format_lsn(POSITION))
+    assert mentions(reason.text, "n2", "n3", "100 bytes", "patronictl failover --candidate n1")
 
 
 def test_in_a_standby_cluster_the_remote_primary_has_what_counts() -> None:
@@ -127,7 +131,8 @@ def test_a_timeline_of_the_same_number_that_began_elsewhere_has_none_of_it() -> 
     obs = replace(free(*SILENT, stop=stop), server=elsewhere)
     found = verdict(obs)
     assert not found.ok
-    assert "My timeline 2 does not lead to" in found.reasons[0].text
+    assert codes(found) == [("clean stop", "n2")]
+    assert mentions(found.reasons[0].text, "timeline 2")
     assert verdict(replace(obs, server=replace(elsewhere, timeline_begun=POSITION - 10))).ok
     assert verdict(replace(obs, server=replace(elsewhere, timeline_begun=0))).ok, "where it began is not known"
     others = [PeerAnswer(name, None, True, END + 1, 2, begun=POSITION - 20) for name in ("n2", "n3")]
@@ -174,7 +179,8 @@ def test_others_lead_only_when_every_member_that_had_the_end_has_lost_it(lost: P
     obs = free(lost, PeerAnswer("n3", "it has no data", uninitialized=True))
     found = verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now - 301)))
     assert found.ok is leads
-    assert ("no member has that WAL any more" in found.reasons[0].text) is leads
+    assert codes(found)[0] == ("clean stop", "" if leads else "n2")
+    assert not mentions(found.reasons[0].text, "primary_return_timeout"), "the wait has not timed out"
     assert not verdict(replace(obs, memory=memory_with(obs.memory, unlocked_since=obs.now - 60))).ok or lost == peer(
         "n2"
     )

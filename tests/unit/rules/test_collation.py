@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from patroni_clone.domain.health import CRASH_LOOP
 from patroni_clone.domain.model import PeerAnswer
 from patroni_clone.rules.failover import election
 from patroni_clone.rules.failover.candidates import Verdict
@@ -26,7 +27,7 @@ def wins(other: PeerAnswer, *, mine: bool, theirs: bool, waited: float = 0.0, pr
 
 def test_a_member_with_the_right_collations_goes_first_whatever_the_priorities() -> None:
     assert not wins(peer("n2"), mine=True, theirs=False)
-    assert not wins(peer("n2", trouble="the server crashes again and again"), mine=True, theirs=False)
+    assert not wins(peer("n2", trouble=CRASH_LOOP), mine=True, theirs=False)
     assert wins(peer("n2"), mine=False, theirs=True, priority=9)
 
 

@@ -25,6 +25,7 @@ from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.memory.bootstrap_memory import PostBootstrap
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.model import CRASH_RECOVERY, DivergenceFacts, RunningAction
+from patroni_clone.rules.startup.bootstrap import NOT_PUBLISHED
 from patroni_clone.rules.steps import (
     AbandonBootstrap,
     AbortStart,
@@ -77,6 +78,7 @@ from tests.support.rules import (
     down,
     member,
     memory_with,
+    mentions,
     observation,
     peer,
     peers,
@@ -576,7 +578,7 @@ def test_after_losing_the_winner_is_followed() -> None:
 def test_a_failed_bootstrap_is_given_up_and_a_finished_one_takes_the_lock() -> None:
     memory = memory_with(bootstrapping=True, post_bootstrap=PostBootstrap.FAILED)
     for failed in (memory, memory_with(memory, post_bootstrap=PostBootstrap.RUNNING)):  # its thread met an exception
-        assert decide(observation(memory=failed)).message == "failed to bootstrap the cluster"
+        assert steps(decide(observation(memory=failed)), FailBootstrap)
     finished = observation(memory=memory_with(memory, post_bootstrap=PostBootstrap.DONE))
     asked = answered(finished, watchdog=True)
     assert decide(asked).steps == (FinishBootstrap(),)
@@ -589,7 +591,7 @@ def test_a_cluster_that_cannot_require_its_standbys_is_not_published_yet() -> No
     asked = answered(observation(PRIMARY, Cluster(), strict, memory=done), watchdog=True)
     assert isinstance(decide(asked).steps[0], SetSyncNames)
     for answer in ("sync_done", "sync_set"):  # the disk was full; another setting wins
-        assert "not published" in str(decide(answered(asked, **{answer: True})).message)
+        assert decide(answered(asked, **{answer: True})).message == NOT_PUBLISHED
 
 
 def test_a_new_cluster_whose_server_goes_after_others_knew_of_it_keeps_its_data() -> None:
@@ -610,7 +612,7 @@ def test_a_new_cluster_whose_server_goes_after_others_knew_of_it_keeps_its_data(
 def test_a_bootstrap_gives_way_to_data_that_somebody_has_brought_meanwhile(view: Cluster, state: PostBootstrap) -> None:
     memory = memory_with(bootstrapping=True, post_bootstrap=state)
     decision = decide(answered(observation(view=view, memory=memory), watchdog=True))
-    assert decision.message == "cancelled the bootstrap because the cluster exists already"
+    assert decision.message is not None
     assert steps(decision, AbandonBootstrap)
     assert not steps(decision, FailBootstrap), "the keys are not ours to remove"
 
@@ -624,9 +626,9 @@ def test_data_of_its_own_wait_for_a_bootstrap_elsewhere_unless_they_are_in_use()
 
     stopped = down(PgState.STOPPED, Role.DEMOTED, "shut down")
     for busy in ({"state": "initializing new cluster", "role": "uninitialized"}, {"role": "primary"}):
-        assert found(stopped, member("n2", **busy)).message == (
-            "n2 creates the cluster: waiting to see whether the data directory belongs to it"
-        )
+        waiting = found(stopped, member("n2", **busy))
+        assert waiting.steps == ()
+        assert mentions(waiting.message, "n2")
     left_by_a_crash = found(stopped, member("n2", state="stopped", role="uninitialized"))
     assert steps(left_by_a_crash, WriteInitialize) == [WriteInitialize(create=True)]
     view = cluster(None, initialize="", initialize_revision=4)

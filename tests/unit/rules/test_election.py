@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
 from patroni_clone.domain.health import Ability, Fault, Health, Probe
 from patroni_clone.domain.model import HistoryLine, PgState
+from patroni_clone.domain.values import format_lsn
 from patroni_clone.rules.asking import asks
 from patroni_clone.rules.failover import candidates, election, leader_on_request
 from patroni_clone.rules.failover.candidates import Verdict
@@ -26,8 +27,10 @@ from tests.support.rules import (
     SYSTEM_ID,
     answered,
     cluster,
+    codes,
     member,
     memory_with,
+    mentions,
     observation,
     peer,
     peers,
@@ -50,8 +53,8 @@ def texts(verdict: Verdict) -> str:
 def test_equal_positions_may_race() -> None:
     assert race(peer("n2"), peer("n3")).ok
     verdict = race(peer("n2"), peer("n3", error="no route to host"))
-    assert texts(verdict).startswith("Nobody is ahead of my wal position")
-    assert "n3: no route to host" in texts(verdict)
+    assert (verdict.ok, codes(verdict)[0], verdict.reasons[0].value) == (True, ("position", ""), format_lsn(POSITION))
+    assert mentions(texts(verdict), format_lsn(POSITION), "n3: no route to host")
 
 
 def test_a_node_that_is_behind_a_reachable_one_does_not() -> None:
@@ -211,7 +214,8 @@ def test_who_missed_a_timeline_waits_a_while_for_those_who_have_it() -> None:
     silent = peer("n3", error="no answer")
     early = race(peer("n2"), silent, view=view, memory=memory_with(cluster_seen=True, unlocked_since=990.0))
     assert not early.ok
-    assert "n3 may have it: waiting for up to 20 seconds" in texts(early)
+    assert codes(early) == [("timeline", "n3")]
+    assert mentions(texts(early), "n3", "20 seconds")
     assert race(peer("n2"), silent, view=view, memory=memory_with(cluster_seen=True, unlocked_since=970.0)).ok
     assert race(peer("n2"), peer("n3"), view=view, memory=memory_with(cluster_seen=True, unlocked_since=990.0)).ok
 
@@ -230,7 +234,8 @@ def test_who_lacks_known_wal_waits_a_while_for_those_who_still_replay() -> None:
     still, memory = peer("n3", POSITION - 9, replaying=True), memory_with(cluster_seen=True, unlocked_since=990.0)
     early = race(peer("n2"), still, view=view, memory=memory)
     assert not early.ok
-    assert "n3 may have it: waiting for up to 20 seconds" in texts(early)
+    assert codes(early) == [("position", "n3")]
+    assert mentions(texts(early), "n3", "20 seconds")
     assert race(peer("n2"), still, view=view, memory=memory_with(memory, unlocked_since=970.0)).ok
     assert race(peer("n2"), still, view=cluster(None, status=Status(POSITION)), memory=memory).ok
 
@@ -277,7 +282,8 @@ def test_a_member_outside_of_sync_says_whose_vote_it_lacks() -> None:
     view = cluster(None, sync=cluster(None).sync.__class__("n2", (), 0, 3))
     verdict = race(peer("n2", error="x"), peer("n3"), view=view, dynamic={"synchronous_mode": "quorum"})
     assert not verdict.ok
-    assert "not in /sync, and no member in it has voted for this one: start n2" in texts(verdict)
+    assert (codes(verdict)[-1], verdict.reasons[-1].value) == (("quorum", ""), None), "no votes are counted"
+    assert mentions(verdict.reasons[-1].text, "/sync", "n2")
 
 
 def test_a_standby_that_still_replays_its_own_wal_does_not_vote_yet() -> None:
@@ -290,7 +296,9 @@ def test_a_standby_that_still_replays_its_own_wal_does_not_vote_yet() -> None:
         dynamic={"synchronous_mode": "quorum"},
     )
     assert not verdict.ok
-    assert "n3 is still replaying its own WAL" in texts(verdict)
+    (vote,) = (reason for reason in verdict.reasons if (reason.test, reason.about) == ("vote", "n3"))
+    assert (vote.value, verdict.reasons[-1].test, verdict.reasons[-1].value) == (None, "quorum", 0)
+    assert mentions(vote.text, "n3")
 
 
 def test_a_member_of_higher_priority_is_waited_for_while_a_lease_would_last() -> None:
@@ -316,7 +324,9 @@ def test_a_voter_with_wal_beyond_the_end_of_its_timeline_does_not_vote() -> None
         verdict = election.evaluate(answered(obs, history=(HistoryLine(1, end),)))
         assert isinstance(verdict, Verdict)
         assert verdict.ok is votes
-    assert "n3 has WAL beyond the end of timeline 1" in texts(verdict)
+    (vote,) = (reason for reason in verdict.reasons if (reason.test, reason.about) == ("vote", "n3"))
+    assert (vote.value, vote.limit) == (1, 2), "its timeline, and this member's"
+    assert mentions(vote.text, "n3", "timeline 1")
 
 
 @pytest.mark.parametrize(("promoted", "votes"), [("n2", True), ("n1", False)])

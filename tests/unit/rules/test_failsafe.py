@@ -33,10 +33,12 @@ from tests.support.rules import (
     STANDBY,
     answered,
     cluster,
+    codes,
     decide,
     down,
     member,
     memory_with,
+    mentions,
     observation,
     peer,
     peers,
@@ -187,7 +189,8 @@ def test_who_is_not_listed_or_has_just_started_needs_to_hear_of_every_listed_mem
     for verdict in (silent, leads):
         assert isinstance(verdict, Verdict)
         assert not verdict.ok
-        assert "n3 may lead" in verdict.reasons[0].text
+        assert codes(verdict) == [("failsafe", "n3")]
+        assert mentions(verdict.reasons[0].text, "n3")
     without_data = peer("n3", error="it does not report a WAL position", uninitialized=True)
     for other in (peer("n3"), without_data):
         fine = race(peer("n2"), other, listed=listed, memory=memory)
@@ -268,7 +271,7 @@ def test_leaders_and_those_who_promised_somebody_else_refuse() -> None:
     assert state.leader() is None
     assert state.promise(PING, 30, lambda: False) is None
     other = FailsafePing("n3", "", "", {}, 30)
-    assert "n2 leads" in (state.promise(other, 30, lambda: False) or "")
+    assert mentions(state.promise(other, 30, lambda: False), "n2")
     assert state.leader() == PING
 
 

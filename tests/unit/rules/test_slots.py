@@ -12,11 +12,12 @@ from patroni_clone.domain.health import DiskSpace, Vitals
 from patroni_clone.domain.model import PgState, Role, SlotInfo, SlotPlan
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.cycle import decide
+from patroni_clone.rules.in_progress import SLOT_COPY_CANCELLED
 from patroni_clone.rules.model import Answers, Observation, RunningAction
 from patroni_clone.rules.replication.slots import complaints, copy, plan
 from patroni_clone.rules.reporting import status
 from patroni_clone.rules.steps import Begin, CancelAction, CopySlots
-from tests.support.rules import PRIMARY, STANDBY, cluster, member, memory_with, observation
+from tests.support.rules import PRIMARY, STANDBY, cluster, member, memory_with, mentions, observation
 
 LOGICAL = {"type": "logical", "database": "app", "plugin": "pgoutput"}
 SLOTS = {"slots": {"cdc": LOGICAL, "backup": None}}
@@ -139,7 +140,8 @@ def test_before_11_standbys_have_none() -> None:
     old = replace(standby(), server=replace(STANDBY, server_version=100023))
     assert plan(old).physical == {}
     assert plan(old).logical == {}
-    assert complaints(old) == ["The permanent replication slot cdc is logical, which needs PostgreSQL 11 or newer"]
+    (complaint,) = complaints(old)
+    assert mentions(complaint, "cdc", "PostgreSQL 11")
     assert set(plan(replace(leader(), server=replace(PRIMARY, server_version=100023))).physical) == {
         "backup",
         "n2",
@@ -157,13 +159,12 @@ def test_what_is_wrong_with_the_configuration() -> None:
         "fine": {"database": "app", "plugin": "pgoutput"},
     }
     obs = leader(dynamic={"slots": slots})
-    assert complaints(obs) == [
-        "Invalid permanent replication slot name 'Big-Name'",
-        "The permanent replication slot text needs a type, physical or logical, in a mapping",
-        "The permanent replication slot kind needs a type, physical or logical, in a mapping",
-        "The permanent replication slot half is logical and needs a database and a plugin",
-        "The permanent replication slot n2 is logical and has the name of the slot of member n2: rename it",
-    ]
+    invalid, text, kind, half, taken = complaints(obs)
+    assert invalid == "Invalid permanent replication slot name 'Big-Name'"
+    assert mentions(text, "text", "type")
+    assert mentions(kind, "kind", "type")
+    assert mentions(half, "half", "database", "plugin")
+    assert mentions(taken, "member n2")
     assert set(plan(obs).logical) == {"fine"}
     assert set(plan(obs).physical) == {"n2", "n3"}
 
@@ -185,7 +186,7 @@ def test_copying_is_given_up_when_the_lock_becomes_free() -> None:
     free = observation(STANDBY, cluster(None), SLOTS, action=copying)
     assert decide(free).steps == (CancelAction(),)
     given_up = decide(replace(free, answers=Answers(cancelled=True)))
-    assert given_up.message == "cancelled copying logical slots because the cluster has no leader"
+    assert given_up.message == SLOT_COPY_CANCELLED
     restarting = replace(STANDBY, state=PgState.RESTARTING)
     for obs in (
         replace(free, answers=Answers(cancelled=False)),
@@ -244,10 +245,9 @@ def test_a_member_that_does_not_stream_fills_nobodys_disk() -> None:
     assert complaints(roomy) == []
     scarce = replace(roomy, vitals=Vitals(rooms={"wal": DiskSpace(49 << 30, size)}))
     assert (set(plan(scarce).physical), plan(scarce).retained) == ({"backup", "n3", "n4"}, frozenset())
-    assert [text.split(" retains")[0] for text in complaints(scarce)] == [
-        "The inactive replication slot n2",
-        "The inactive replication slot n5",
-    ]
+    first, second = complaints(scarce)
+    assert mentions(first, "slot n2")
+    assert mentions(second, "slot n5")
 
 
 def test_a_standby_that_only_restarts_keeps_its_slot_on_a_disk_that_is_nearly_full() -> None:

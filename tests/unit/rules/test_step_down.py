@@ -10,13 +10,23 @@ from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import SyncState
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.domain.health import Ability, DiskSpace, Fault, Health, Outlook, Probe, ProbeState, Vitals
+from patroni_clone.domain.health import (
+    CRASH_LOOP,
+    Ability,
+    DiskSpace,
+    Fault,
+    Health,
+    Outlook,
+    Probe,
+    ProbeState,
+    Vitals,
+)
 from patroni_clone.domain.model import DataDir, PeerAnswer, PgState
 from patroni_clone.domain.python310 import UTC
-from patroni_clone.rules import leading
+from patroni_clone.rules import in_progress, leading
 from patroni_clone.rules.cycle import decide, prepare
 from patroni_clone.rules.failover import candidates, election
-from patroni_clone.rules.health import step_down
+from patroni_clone.rules.health import assessment, step_down
 from patroni_clone.rules.memory import LoopMemory
 from patroni_clone.rules.model import Observation, RunningAction
 from patroni_clone.rules.steps import (
@@ -43,9 +53,11 @@ from tests.support.rules import (
     STANDBY,
     answered,
     cluster,
+    codes,
     down,
     member,
     memory_with,
+    mentions,
     observation,
     peer,
     peers,
@@ -160,7 +172,7 @@ def test_a_member_with_less_disk_space_takes_over_after_ttl(rooms: dict[str, Dis
 @pytest.mark.parametrize("past", ["crashes", "gave way"])
 def test_a_running_standby_is_better_than_a_server_whose_start_has_timed_out(past: str) -> None:
     view = cluster("n1", member("n1"), member("n2", **({"gave_way": 1} if past == "gave way" else {})))
-    trouble = "the server crashes again and again" if past == "crashes" else ""
+    trouble = CRASH_LOOP if past == "crashes" else ""
     starting = replace(PRIMARY, state=PgState.STARTING, in_recovery=None)
     obs = answered(observation(starting, view), renewed=True, peers=peers(peer("n2", trouble=trouble)))
     assert steps(leading.start_timed_out(obs, 300), Demote) == [Demote(release=True)]
@@ -174,7 +186,7 @@ def test_it_goes_nowhere_in_pause_nor_by_watching_alone_nor_alone() -> None:
 
 def test_a_leader_without_others_says_so() -> None:
     alone = leader(FULL, view=cluster("n1", member("n1", role="primary")))
-    assert outlook(alone).text == "nobody is better: there is no other member that may lead"
+    assert mentions(outlook(alone).text, step_down.NO_CANDIDATES)
 
 
 def test_a_lock_that_was_refused_decides_nothing() -> None:
@@ -194,7 +206,9 @@ def test_a_member_that_cannot_serve_still_votes() -> None:
     view = cluster(sync=SyncState("n1", ("n2", "n3"), 1))
     sick = peers(peer("n2", trouble="data disk full"), peer("n3", **ABLE))
     obs = leader(SILENT, dynamic=quorum, view=view, answers=sick)
-    assert outlook(obs) == Outlook("n3 takes over", True)
+    found = outlook(obs)
+    assert found == Outlook(found.text, True)
+    assert (mentions(found.text, "n2"), mentions(found.text, "n3")) == (False, True)
 
 
 def test_a_candidate_that_lags_will_do_only_if_allowed_and_after_a_second_patience() -> None:
@@ -247,6 +261,7 @@ def test_a_switchover_that_names_it_goes_to_a_member_that_gave_way_a_short_time_
     ]
     named, unnamed = (verdict for verdict in asked if isinstance(verdict, candidates.Verdict))
     assert (named.ok, unnamed.ok) == (True, False)
+    assert codes(unnamed)[0] == ("able", "n2")
     assert "patronictl switchover --candidate n2" in unnamed.reasons[0].text
 
 
@@ -313,7 +328,7 @@ def test_a_read_only_start_on_a_full_disk_has_no_time_limit() -> None:
     memory = memory_with(TRIED, read_only=True, start_timeout=300)
     decision = decided(leader(FULL, server=server, memory=memory, answers=peers(peer("n2"), peer("n3"))))
     assert not steps(decision, Demote)
-    assert decision.message == "PostgreSQL starts read-only: it still replays its WAL"
+    assert decision.message == in_progress.STARTS_READ_ONLY
 
 
 def test_a_full_disk_explains_a_failed_start_and_the_others_receive_the_rest() -> None:
@@ -333,7 +348,7 @@ def test_with_full_disks_everywhere_the_leader_keeps_the_lock_and_serves_reads()
     again = answered(leader(young, server=FAILED, memory=kept, answers=full), reloaded=True)
     assert isinstance(steps(decided(again), Begin)[0].procedure, StartStandby)
     reading = leader(young, server=STANDBY, memory=kept, answers=full)
-    assert decided(reading).message == "not promoted: the disk has no room for a primary"
+    assert decided(reading).message == leading.NO_ROOM
 
 
 def test_a_leader_that_was_never_promoted_gives_way_to_the_one_before() -> None:
@@ -403,13 +418,14 @@ def test_a_failed_start_on_a_good_disk_releases_the_lock_as_ever() -> None:
     fine = {Probe.DATA: ProbeState(1000.0, row=1, row_since=1000.0)}
     assert steps(decided(leader(fine, server=FAILED, memory=TRIED)), ReleaseLock)
     stale = {Probe.DATA: ProbeState(980.0, row=1, row_since=980.0)}
-    assert "looking at its disks" in str(decided(leader(stale, server=FAILED, memory=TRIED)).message)
+    assert decided(leader(stale, server=FAILED, memory=TRIED)).message == step_down.PROBING_DISKS
 
 
 def test_no_standby_is_started_on_a_disk_that_hangs() -> None:
     hangs = {Probe.DATA: ProbeState(900.0, 990.0, Fault.SILENT)}
     obs = leader(hangs, server=down(), view=cluster("n2"))
-    assert "not started while its disk fails" in str(decided(obs).message)
+    assert not steps(decided(obs), Begin)
+    assert mentions(decided(obs).message, assessment.disk_fails(obs))
 
 
 # ------------------------------------------------------------------------------------------ elections

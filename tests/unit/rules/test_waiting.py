@@ -13,7 +13,9 @@ from patroni_clone.domain.model import PgState, Role
 from patroni_clone.domain.node import ScheduledRestart
 from patroni_clone.rules.cycle import backoff_left, decide, prepare
 from patroni_clone.rules.failover import election
+from patroni_clone.rules.leading import NOT_ANNOUNCED
 from patroni_clone.rules.model import Observation, RunningAction
+from patroni_clone.rules.replication.sync import POSTPONED
 from patroni_clone.rules.reporting import status
 from patroni_clone.rules.steps import (
     Acquire,
@@ -126,8 +128,8 @@ def promoting(server=STANDBY, since: float | None = None, **more: Any) -> Observ
 @pytest.mark.parametrize(
     ("server", "answers", "dynamic", "message"),
     [
-        (STANDBY, {"announced": False}, {}, "the new timeline could not be announced in DCS"),
-        (STANDBY, {"sync_done": True}, {"synchronous_mode": "on"}, "updated by somebody else"),
+        (STANDBY, {"announced": False}, {}, NOT_ANNOUNCED),
+        (STANDBY, {"sync_done": True}, {"synchronous_mode": "on"}, POSTPONED),
         (replace(STANDBY, role=Role.PRIMARY), {}, {}, "the leader with the lock"),
     ],
     ids=["announcement", "sync", "made a standby by hand"],
