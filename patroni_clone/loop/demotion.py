@@ -85,7 +85,6 @@ def _cancel_switchover(state: LoopState, task: CriticalTask) -> bool:
             state,
             task,
             lambda: state.apply(handover_memory.UNDO_BEGUN),  # the loop undoes this start if the lock is lost
-            timeout=state.dynamic(state.view).primary_start_timeout or None,
             paused=paused,
         ):
             return True

@@ -232,7 +232,6 @@ def start_as_primary(
     task: CriticalTask,
     before_start: Callable[[], None],
     *,
-    timeout: float | None = None,
     paused: bool = False,
 ) -> bool:
     """Start the stopped server as the primary again. Return False, and do nothing, if that would not be safe.
@@ -244,6 +243,7 @@ def start_as_primary(
     if not safe:
         return False
     before_start()
+    timeout = state.dynamic(state.view).primary_start_timeout or None
     if state.parts.server.start(Role.PRIMARY, timeout=timeout, task=task) is StartResult.UP:
         report_promoted(state)
     return True

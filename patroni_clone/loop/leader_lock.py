@@ -199,9 +199,10 @@ class Lease:
     def run_exclusively(self, work: Callable[[], None]) -> bool:
         """Hold the free lock while `work` changes keys, so that no member begins to lead meanwhile. Raises DcsError.
 
-        Return False, without calling `work`, if another member holds the lock. No lease begins. If `work` raises, the
-        lock stays in the DCS, and the next cycle finds that this member is the leader."""
-        if not self._parts.dcs.attempt_to_acquire_leader():
+        Return False, without calling `work`, if another member holds the lock or has this member's failsafe promise.
+        No lease begins. If `work` raises or the release fails, the lock stays in the DCS, and the next cycle finds that
+        this member is the leader. The caller must therefore check that this member may be the leader."""
+        if self._failsafe.leader() is not None or not self._parts.dcs.attempt_to_acquire_leader():
             return False
         work()
         self._parts.dcs.delete_leader()

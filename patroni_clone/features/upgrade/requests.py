@@ -13,6 +13,7 @@ from ...loop.feature import RequestHandlers
 from ...loop.long_action import LongAction
 from ...loop.state import LoopState
 from ...rules.data_version import IN_PROGRESS
+from ...rules.failover import unlisted_primary
 from ...rules.steps import Procedure
 from .handlers import PROCEDURES
 from .port import upgrader_of
@@ -138,6 +139,8 @@ class _Handlers:
             return Answer(412, _PAUSED)
         if self._parts.server.control_data().system_identifier != back.old:
             return Answer(412, f"this member does not have the data of PostgreSQL {back.from_version}")
+        if primary := self._primary_without_lock(cluster, back):
+            return Answer(409, primary)
         if further := self._member_ahead(cluster, back):
             return Answer(412, f"{further} has received more WAL than this member, and has to be asked")
         again = replace(
@@ -165,6 +168,21 @@ class _Handlers:
         if cluster.initialize == back.new:
             text += f". What {back.leader} may have written with PostgreSQL {back.to_version} before is not part of it"
         return Answer(202, text)
+
+    def _primary_without_lock(self, cluster: Cluster, back: Upgrade) -> str:
+        """Describe a primary that runs although the lock is free, or return an empty string.
+
+        These are the vetoes of an election. They apply because this member becomes the leader if it fails to release
+        the lock."""
+        if (ping := self._state.failsafe.leader()) is not None:
+            return f"{ping.name} is the primary in failsafe mode. Restore its connection to the DCS, or stop it"
+        election, known = self._state.memory.election, self._parts.fellows
+        if known is None or election.last_led_view is not None:
+            return ""
+        members = unlisted_primary.unlisted_members(known.addresses, cluster.by_name)
+        answers = known.ask(members) if members else {}
+        found = unlisted_primary.find_primary(election.unlisted_primary, cluster.by_name, answers, back.old)
+        return known.describe_conflict(found) if found else ""
 
     def _member_ahead(self, cluster: Cluster, back: Upgrade) -> str:
         """Return a member that has more WAL of the version that is to stay, or an empty string.
