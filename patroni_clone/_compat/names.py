@@ -15,6 +15,24 @@ _UNGROUPED = """
     started_at was_paused followed_outside optime_since problems
 """  # the attributes of the released `Memory` that are now in groups
 
+_UPGRADER = {
+    "heed": "apply_upgrade_key",
+    "notice": "save_local_settings",
+    "take_over": "switch_to_new_data",
+    "bring_back": "restore_old_data",
+    "forget_old": "remove_old_data",
+    "made_by": "read_upgrade_of",
+    "use": "switch_binaries",
+    "keeps": "has_kept_data",
+    "lacks": "missing_binaries",
+}
+
+
+def _upgrader_methods(module: str, *classes: str) -> dict[str, str]:
+    """Return the rows for the renamed methods of the port `Upgrader` in these classes."""
+    return {f"{owner}.{old}": f"{module}:{owner}.{new}" for owner in classes for old, new in _UPGRADER.items()}
+
+
 NAMES: dict[str, dict[str, str]] = {
     # ------------------------------------------------------------------------------------ entry points
     "ctl": {
@@ -439,6 +457,10 @@ NAMES: dict[str, dict[str, str]] = {
     "system.worker_pool": {"Lane": "system.worker_pool:WorkerPool"},
     # ------------------------------------------------------------------------------------ features
     "features.upgrade.postgresql": {"HOOK_SECONDS": "features.upgrade.postgresql.upgrader:HOOK_SECONDS"},
+    "features.upgrade.postgresql.kept": {"bring_back": "features.upgrade.postgresql.kept:restore_old_data"},
+    "features.upgrade.postgresql.upgrader": _upgrader_methods("features.upgrade.postgresql.upgrader", "Upgrader"),
+    "features.upgrade.port": _upgrader_methods("features.upgrade.port", "Upgrader", "NoUpgrades"),
+    "simulate.upgrades": _upgrader_methods("simulate.upgrades", "SimUpgrader"),
     "domain.upgrading": {
         "CHECKSUMS": "features.upgrade.comparison:CHECKSUMS",
         "differences": "features.upgrade.comparison:differences",

@@ -52,7 +52,7 @@ class SimUpgrader(Upgrader):
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
         return moment != "archive"
 
-    def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
+    def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
         pass
 
     def convert(self, upgrade: Upgrade) -> str:
@@ -71,7 +71,7 @@ class SimUpgrader(Upgrader):
         self._sleep(0.0, 1.0)
         self.made, self._fetched, self.begun = None, False, False
 
-    def take_over(self, upgrade: Upgrade) -> None:
+    def switch_to_new_data(self, upgrade: Upgrade) -> None:
         assert self.made is not None
         self._node.server.data, self.made, self.begun = self.made, None, False
         self._node.world.note(f"{self._node.name}: has the new version")
@@ -80,10 +80,10 @@ class SimUpgrader(Upgrader):
         self._sleep(0.1, 5.0)
         return ""
 
-    def forget_old(self) -> None:
+    def remove_old_data(self) -> None:
         pass
 
-    def notice(self) -> None:
+    def save_local_settings(self) -> None:
         pass
 
     def catch_up(self, leader: Upstream) -> str:
@@ -108,7 +108,7 @@ class SimUpgrader(Upgrader):
         self._fetched = True
         return ""
 
-    def made_by(self, source: Upstream) -> Upgrade:
+    def read_upgrade_of(self, source: Upstream) -> Upgrade:
         raise UpgradeError("the outside server is not upgraded")
 
     def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
@@ -122,17 +122,17 @@ class SimUpgrader(Upgrader):
         self._node.world.note(f"{self._node.name}: comes along")
         return ""
 
-    def use(self, upgrade: Upgrade) -> None:
+    def switch_binaries(self, upgrade: Upgrade) -> None:
         pass
 
-    def keeps(self, system_identifier: str) -> bool:
+    def has_kept_data(self, system_identifier: str) -> bool:
         data = self._node.server.data
         return data is not None and data.kept is not None and data.kept.system_identifier == system_identifier
 
-    def lacks(self, version: str) -> str:
+    def missing_binaries(self, version: str) -> str:
         return ""
 
-    def bring_back(self, upgrade: Upgrade, *, aside: bool) -> None:
+    def restore_old_data(self, upgrade: Upgrade, *, aside: bool) -> None:
         self._sleep(0.1, 2.0)
         data = self._node.server.data
         if data is None or data.kept is None:

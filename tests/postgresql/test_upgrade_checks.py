@@ -100,7 +100,10 @@ def test_a_prepared_transaction(member: Member) -> None:
 
 def test_programs(member: Member, tmp_path: Path) -> None:
     assert "lacks initdb" in found(examine(member, programs=str(tmp_path)))["binaries"]
-    assert (upgrader(member).lacks("18"), upgrader(member, "/gone").lacks("18")[:15]) == ("", "/gone/postgres,")
+    assert (upgrader(member).missing_binaries("18"), upgrader(member, "/gone").missing_binaries("18")[:15]) == (
+        "",
+        "/gone/postgres,",
+    )
     assert "is of PostgreSQL 18" in found(examine(member, to=170000))["binaries"]
     assert "already" in found(examine(member, to=150000, programs=bin_dir()))["binaries"]
 

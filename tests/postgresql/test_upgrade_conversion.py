@@ -257,7 +257,7 @@ def test_copies_that_are_kept_for_some_days_go_along_with_the_data(tmp_path: Pat
     earlier = "data.kept-20260101T000000Z"
     (tmp_path / "18" / earlier).mkdir()
     Note(str(data), "before").write(str(old))
-    kept.bring_back(str(data), "15", keep=True)
+    kept.restore_old_data(str(data), "15", keep=True)
     found = [Path(path) for path in kept_directories(str(old))]
     assert [path.name for path in found if (path / "global" / "pg_control").exists()] != [earlier]
     assert (len(found), found[-1].name, os.listdir(tmp_path / "18")) == (2, earlier, [])
@@ -310,7 +310,7 @@ def test_a_configuration_apart_from_the_data_as_on_debian(where: Path) -> None:
         upgrader.convert(begun)
         assert Path(f"{data_dir}-18.new", "core").samefile(core), "nobody can write while it is copied"
         foreign.chmod(0o700)
-        upgrader.take_over(replace(begun, phase="follow"))
+        upgrader.switch_to_new_data(replace(begun, phase="follow"))
     upgraded = Member.of({**config, "postgresql": later}, NO_SLOTS)
     try:
         assert upgraded.server.start(Role.PRIMARY) is StartResult.UP
@@ -340,7 +340,7 @@ def test_the_data_from_before_stay_whole_beside_the_new_ones(where: Path, monkey
         key = Upgrade("a", "15", "18", "n5", "convert", old=old, mark=marks[0].checkpoint, timeline=1)
         new = converting.convert(key)
         key = replace(key, phase="follow", new=new, holders=("n6",))
-        converting.take_over(key)
+        converting.switch_to_new_data(key)
         with in_new_version(one) as upgraded:
             assert upgraded.server.start(Role.PRIMARY) is StartResult.UP
             eventually(lambda: replica.server.observe().replay_lsn > key.mark)
@@ -365,12 +365,12 @@ def test_the_data_from_before_stay_whole_beside_the_new_ones(where: Path, monkey
     monkeypatch.setattr(Conversion, "complete", lambda _: 1 // 0)
     for _ in range(2):
         with pytest.raises(ZeroDivisionError):
-            kept.bring_back(place, "15", keep=True)
+            kept.restore_old_data(place, "15", keep=True)
         assert settle(place, replace(key, phase="done")) == "", "somebody has cancelled the way back meanwhile"
         assert kept.identifier(place) == old
         assert Path(noted_place(place, "before")).is_dir(), "they are still there"
     with pytest.raises(ZeroDivisionError):
-        kept.bring_back(place, "15", keep=True)
+        kept.restore_old_data(place, "15", keep=True)
     monkeypatch.undo()
     back = Upgrade("a", "18", "15", "n6", "back", old=new, new=old, holders=("n6",))
     assert settle(place, back) == "15"

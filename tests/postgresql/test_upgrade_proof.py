@@ -77,7 +77,7 @@ def test_the_converted_cluster_is_started_with_its_final_configuration(where: Pa
         converting.convert(BEGUN)
         last_start = Path(f"{data_dir}-18.new", "postmaster.opts").read_text()
         assert '"-b"' in last_start, "only pg_upgrade may start the cluster that shares the old table files"
-        converting.take_over(replace(BEGUN, phase="follow"))
+        converting.switch_to_new_data(replace(BEGUN, phase="follow"))
     assert not list(data_dir.parent.glob("*upgrade-*"))
     with in_new_version(config) as new:
         assert new.server.start(Role.PRIMARY) is StartResult.UP
@@ -113,7 +113,7 @@ def test_a_standby_without_data_checksums_does_not_link_its_files(where: Path) -
         assert leader.server.stop(on_shutdown=marks.append)
         key = replace(BEGUN, old=read_head(leader.settings.data_dir).system_identifier, mark=marks[0].checkpoint)
         key = replace(key, phase="follow", timeline=1, new=converting.convert(key))
-        converting.take_over(key)
+        converting.switch_to_new_data(key)
         with in_new_version(one) as upgraded:
             assert upgraded.server.start(Role.PRIMARY) is StartResult.UP
             eventually(lambda: replica.server.observe().replay_lsn > key.mark)
@@ -148,7 +148,7 @@ def test_a_rollback_drops_the_logical_slots_of_the_old_data(where: Path) -> None
         with in_new_version(config) as new:
             rolling_back = upgrader(new, config)
             assert rolling_back.logical_slots(identifier) == ["cdc"]
-            rolling_back.bring_back(Upgrade("a", "18", "15", "n5", "back"), aside=False)
+            rolling_back.restore_old_data(Upgrade("a", "18", "15", "n5", "back"), aside=False)
         assert member.server.start(Role.PRIMARY) is StartResult.UP
         assert member.query(slots) == [("backup",)]
 

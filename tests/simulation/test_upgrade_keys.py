@@ -93,10 +93,10 @@ def test_an_upgraded_leader_that_is_lost_before_it_writes_the_other_keys_leads_a
     answer(world, first, WriteFailover(first.name, None))
     assert until_led(world, 60, but=first) is not None
     world.settle(100.0)
-    node, take_over = leader(world), SimUpgrader.take_over
+    node, switch_to_new_data = leader(world), SimUpgrader.switch_to_new_data
 
     def taken(upgrader: SimUpgrader, upgrade: Upgrade) -> None:
-        take_over(upgrader, upgrade)
+        switch_to_new_data(upgrader, upgrade)
         if power:
             world.kernel.after(0.0, node.power_off)
             world.kernel.after(40.0, node.power_on)
@@ -105,7 +105,7 @@ def test_an_upgraded_leader_that_is_lost_before_it_writes_the_other_keys_leads_a
             world.store.available = False
             world.kernel.after(60.0, world.heal)
 
-    monkeypatch.setattr(SimUpgrader, "take_over", taken)
+    monkeypatch.setattr(SimUpgrader, "switch_to_new_data", taken)
     answer(world, node, StartUpgrade(160000, keep=False))
     world.run(300.0)
     assert until_led(world, 60) is node

@@ -265,7 +265,7 @@ def test_what_a_demoted_leader_has_written_is_kept(seed: int, monkeypatch: pytes
     knows is that it is a standby."""
     world, first = upgraded(seed)
     node, kept = leader(world), set()
-    clear, bring_back = SimServer.clear_data_directory, SimUpgrader.bring_back
+    clear, restore_old_data = SimServer.clear_data_directory, SimUpgrader.restore_old_data
 
     def cleared(server: SimServer, keep: str = "", **more: Any) -> bool:
         kept.update([server] if keep else [])
@@ -273,10 +273,10 @@ def test_what_a_demoted_leader_has_written_is_kept(seed: int, monkeypatch: pytes
 
     def brought_back(upgrader: SimUpgrader, upgrade: Upgrade, *, aside: bool) -> None:
         kept.update([upgrader._node.server] if aside else [])
-        bring_back(upgrader, upgrade, aside=aside)
+        restore_old_data(upgrader, upgrade, aside=aside)
 
     monkeypatch.setattr(SimServer, "clear_data_directory", cleared)
-    monkeypatch.setattr(SimUpgrader, "bring_back", brought_back)
+    monkeypatch.setattr(SimUpgrader, "restore_old_data", brought_back)
     assert node.dcs is not None
     node.dcs.cut()
     world.run(25.0)
@@ -296,13 +296,13 @@ def test_a_way_back_is_not_cancelled_while_its_first_leader_replaces_its_data(
     """It may be the member that has most of the version that would stay."""
     world, _ = upgraded(4)
     first = leader(world)
-    bring_back = SimUpgrader.bring_back
+    restore_old_data = SimUpgrader.restore_old_data
 
     def slowly(upgrader: SimUpgrader, upgrade: Upgrade, *, aside: bool) -> None:
         upgrader._node.host.sleep(20.0)
-        bring_back(upgrader, upgrade, aside=aside)
+        restore_old_data(upgrader, upgrade, aside=aside)
 
-    monkeypatch.setattr(SimUpgrader, "bring_back", slowly)
+    monkeypatch.setattr(SimUpgrader, "restore_old_data", slowly)
     assert answer(world, first, RevertUpgrade()).status == 202
     world.run(12.0)
     assert {answer(world, node, CancelUpgrade()).status for node in world.nodes.values()} == {409}
@@ -313,12 +313,12 @@ def test_a_way_back_is_not_cancelled_while_its_first_leader_replaces_its_data(
 def test_another_member_leads_back_if_the_first_one_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     world, first = going_back(4)
     second = next(node for node in world.nodes.values() if node is not first)
-    monkeypatch.setattr(SimUpgrader, "lacks", lambda _, version: f"/{version}/postgres")
+    monkeypatch.setattr(SimUpgrader, "missing_binaries", lambda _, version: f"/{version}/postgres")
     refused = answer(world, second, RevertUpgrade())
     assert (refused.status, "not its programs: /15/postgres. Install them" in str(refused.body)) == (412, True)
     monkeypatch.undo()
     tidy: list[SimUpgrader] = []
-    monkeypatch.setattr(SimUpgrader, "forget_old", lambda upgrader: tidy.append(upgrader))
+    monkeypatch.setattr(SimUpgrader, "remove_old_data", lambda upgrader: tidy.append(upgrader))
     announced: list[tuple[str, str]] = []
     monkeypatch.setattr(SimUpgrader, "announce", lambda _, key, moment: announced.append((key.phase, moment)) or True)
     assert answer(world, second, RevertUpgrade()).status == 202

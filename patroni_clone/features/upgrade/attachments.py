@@ -16,7 +16,7 @@ def apply_upgrade_key(state: LoopState, action: LongAction) -> None:
     """Pass `/upgrade` to the local server, which may have to hold back its WAL or remove old data."""
     key, last = stored(state.view, state.memory.upgrade), state.last
     if key is not None and last is not None and action.current is None:
-        upgrader_of(state.parts).heed(key, last.server.system_identifier)
+        upgrader_of(state.parts).apply_upgrade_key(key, last.server.system_identifier)
 
 
 UPGRADE = Feature(

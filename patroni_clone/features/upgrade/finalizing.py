@@ -24,7 +24,7 @@ def finalize(state: LoopState) -> None:
             return
         if found.phase == Phase.ROLLBACK and not found.opened:
             found = dcs.write_upgrade(replace(found, opened=round(state.parts.runtime.wall().timestamp(), 1))) or found
-            upgrader.forget_old()  # else its data of the new version would be in the way of the next upgrade
+            upgrader.remove_old_data()  # else its data of the new version would be in the way of the next upgrade
             _resume_poolers(state, found)  # the upgrade may have got stuck before that
         if found.phase != Phase.FOLLOW and not found.unannounced:
             _prepare_archive(state, found)
@@ -38,7 +38,7 @@ def finalize(state: LoopState) -> None:
         if serves and not found.opened:
             found = _record_outage(state, found)
         _prepare_archive(state, found, once=True)
-        upgrader.forget_old()
+        upgrader.remove_old_data()
         if missing := upgrader.analyze() if serves else "":
             if state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
                 return  # the next primary repeats all of this

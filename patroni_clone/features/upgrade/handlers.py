@@ -81,7 +81,7 @@ def _finalize_upgrade(loop: Context, _: s.FinalizeUpgrade, obs: m.Observation) -
     if not state.tidying:
         state.tidying = True
         try:
-            loop.parts.runtime.spawn("tidy", work)
+            loop.parts.runtime.spawn("finalize", work)
         except RuntimeError as error:  # no thread is available; the next cycle tries again
             logger.error("What is left of the upgrade could not be begun: %s", error)
             state.tidying = False

@@ -52,7 +52,7 @@ class PrimaryUpgrade(Protocol):
         """Undo all steps so far, so that the old server can be started."""
         ...
 
-    def take_over(self, upgrade: Upgrade) -> None:
+    def switch_to_new_data(self, upgrade: Upgrade) -> None:
         """Switch to the new data directory and binaries. The call may be repeated after an error."""
         ...
 
@@ -60,7 +60,7 @@ class PrimaryUpgrade(Protocol):
 class StandbyUpgrade(Protocol):
     """The steps that give a standby the new version."""
 
-    def notice(self) -> None:
+    def save_local_settings(self) -> None:
         """Save the settings in this running standby's own files, so that the new server gets them, too."""
         ...
 
@@ -79,7 +79,7 @@ class StandbyUpgrade(Protocol):
         a new base backup."""
         ...
 
-    def made_by(self, source: Upstream) -> Upgrade:
+    def read_upgrade_of(self, source: Upstream) -> Upgrade:
         """Return the upgrade that produced the data of `source`, a server of another cluster."""
         ...
 
@@ -87,11 +87,11 @@ class StandbyUpgrade(Protocol):
         """Build this stopped standby's new data directory from its own files and the seed.
 
         Return '' on success, or the reason why it needs a new base backup. With `first`, other members will fetch the
-        seed from this one, and the new data are not used until `take_over`.
+        seed from this one, and the new data are not used until `switch_to_new_data`.
         """
         ...
 
-    def use(self, upgrade: Upgrade) -> None:
+    def switch_binaries(self, upgrade: Upgrade) -> None:
         """Switch to the new binaries before there is a data directory."""
         ...
 
@@ -99,7 +99,7 @@ class StandbyUpgrade(Protocol):
 class UpgradeCompletion(Protocol):
     """The tasks that follow the commit of an upgrade."""
 
-    def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
+    def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
         """Apply the upgrade key to a member whose data have this identifier.
 
         The key determines whether its WAL may be archived, and whether it still needs the old data. This returns
@@ -114,7 +114,7 @@ class UpgradeCompletion(Protocol):
         """
         ...
 
-    def forget_old(self) -> None:
+    def remove_old_data(self) -> None:
         """Remove the old data directory once the new server runs. Its files are hard links to the new ones."""
         ...
 
@@ -126,15 +126,15 @@ class UpgradeCompletion(Protocol):
 class UpgradeRollback(Protocol):
     """The return to the data from before an upgrade."""
 
-    def keeps(self, system_identifier: str) -> bool:
+    def has_kept_data(self, system_identifier: str) -> bool:
         """Return True if a complete data directory with this identifier is kept next to the current one."""
         ...
 
-    def lacks(self, version: str) -> str:
+    def missing_binaries(self, version: str) -> str:
         """Return the binaries of this major version that the member lacks, or '' if it has all of them."""
         ...
 
-    def bring_back(self, upgrade: Upgrade, *, aside: bool) -> None:
+    def restore_old_data(self, upgrade: Upgrade, *, aside: bool) -> None:
         """Switch the stopped server back to the kept data, without their logical slots. With `aside`, the current data
         directory is renamed instead of removed."""
         ...
@@ -175,7 +175,7 @@ class NoUpgrades:
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
         return moment != "archive"
 
-    def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
+    def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
         pass
 
     def convert(self, upgrade: Upgrade) -> str:
@@ -184,16 +184,16 @@ class NoUpgrades:
     def undo(self) -> None:
         pass
 
-    def take_over(self, upgrade: Upgrade) -> None:
+    def switch_to_new_data(self, upgrade: Upgrade) -> None:
         raise UpgradeError("this member cannot be upgraded")
 
     def analyze(self) -> str:
         return ""
 
-    def forget_old(self) -> None:
+    def remove_old_data(self) -> None:
         pass
 
-    def notice(self) -> None:
+    def save_local_settings(self) -> None:
         pass
 
     def catch_up(self, leader: Upstream) -> str:
@@ -205,22 +205,22 @@ class NoUpgrades:
     def fetch(self, upgrade: Upgrade, leader: Upstream) -> str:
         raise UpgradeError("this member cannot be upgraded")
 
-    def made_by(self, source: Upstream) -> Upgrade:
+    def read_upgrade_of(self, source: Upstream) -> Upgrade:
         raise UpgradeError("this member cannot be upgraded")
 
     def join(self, upgrade: Upgrade, *, first: bool = False) -> str:
         raise UpgradeError("this member cannot be upgraded")
 
-    def use(self, upgrade: Upgrade) -> None:
+    def switch_binaries(self, upgrade: Upgrade) -> None:
         raise UpgradeError("this member cannot be upgraded")
 
-    def keeps(self, system_identifier: str) -> bool:
+    def has_kept_data(self, system_identifier: str) -> bool:
         return False
 
-    def lacks(self, version: str) -> str:
+    def missing_binaries(self, version: str) -> str:
         return ""
 
-    def bring_back(self, upgrade: Upgrade, *, aside: bool) -> None:
+    def restore_old_data(self, upgrade: Upgrade, *, aside: bool) -> None:
         raise UpgradeError("this member cannot be upgraded")
 
     def logical_slots(self, system_identifier: str) -> list[str]:

@@ -247,7 +247,9 @@ def _start_new_primary(state: LoopState, key: Upgrade) -> None:
     parts = state.parts
     state.forget_checkpoint()
     state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
-    retry_until_done("The new data could not be put in place", state, partial(upgrader_of(parts).take_over, key))
+    retry_until_done(
+        "The new data could not be put in place", state, partial(upgrader_of(parts).switch_to_new_data, key)
+    )
     if state.lease.fresh:  # otherwise the keys may belong to another leader by now, after a rollback
         try:
             parts.dcs.reset_for_new_system(key.new, key.mark)

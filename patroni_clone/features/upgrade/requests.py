@@ -221,7 +221,7 @@ class _Handlers:
     def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> tuple[int, str] | None:
         """Return the HTTP status and the reason why this member cannot be the first primary of a rollback, or None."""
         server, upgrader, name = self._parts.server, upgrader_of(self._parts), self._parts.name
-        beside = name in before.holders and upgrader.keeps(back.new)
+        beside = name in before.holders and upgrader.has_kept_data(back.new)
         if not beside and server.control_data().system_identifier != back.new:
             return 404, "this member does not have the data from before the upgrade any more"
         if not beside and before.reserve != name:  # its old data are intact until it gets the new version
@@ -230,7 +230,7 @@ class _Handlers:
                 return 412, text
             if name != before.leader and server.observe().position <= before.mark:
                 return 412, "this member has not received all data from before the upgrade, or is down"
-        if lacking := upgrader.lacks(back.to_version):
+        if lacking := upgrader.missing_binaries(back.to_version):
             text = f"this member has the data of PostgreSQL {back.to_version}, but not its programs: {lacking}"
             return 412, f"{text}. Install them again"
         return None

@@ -41,14 +41,14 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
         return _stop_for_rollback(state, key)
     if not _await_primary(state, leader, key, task):
         return False
-    if key.phase == Phase.ROLLBACK and upgrader_of(parts).keeps(key.new):
+    if key.phase == Phase.ROLLBACK and upgrader_of(parts).has_kept_data(key.new):
         if not _restore_old_data(state, key):
             return False
         following.start_after_demotion(StartAfterDemotion(), state, task)
         return _remove_old_data(state)
     try:
         reason = replay_old_wal(state, key, leader, task)
-        upgrader_of(parts).notice()
+        upgrader_of(parts).save_local_settings()
         reason = reason or upgrader_of(parts).fetch(key, leader)
         if not reason:
             if error := parts.server.checkpoint():
@@ -73,7 +73,7 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
 def _remove_old_data(state: LoopState) -> bool:
     """Remove this member's replaced data once its server runs."""
     if state.parts.server.current()[0] is PgState.RUNNING:
-        upgrader_of(state.parts).forget_old()
+        upgrader_of(state.parts).remove_old_data()
     return True
 
 
@@ -114,7 +114,7 @@ def _restore_old_data(state: LoopState, key: Upgrade) -> bool:
         return False
     written = _has_led(state, key) or parts.server.control_data().state not in _STANDBY_STATES
     try:
-        upgrader_of(parts).bring_back(key, aside=written)
+        upgrader_of(parts).restore_old_data(key, aside=written)
     except UpgradeError as error:
         logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
@@ -216,5 +216,5 @@ def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str
     if not server.clear_data_directory(keep, source=leader):
         return False
     state.apply(memory.OUTDATED_DATA_REPLACED)
-    upgrader_of(state.parts).use(key)
+    upgrader_of(state.parts).switch_binaries(key)
     return server.clone(leader, basebackup_only=True)

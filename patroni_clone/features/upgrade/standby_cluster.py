@@ -41,13 +41,13 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         members = {parts.name: own, **others()}
         primary.expect_ready({**members, "the cluster": Examination(tuple(differences(members.values())))})
         source = _source(state)
-        made = upgrader_of(parts).made_by(source)
+        made = upgrader_of(parts).read_upgrade_of(source)
         if (made.old, made.to_version) != (key.old, key.to_version):
             raise UpgradeError(f"the primary cluster went from {made.from_version} to {made.to_version}. {_ANEW}")
         key = replace(key, phase=Phase.FOLLOW, new=made.new, mark=made.mark, timeline=made.timeline)
         reason = replay_old_wal(state, key, source, task)
         primary.raise_if_cancelled(task)
-        upgrader_of(parts).notice()
+        upgrader_of(parts).save_local_settings()
         if reason := reason or upgrader_of(parts).fetch(key, source):
             raise UpgradeError(f"{reason}. {_ANEW}")
         if error := parts.server.checkpoint():
@@ -65,7 +65,7 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         return True
     state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
     primary.retry_until_done(
-        "The new data could not be put in place", state, partial(upgrader_of(parts).take_over, key)
+        "The new data could not be put in place", state, partial(upgrader_of(parts).switch_to_new_data, key)
     )
     if state.lease.fresh:
         try:

@@ -116,7 +116,7 @@ def expire(data_dir: str) -> None:
 
 
 def location(data_dir: str) -> str:
-    """Return where the old data are, also after an interrupted `bring_back`; '' if none are kept."""
+    """Return where the old data are, also after an interrupted `restore_old_data`; '' if none are kept."""
     place = noted_place(data_dir, KEPT)
     if not place:
         return ""
@@ -129,7 +129,7 @@ def _original_path(data_dir: str, place: str) -> str:
     return data_dir if place == f"{data_dir}{REPLACED}" else place
 
 
-def bring_back(data_dir: str, version: str, *, keep: bool) -> None:
+def restore_old_data(data_dir: str, version: str, *, keep: bool) -> None:
     """Replace the stopped server's data by the kept data of `version`. Raises ConversionError, OSError.
 
     This is recorded as a conversion whose result already exists, so that the next daemon can complete it. With `keep`,

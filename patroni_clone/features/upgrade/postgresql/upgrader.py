@@ -111,7 +111,7 @@ class Upgrader(port.Upgrader):
         section = self._section_for(version)
         return Target.of(self._runtime.settings, int(version) * 10000, section, None)
 
-    def heed(self, upgrade: Upgrade, system_identifier: str) -> None:
+    def apply_upgrade_key(self, upgrade: Upgrade, system_identifier: str) -> None:
         """See `port.Upgrader`."""
         self._hold_wal(upgrade.wal_waits(system_identifier))
         settings = self._runtime.settings
@@ -247,7 +247,7 @@ class Upgrader(port.Upgrader):
         except (ConversionError, OSError) as error:
             raise UpgradeError(_error_message(error)) from None
 
-    def take_over(self, upgrade: Upgrade) -> None:
+    def switch_to_new_data(self, upgrade: Upgrade) -> None:
         """See `port.Upgrader`."""
         assert self._begun
         conversion = self._begun[0]
@@ -258,7 +258,7 @@ class Upgrader(port.Upgrader):
         self._begun, self._keeps = None, True
         self._switch(conversion.version, upgrade.wal_waits(upgrade.new))
 
-    def forget_old(self) -> None:
+    def remove_old_data(self) -> None:
         """See `port.Upgrader`."""
         forget_former(self._runtime.settings.data_dir)
 
@@ -300,7 +300,7 @@ class Upgrader(port.Upgrader):
 
     # -- a standby
 
-    def notice(self) -> None:
+    def save_local_settings(self) -> None:
         """See `port.Upgrader`."""
         try:
             self._record_local_settings()
@@ -366,7 +366,7 @@ class Upgrader(port.Upgrader):
             raise UpgradeError(f"the files of {leader.name} could not be fetched: {_error_message(error)}") from None
         return ""
 
-    def made_by(self, source: Upstream) -> Upgrade:
+    def read_upgrade_of(self, source: Upstream) -> Upgrade:
         """See `port.Upgrader`."""
         found: list[Upgrade] = []
         if reason := self._fetch_from(source, lambda query: found.append(seed.described(query))):
@@ -422,7 +422,7 @@ class Upgrader(port.Upgrader):
         if difference := layout.mismatch(old, layout.read(target.program("pg_controldata"), conversion.new_dir)):
             raise seed.SeedError(f"its table files have another format than the primary's: {difference}")
 
-    def use(self, upgrade: Upgrade) -> None:
+    def switch_binaries(self, upgrade: Upgrade) -> None:
         """See `port.Upgrader`."""
         old, target = carry_over.Places.of(self._runtime.settings), self._target(upgrade.version)
         try:
@@ -437,23 +437,23 @@ class Upgrader(port.Upgrader):
         if replaced(place) and not remove_data_directory(place):
             raise UpgradeError(f"{place} holds the remains of an earlier upgrade, and could not be removed")
 
-    def keeps(self, system_identifier: str) -> bool:
+    def has_kept_data(self, system_identifier: str) -> bool:
         """See `port.Upgrader`."""
         return kept.identifier(self._runtime.settings.data_dir) == system_identifier
 
-    def lacks(self, version: str) -> str:
+    def missing_binaries(self, version: str) -> str:
         """See `port.Upgrader`."""
         place = os.path.expanduser(str(self._section_for(version).get("bin_dir") or ""))
         names = self._runtime.settings.bin_name
         paths = [os.path.join(place, str(names.get(name) or name)) for name in TO_SERVE]
         return ", ".join(path for path in paths if shutil.which(path) is None)
 
-    def bring_back(self, upgrade: Upgrade, *, aside: bool) -> None:
+    def restore_old_data(self, upgrade: Upgrade, *, aside: bool) -> None:
         """See `port.Upgrader`."""
         try:
             if place := kept.location(self._runtime.settings.data_dir):
                 rollback_slots.drop(place)
-            kept.bring_back(self._runtime.settings.data_dir, upgrade.version, keep=aside)
+            kept.restore_old_data(self._runtime.settings.data_dir, upgrade.version, keep=aside)
         except (ConversionError, OSError) as error:
             raise UpgradeError(_error_message(error)) from None
         self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
@@ -461,7 +461,7 @@ class Upgrader(port.Upgrader):
     def logical_slots(self, system_identifier: str) -> list[str]:
         """See `port.Upgrader`."""
         data_dir = self._runtime.settings.data_dir
-        return rollback_slots.names(kept.location(data_dir) if self.keeps(system_identifier) else data_dir)
+        return rollback_slots.names(kept.location(data_dir) if self.has_kept_data(system_identifier) else data_dir)
 
     def drop_logical_slots(self) -> None:
         """See `port.Upgrader`."""

@@ -66,7 +66,7 @@ def test_what_was_written_since_the_upgrade_stays_if_it_cannot_be_moved_aside(tm
     Note(str(new), KEPT).write(str(old))
     elsewhere.chmod(0o500)
     try:
-        kept.bring_back(str(new), "15", keep=True)
+        kept.restore_old_data(str(new), "15", keep=True)
         forget_former(str(old))
     finally:
         elsewhere.chmod(0o700)
