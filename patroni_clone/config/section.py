@@ -45,5 +45,5 @@ def _is_unset(key: Key, value: object) -> bool:
     if key.kind in ("boolean", "integer", "number"):
         return value is None
     if key.kind == "text" and (key.default is None or "false" in key.choices):
-        return value is None or value == ""
+        return value in (None, "", [], {})
     return not value

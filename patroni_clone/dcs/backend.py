@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 from msgspec import Struct, field
 
+from ..config.section import default_of
 from ..domain.cluster import Leader, RawKey, only_moved
 from ..domain.timing import Timing
 from .errors import DcsConfigError
@@ -44,7 +45,7 @@ class DcsSettings(Struct, frozen=True):
     scope: str
     name: str
     section: Mapping[str, Any]
-    namespace: str = "/service"
+    namespace: str = default_of("namespace")
     timing: Timing = field(default_factory=Timing)
     ctl: bool = False
 

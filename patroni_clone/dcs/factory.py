@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..config.keys.stores import KNOWN
+from ..config.section import default_of
 from ..domain.timing import Timing
 from .backend import DcsSettings
 from .errors import DcsConfigError
@@ -47,7 +48,7 @@ def create_dcs(config: Mapping[str, Any], timing: Timing | None = None, *, ctl: 
         scope=str(config["scope"]),
         name=str(config.get("name", "")),
         section=config[name],
-        namespace=str(config.get("namespace") or "/service"),
+        namespace=str(config.get("namespace") or default_of("namespace")),
         timing=timing or Timing(),
         ctl=ctl,
     )

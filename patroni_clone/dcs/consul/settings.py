@@ -7,11 +7,10 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
-from ...domain.values import parse_bool, parse_int, split_host_port
+from ...config.section import Section, default_of
+from ...domain.values import split_host_port
 from ..errors import DcsConfigError
-
-_PORT = 8500
-_CONSISTENCIES = ("default", "consistent", "stale")
+from ..section import strict_section
 
 
 @dataclass(frozen=True)
@@ -27,13 +26,13 @@ class ConsulSettings:
     key: str | None
     token: str | None = field(repr=False)
     dc: str | None = None
-    consistency: str = "default"
+    consistency: str = default_of("consul.consistency")
     checks: tuple[Any, ...] = ()
     """Accepted but ignored, because a failed check would release the leader lock while the primary still accepts
     writes."""
-    register_service: bool = False
+    register_service: bool = default_of("consul.register_service")
     service_tags: tuple[str, ...] = ()
-    service_check_interval: str = "5s"
+    service_check_interval: str = default_of("consul.service_check_interval")
     service_check_tls_server_name: str | None = None
 
     @property
@@ -43,75 +42,47 @@ class ConsulSettings:
     @classmethod
     def parse(cls, section: Mapping[str, Any]) -> ConsulSettings:
         """Parse the section. Raises DcsConfigError, which names the invalid setting."""
-        scheme, host, port = _address(section)
+        values = strict_section("consul", section)
+        scheme, host, port = _address(values, section.get("url"))
         files = {name: _readable(name, section.get(name)) for name in ("cacert", "cert", "key")}
         if files["key"] and not files["cert"]:
             raise DcsConfigError("consul.key is of no use without consul.cert")
-        consistency = str(section.get("consistency") or "default").lower()
-        if consistency not in _CONSISTENCIES:
-            raise DcsConfigError(f"consul.consistency: {consistency!r} is none of {', '.join(_CONSISTENCIES)}")
         return cls(
             scheme,
             host,
             port,
-            _flag(section, "verify", True) or bool(files["cacert"]),
+            values["verify"] or bool(files["cacert"]),
             files["cacert"],
             files["cert"],
             files["key"],
-            _text(section, "token"),
-            _text(section, "dc"),
-            consistency,
-            _list(section, "checks"),
-            _flag(section, "register_service", False),
-            tuple(sorted(map(str, _list(section, "service_tags")))),
-            _text(section, "service_check_interval") or "5s",
-            _text(section, "service_check_tls_server_name"),
+            values["token"],
+            values["dc"],
+            values["consistency"],
+            values["checks"],
+            values["register_service"],
+            tuple(sorted(map(str, values["service_tags"]))),
+            values["service_check_interval"],
+            values["service_check_tls_server_name"],
         )
 
 
-def _address(section: Mapping[str, Any]) -> tuple[str, str, int]:
+def _address(values: Section, url: object) -> tuple[str, str, int]:
     """Return the agent's scheme, host and port. `url` takes precedence over the separate settings."""
     try:
-        if section.get("url"):
-            url = str(section["url"])
-            parts = urlsplit(url if "://" in url else f"http://{url}")
+        if url:
+            parts = urlsplit(str(url) if "://" in str(url) else f"http://{url}")
             scheme = parts.scheme
-            host, port = split_host_port(parts.netloc.rpartition("@")[2], _PORT)
+            host, port = split_host_port(parts.netloc.rpartition("@")[2], default_of("consul.port"))
         else:
-            scheme = str(section.get("scheme") or "http")
-            given = section.get("port")
-            default = _PORT if given is None else parse_int(given)
-            if default is None or not 0 < default < 65536:
-                raise DcsConfigError(f"consul.port: {given!r} is not a port number")
-            host, port = split_host_port(str(section.get("host") or "127.0.0.1"), default)
+            scheme = values["scheme"]
+            host, port = split_host_port(values["host"], values["port"])
     except ValueError as error:
         raise DcsConfigError(f"consul: {error}") from None
-    if scheme.lower() not in ("http", "https"):
+    if scheme not in ("http", "https"):
         raise DcsConfigError(f"consul.scheme: {scheme!r} is neither http nor https")
     if not host:
         raise DcsConfigError("consul.host is empty")
-    return scheme.lower(), host, port
-
-
-def _text(section: Mapping[str, Any], name: str) -> str | None:
-    return str(section[name]) if section.get(name) not in (None, "") else None
-
-
-def _flag(section: Mapping[str, Any], name: str, default: bool) -> bool:
-    given = section.get(name)
-    value = default if given is None else parse_bool(given)
-    if value is None:
-        raise DcsConfigError(f"consul.{name}: {given!r} is neither true nor false")
-    return value
-
-
-def _list(section: Mapping[str, Any], name: str) -> tuple[Any, ...]:
-    given = section.get(name) or ()
-    if isinstance(given, str):
-        return tuple(part.strip() for part in given.split(",") if part.strip())
-    if not isinstance(given, (list, tuple)):
-        raise DcsConfigError(f"consul.{name}: {given!r} is not a list")
-    return tuple(given)
+    return scheme, host, port
 
 
 def _readable(name: str, path: Any) -> str | None:

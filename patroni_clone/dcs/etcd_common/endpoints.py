@@ -11,12 +11,14 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from ...domain.values import is_ipv6, is_true, join_host_port, parse_int, split_host_port
+from ...config.section import Section, default_of
+from ...domain.values import is_ipv6, join_host_port, split_host_port
 from ..errors import DcsConfigError
+from ..section import strict_section
 
 logger = logging.getLogger(__name__)
 
-DEFAULT_PORT = 2379
+DEFAULT_PORT: int = default_of("etcd3.port")
 _NO_DNSPYTHON = "srv: looking up SRV records needs the package dnspython; install it with: pip install dnspython"
 _SRV_SERVICES = ("-client-ssl", "-client", "-ssl", "", "-server-ssl", "-server")
 
@@ -69,28 +71,29 @@ class EtcdSettings:
     @classmethod
     def parse(cls, section: Mapping[str, Any], what: str = "etcd3") -> EtcdSettings:
         """Parse the section named `what`. Raises DcsConfigError, which names the invalid setting."""
+        values = strict_section(what, section)
         url = section.get("proxy") or section.get("url")
-        username, password = _text(section, "username"), _text(section, "password")
+        username, password = values["username"], values["password"]
         if url:
             given = urlsplit(str(url))
             if given.username:
                 username, password = unquote(given.username), unquote(given.password or "")
         static = _static_endpoints(section, what)
-        srv = _text(section, "srv")
+        srv = values["srv"]
         if not static and not srv:
             raise DcsConfigError(f"Neither srv, hosts, host nor url are defined in {what} section of config")
         if srv and find_spec("dns") is None:
             raise DcsConfigError(_NO_DNSPYTHON)
         return cls(
             static,
-            bool(section.get("proxy")) or is_true(section.get("use_proxies")),
+            bool(section.get("proxy")) or Section(what, section)["use_proxies"],
             srv,
-            _text(section, "srv_suffix"),
+            values["srv_suffix"],
             username,
             password,
-            _readable_file(section, "cacert", what),
-            _readable_file(section, "cert", what),
-            _readable_file(section, "key", what),
+            _readable_file(values, "cacert", what),
+            _readable_file(values, "cert", what),
+            _readable_file(values, "key", what),
         )
 
     def endpoints(self) -> tuple[Endpoint, ...]:
@@ -106,13 +109,8 @@ class EtcdSettings:
         return self.static
 
 
-def _text(section: Mapping[str, Any], name: str) -> str | None:
-    value = section.get(name)
-    return None if value is None or value == "" else str(value)
-
-
-def _readable_file(section: Mapping[str, Any], name: str, what: str) -> str | None:
-    path = _text(section, name)
+def _readable_file(values: Section, name: str, what: str) -> str | None:
+    path: str | None = values[name]
     if path is not None:
         try:
             Path(path).read_bytes()
@@ -122,13 +120,8 @@ def _readable_file(section: Mapping[str, Any], name: str, what: str) -> str | No
 
 
 def _static_endpoints(section: Mapping[str, Any], what: str) -> tuple[Endpoint, ...]:
-    port = DEFAULT_PORT
-    if section.get("port") is not None:
-        number = parse_int(section["port"])
-        if number is None or not 0 < number < 65536:
-            raise DcsConfigError(f"{what}.port: {section['port']!r} is not a port number")
-        port = number
-    tls = str(section.get("protocol") or "http").lower() == "https"
+    port = strict_section(what, section)["port"]
+    tls = Section(what, section)["protocol"] == "https"  # Any other protocol means http.
     for name in ("proxy", "url", "hosts", "host"):
         value = section.get(name)
         if not value:

@@ -8,17 +8,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ...domain.values import parse_real, split_host_port
+from ...config.keys.stores import KNOWN
+from ...config.section import default_of
+from ...domain.values import split_host_port
 from ..errors import DcsConfigError
+from ..section import strict_section
 
-TIMERS: Mapping[str, float] = {
-    "append_entries_period": 0.1,
-    "min_timeout": 0.4,
-    "max_timeout": 1.4,
-    "connection_timeout": 3.5,
-    "connection_retry_time": 5.0,
-    "leader_fallback_timeout": 30.0,
-}
+_DAY = 86400
+TIMERS: Mapping[str, float] = {row[0]: default_of(f"raft.{row[0]}") for row in KNOWN["raft"].rows if row[1] == "number"}
 """The timers and their defaults, in seconds.
 
 * `append_entries_period` is the interval between heartbeats.
@@ -63,13 +60,13 @@ class RaftSettings:
         if not own and not partners:
             raise DcsConfigError("raft: neither self_addr nor partner_addrs is set; name the members as HOST:PORT")
         bind = _address("bind_addr", section["bind_addr"]) if section.get("bind_addr") else own
-        password = section.get("password")
+        values = strict_section("raft", section)
         return cls(
             self_addr=own,
             bind_addr=bind,
             partner_addrs=tuple(p for p in dict.fromkeys(partners) if p != own),
-            data_dir=Path(os.path.expanduser(str(section.get("data_dir") or "."))),
-            password=None if password is None or password == "" else str(password),
+            data_dir=Path(os.path.expanduser(values["data_dir"])),
+            password=values["password"],
             timers=_timers(section),
         )
 
@@ -86,14 +83,11 @@ def _address(name: str, text: object) -> str:
 
 
 def _timers(section: Mapping[str, Any]) -> Mapping[str, float]:
-    values = dict(TIMERS)
-    for name in TIMERS:
-        if section.get(name) is None:
-            continue
-        number = parse_real(section[name], "s")
-        if number is None or not 0 <= number < 86400:
+    converted = strict_section("raft", section)
+    values: dict[str, float] = {name: converted[name] for name in TIMERS}
+    for name, seconds in values.items():
+        if seconds >= _DAY:
             raise DcsConfigError(f"raft.{name}: {section[name]!r} is not a number of seconds")
-        values[name] = number
 
     def shown(name: str) -> str:
         return f"{values[name]:g}" + (" (default)" if section.get(name) is None else "")

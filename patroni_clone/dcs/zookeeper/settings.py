@@ -10,10 +10,13 @@ from typing import Any
 
 from kazoo.security import ACL, make_acl
 
-from ...domain.values import join_host_port, parse_bool, split_host_port
+from ...config.keys.stores import KNOWN
+from ...config.section import default_of
+from ...domain.values import join_host_port, split_host_port
 from ..errors import DcsConfigError
+from ..section import strict_section
 
-_PORT = 2181
+_PORT = KNOWN["zookeeper"].port
 _SCHEMES = ("auth", "digest", "host", "ip", "sasl", "super", "world", "x509")
 _PERMISSIONS = ("CREATE", "READ", "WRITE", "DELETE", "ADMIN", "ALL")
 
@@ -23,8 +26,8 @@ class ZooKeeperSettings:
     """The settings of the section. `hosts` has kazoo's format: comma-separated, with an optional chroot at the end."""
 
     hosts: str
-    use_ssl: bool = False
-    verify: bool = True
+    use_ssl: bool = default_of("zookeeper.use_ssl")
+    verify: bool = default_of("zookeeper.verify")
     cacert: str | None = None
     cert: str | None = None
     key: str | None = None
@@ -58,7 +61,8 @@ class ZooKeeperSettings:
     @classmethod
     def parse(cls, section: Mapping[str, Any]) -> ZooKeeperSettings:
         """Parse the section. Raises DcsConfigError, which names the invalid setting."""
-        use_ssl = _flag(section, "use_ssl", False)
+        values = strict_section("zookeeper", section)
+        use_ssl = values["use_ssl"]
         files = {name: str(section[name]) for name in ("cacert", "cert", "key") if use_ssl and section.get(name)}
         for name, path in files.items():
             _check_readable(name, path)
@@ -68,7 +72,7 @@ class ZooKeeperSettings:
         return cls(
             _hosts(section.get("hosts")),
             use_ssl,
-            _flag(section, "verify", True),
+            values["verify"],
             files.get("cacert"),
             files.get("cert"),
             files.get("key", files.get("cert")),
@@ -91,14 +95,6 @@ def _hosts(given: Any) -> str:
     if not parts:
         raise DcsConfigError("zookeeper.hosts is missing: a list of HOST:PORT of the ZooKeeper servers")
     return ",".join(join_host_port(*part) for part in parts) + slash + chroot.strip()
-
-
-def _flag(section: Mapping[str, Any], name: str, default: bool) -> bool:
-    given = section.get(name)
-    value = default if given is None else parse_bool(given)
-    if value is None:
-        raise DcsConfigError(f"zookeeper.{name}: {given!r} is neither true nor false")
-    return value
 
 
 def _check_readable(name: str, path: str) -> None:

@@ -26,6 +26,7 @@ from patroni_clone.rest.settings import RestConfigError, read_settings
         ("postgresql.create_replica_methods", "a, b,", ("a", "b")),
         ("postgresql.create_replica_methods", [], ("basebackup",)),
         ("postgresql.callbacks", "", {}),
+        ("etcd3.srv_suffix", [], None),
         ("restapi.allowlist", ("a", "b"), ("a", "b")),
         ("restapi.verify_client", "Required ", "required"),
         ("watchdog.mode", False, "false"),

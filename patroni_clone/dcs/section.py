@@ -1,0 +1,32 @@
+"""Reads the section of a DCS. An invalid value is an error, because a default could point to the wrong servers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ..config.section import Section
+from ..domain.key import Key
+from .errors import DcsConfigError
+
+_PROBLEMS = {
+    "boolean": "is neither true nor false",
+    "integer": "is not a port number",
+    "number": "is not a number of seconds",
+    "list": "is not a list",
+}
+
+
+def strict_section(name: str, raw: Mapping[str, Any]) -> Section:
+    """Return a section that raises DcsConfigError when an invalid value is read."""
+    return Section(name, raw, _refuse)
+
+
+def _refuse(key: Key, value: object) -> None:
+    if len(key.choices) == 2:
+        raise DcsConfigError(f"{key.path}: {value!r} is neither {' nor '.join(key.choices)}")
+    if key.choices:
+        raise DcsConfigError(f"{key.path}: {value!r} is none of {', '.join(key.choices)}")
+    if key.kind in _PROBLEMS:
+        raise DcsConfigError(f"{key.path}: {value!r} {_PROBLEMS[key.kind]}")
+    raise DcsConfigError(f"{key.path}: expected {key.expected}")  # The value may be secret.
