@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import inspect
 import json
 import shutil
 from datetime import UTC, datetime
@@ -11,6 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
 from patroni_clone.config import Config
 from patroni_clone.domain.cluster import Cluster, Failover, RawKey, SyncState, ViewBuilder, encode_upgrade
@@ -19,6 +21,8 @@ from patroni_clone.loop.recorder import Recorder
 from patroni_clone.postgresql.copies import rewind
 from patroni_clone.postgresql.directory import rewind_marker, unfinished
 from patroni_clone.replay import journals, replay
+from patroni_clone.rules.cycle import decide
+from patroni_clone.rules.model import Memory
 from patroni_clone.rules.steps import Decision, Reason, Remember
 
 RELEASED = Path(__file__).parents[1] / "released"
@@ -72,6 +76,12 @@ def test_a_flight_recording_replays_alike(files: Path, name: str, tmp_path: Path
             differing.append((f"{name}:{count}", found.recorded, found.now))
     assert differing == []
     assert count == len((tmp_path / f"{name}.jsonl").read_text().splitlines()) > 0
+
+
+def test_the_rules_decide_alike_with_the_released_memory(files: Path, tmp_path: Path) -> None:
+    for found in replay(unpacked(files, "n1.flight", tmp_path)):
+        memory = Memory(**{name: getattr(found.obs.memory, name) for name in inspect.signature(Memory).parameters})
+        assert decide(replace(found.obs, memory=memory)) == found.decision
 
 
 def test_a_journal_and_a_recording_are_continued(files: Path, tmp_path: Path) -> None:
