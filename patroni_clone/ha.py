@@ -292,9 +292,10 @@ class HaLoop:
 
     def run_cycle(self) -> str:
         """Run one cycle and return its message. This never raises, so that the next cycle can always run."""
+        lease = self._state.lease
         with self._mutex:
             self._enforce_lease()  # if the sleep has outlasted the lease, stop the primary before asking the DCS
-            self._parts.dcs.answer_by = self._answer_by()
+            lease.limit_dcs_calls(self._dcs_deadline())
             began, message = self._parts.runtime.monotonic(), DEFECT
             with logged:
                 message = self._cycle()
@@ -304,8 +305,8 @@ class HaLoop:
         self._message = message
         logger.info("%s%s", "PAUSE: " if self._dynamic.pause else "", message)
         # REST requests must leave the next cycle enough time for a read and a renewal.
-        needed = max(self._parts.dcs.renewed_at - began, self._parts.dcs.renewal_seconds)
-        self._parts.dcs.answer_by = self._answer_by() - _CYCLE_MARGIN * needed
+        needed = max(lease.last_renewal.answered_at - began, lease.last_renewal.seconds)
+        lease.limit_dcs_calls(self._dcs_deadline() - _CYCLE_MARGIN * needed)
         with logged:
             self._requests.work()
         with logged:
@@ -321,7 +322,7 @@ class HaLoop:
         else:
             self._failed_cycles.record_failure(began)
 
-    def _answer_by(self) -> float:
+    def _dcs_deadline(self) -> float:
         """Return the time by which a primary needs the DCS's response, because it must be demoted afterwards."""
         lease, last = self._state.lease, self._state.last
         leads = self._parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED) and lease.left > 0

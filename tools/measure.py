@@ -43,7 +43,7 @@ MEMBER = {
 def cycle(dcs: Dcs, leads: bool) -> None:
     cluster = dcs.get_cluster()
     assert cluster.leader_name == "n1"
-    assert not leads or dcs.update_leader(cluster.leader)
+    assert not leads or dcs.renew_lock(cluster.leader)
     assert dcs.touch_member(MEMBER)
 
 
@@ -83,7 +83,7 @@ def cost(kind: Kind, server: Any, leads: bool) -> str:
             leader = through if leads else beside
             for dcs in (through, beside):
                 assert dcs.touch_member(MEMBER)
-            assert leader.attempt_to_acquire_leader()
+            assert leader.acquire_lock()
             while through.get_cluster().leader_name != "n1":
                 time.sleep(0.05)
             cycle(through, leads)
@@ -121,7 +121,7 @@ def wake_up(kind: Kind, server: Any) -> str:
         replica.start(on_change)
         assert owner.touch_member(MEMBER)
         for _ in range(RELEASES):
-            assert owner.attempt_to_acquire_leader()
+            assert owner.acquire_lock()
             time.sleep(0.1)
             told.clear()
             begun = time.monotonic()
@@ -155,9 +155,9 @@ def fsync_cost(directory: Path) -> None:
     print("| ms, median / 95th percentile | with fsync | without |", "|---|---|---|", sep="\n")
     with closing(RaftStore(directory)) as store:
         dcs = store.client("n1")
-        assert dcs.attempt_to_acquire_leader()
+        assert dcs.acquire_lock()
         lock = dcs.get_cluster().leader
-        print(with_and_without_fsync("renewal of the lock", lambda: dcs.update_leader(lock)))
+        print(with_and_without_fsync("renewal of the lock", lambda: dcs.renew_lock(lock)))
         print(with_and_without_fsync("a key of 2 kB", lambda: dcs.set_config_value({"text": os.urandom(1000).hex()})))
 
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
+from math import inf
 from typing import Any, Protocol, cast
 
+from msgspec.structs import replace
+
 from ..dcs.backend import Backend, ChangeKind, Grant, OnChange
-from ..domain.cluster import Leader, RawKey
+from ..domain.cluster import Leader, RawKey, Status
 
 
 class AnyMirror(Protocol):
@@ -41,9 +44,11 @@ class SubclassBackend(Backend):
         return cast("Mapping[str, RawKey]", self._dcs._load())
 
     def acquire(self, timeout: float) -> Grant | None:
+        self._dcs.counts_from = inf
         return Grant(self._dcs.counts_from) if self._dcs._acquire() else None
 
     def renew(self, known: Leader | None, timeout: float) -> Grant | None:
+        self._dcs.counts_from = inf
         return Grant(self._dcs.counts_from) if self._dcs._renew(known) else None
 
     def release(self, timeout: float) -> bool:
@@ -81,4 +86,35 @@ def notify(dcs: Any, key: str, kind: ChangeKind) -> None:
     dcs.backend._notify(key, kind)
 
 
+def attempt_to_acquire_leader(self: Any) -> bool:
+    self.counts_from = inf
+    grant = self.acquire_lock()
+    if grant is not None:
+        self.counts_from = grant.counts_from
+    return grant is not None
+
+
+def update_leader(
+    self: Any, known: Leader | None, status: Status | None = None, failsafe: Mapping[str, str] | None = None
+) -> bool:
+    self.counts_from = inf
+    timing = self.renew_lock(known, status, failsafe)
+    if timing is not None:
+        self.counts_from = timing.counts_from
+        self.publish_leader_state(status, failsafe)
+    return timing is not None
+
+
+def _renewal_field(name: str) -> property:
+    def assign(dcs: Any, value: float) -> None:
+        dcs._last_renewal = replace(dcs._last_renewal, **{name: value})
+
+    return property(lambda dcs: getattr(dcs._last_renewal, name), assign)
+
+
+answer_by = property(lambda dcs: dcs._deadline, lambda dcs, deadline: dcs.limit_calls(deadline))
+counts_from = inf
+"""The initial value. The two released lock operations above set the attribute."""
+renewal_seconds = _renewal_field("seconds")
+renewed_at = _renewal_field("answered_at")
 loop_hangs = property(lambda dcs: dcs._is_loop_stalled())

@@ -18,6 +18,7 @@ from ..loop.parts import LoopConfig
 from ..rules.memory import LoopMemory
 from ..rules.model import Observation
 from ..rules.steps import Decision
+from .loop import grant
 from .memory import Memory
 
 __all__ = ["DEFECT", "LongAction", "LoopConfig", "LoopState", "Parts", "logged", "logger"]
@@ -90,7 +91,7 @@ class LoopState(state.LoopState):
     unreleased_since = _of_lease("unreleased_since")
 
     def grant_lease(self, since: float, *, by_consent: bool = False) -> None:
-        self.lease.grant(since, by_consent=by_consent)
+        grant(self.lease, since, by_consent=by_consent)
 
     def shorten_lease(self) -> None:
         self.lease.shorten()

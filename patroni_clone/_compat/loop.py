@@ -48,6 +48,13 @@ def instead(step: Step) -> Mapping[str, Any] | None:
     return handler.on_error(step) if handler is not None and callable(handler.on_error) else None
 
 
+def grant(self: Any, since: float, *, by_consent: bool = False) -> None:
+    if by_consent:
+        self.grant_by_consent(since)
+    else:
+        self._grant_by_dcs(since, self._dcs.counts_from)
+
+
 def _renamed_attribute(name: str) -> property:
     return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
 

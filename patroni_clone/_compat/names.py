@@ -181,9 +181,15 @@ NAMES: dict[str, dict[str, str]] = {
         "Dcs._loop_hangs": "_compat.dcs:loop_hangs",
         "Dcs._notify": "_compat.dcs:notify",
         "Dcs.announce": "dcs.operations:Dcs.announce_timeline",
+        "Dcs.answer_by": "_compat.dcs:answer_by",
+        "Dcs.attempt_to_acquire_leader": "_compat.dcs:attempt_to_acquire_leader",
         "Dcs.begin_anew": "dcs.operations:Dcs.reset_for_new_system",
+        "Dcs.counts_from": "_compat.dcs:counts_from",
         "Dcs.patience": "dcs.operations:Dcs.timeout",
+        "Dcs.renewal_seconds": "_compat.dcs:renewal_seconds",
+        "Dcs.renewed_at": "_compat.dcs:renewed_at",
         "Dcs.tell": "dcs.operations:Dcs.publish_leader_state",
+        "Dcs.update_leader": "_compat.dcs:update_leader",
     },
     "dcs.reload_probe": {"Trial": "dcs.reload_probe:ReloadProbe"},
     # ------------------------------------------------------------------------------------ domain
@@ -220,6 +226,7 @@ NAMES: dict[str, dict[str, str]] = {
         "observed": "_compat.loop:observed",
         "somebody_has": "loop.catchup:wait_for_catchup",
     },
+    "loop.leader_lock": {"Lease.grant": "_compat.loop:grant"},
     "loop.known_peers": {"Fellows": "_compat.loop:Fellows", "led_elsewhere": "_compat.loop:led_elsewhere"},
     "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
     "loop.long_action": {

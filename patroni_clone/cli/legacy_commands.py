@@ -48,7 +48,7 @@ def scaffold(session: Session, name: str, system_identifier: str) -> None:
             if not dcs.initialize(system_identifier, create=True):
                 raise click.ClickException("This cluster is already initialized")
             dcs.touch_member({"state": "unknown", "role": "replica"})
-            dcs.attempt_to_acquire_leader()
+            dcs.acquire_lock()
     finally:
         dcs.close()
     click.echo(f"Cluster {name} has been created successfully")

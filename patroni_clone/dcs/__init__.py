@@ -1,7 +1,7 @@
 """The distributed configuration store (DCS), which holds the leader lock and the state of the cluster.
 
-* `operations.Dcs` has the cluster operations that the daemon and `patronictl` call. It encodes the keys and decides
-  when to write them.
+* `ports` declares the cluster operations that the daemon and `patronictl` call, as six small protocols.
+* `operations.Dcs` implements them. It encodes the keys and decides when to write them.
 * `backend.Backend` has the ten operations on keys that each kind of DCS implements, in a package of its own.
 * `factory.create_dcs` builds the `Dcs` that a configuration names.
 

@@ -31,35 +31,29 @@ from ..domain.timing import Timing
 from ..domain.upgrading import Upgrade
 from ..domain.values import compact_json
 from ..system.log_once import LogOnce
-from .backend import Backend, DcsSettings, OnChange
+from .backend import Backend, DcsSettings, Grant, OnChange
 from .errors import DcsError, TooLarge
+from .ports import ClusterKeys, DcsConnection, InitializeKey, LeaderLock, RenewalTiming, StatusPublisher
 
 logger = logging.getLogger(__name__)
 
 _SHORTEST_TIMEOUT = 0.5
-"""Seconds. Even a call that starts after `Dcs.answer_by` gets enough time for one request."""
+"""Seconds. Even a call that starts after the deadline gets enough time for one request."""
 
 
-class Dcs(ABC):
+class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys, ABC):
     """The DCS, as used by one member of one cluster. Thread-safe.
 
-    Each kind of DCS has a small subclass that creates its back end. A *best-effort* operation returns False instead of
-    raising DcsError, because the next cycle of the HA loop repeats it.
+    It implements the protocols in `ports`, which document the methods. Code that needs only one part should accept that
+    part's protocol. Each kind of DCS has a small subclass that creates its back end.
     """
 
     def __init__(self, settings: DcsSettings) -> None:
         self.settings = settings
         self.name = settings.name
         self.timing = settings.timing
-        self.answer_by = inf
-        """The monotonic time after which the primary has to step down unless the leader lock was renewed. It limits the
-        calls of all threads, because a call of the REST API can hold a mutex that the renewal needs."""
-        self.counts_from = inf
-        """`Grant.counts_from` of the last attempt to acquire or renew the leader lock. It is `inf` after a failure."""
-        self.renewal_seconds = 0.0
-        """How long the DCS took for the last renewal of the leader lock."""
-        self.renewed_at = -inf
-        """When the last renewal was confirmed (monotonic seconds)."""
+        self._deadline = inf
+        self._last_renewal = RenewalTiming()
         self._loop_seen_at = inf
         """When the HA loop last asked for the lock or wrote its member key. It is `inf` until the loop has started."""
         self._view = ViewBuilder()
@@ -75,7 +69,7 @@ class Dcs(ABC):
     def _create_backend(self) -> Backend:
         """Return the back end for `self.settings`, without connecting it. Raises DcsConfigError."""
 
-    # ---------------------------------------------------------------- life cycle, as described in `Backend`
+    # ---------------------------------------------------------------- life cycle
 
     def start(self, on_change: OnChange | None = None) -> None:
         self.backend.start(on_change)
@@ -104,10 +98,13 @@ class Dcs(ABC):
 
     # ---------------------------------------------------------------- timeouts
 
+    def limit_calls(self, deadline: float) -> None:
+        self._deadline = deadline
+
     @property
     def timeout(self) -> float:
         """The seconds that an operation may take if it starts now, including retries."""
-        return min(float(self.timing.retry_timeout), max(_SHORTEST_TIMEOUT, self.answer_by - self._monotonic()))
+        return min(float(self.timing.retry_timeout), max(_SHORTEST_TIMEOUT, self._deadline - self._monotonic()))
 
     @property
     def _quick_timeout(self) -> float:
@@ -116,7 +113,7 @@ class Dcs(ABC):
         If the last renewal was slow, the answer will probably be late, and the primary needs the time for its next
         renewal. It then waits only one second, provided that the DCS carries out the write anyway."""
         timeout = self.timeout
-        slow = self.answer_by < inf and self.renewal_seconds > timeout / 3
+        slow = self._deadline < inf and self._last_renewal.seconds > timeout / 3
         return min(timeout, 1.0) if slow and self.backend.completes_abandoned_writes else timeout
 
     def _monotonic(self) -> float:
@@ -131,63 +128,51 @@ class Dcs(ABC):
     # ---------------------------------------------------------------- reading
 
     def get_cluster(self) -> Cluster:
-        """Return the current view of the cluster. Raises DcsError."""
         view = self._view.build(self.backend.load(self.timeout))
         self._unreachable = False
         self._last_status, self._last_failsafe = view.status, view.failsafe
         return view
 
     def citus_groups(self) -> list[int]:
-        """Return the group numbers, if the base path holds a Citus cluster. Raises DcsError."""
         first_parts = (key.partition("/")[0] for key in self.backend.load(self.timeout))
         return sorted({int(part) for part in first_parts if part.isdecimal()})
 
     # ---------------------------------------------------------------- the leader lock
 
-    def attempt_to_acquire_leader(self) -> bool:
-        """Acquire the leader lock. Return False if it is not free. Raises DcsError."""
-        self.counts_from, self._loop_seen_at = inf, self._monotonic()
+    def acquire_lock(self) -> Grant | None:
+        self._loop_seen_at = self._monotonic()
         grant = self.backend.acquire(self.timeout)
         if grant is None:
             logger.info("Could not take out TTL lock")
-            return False
-        self.counts_from = grant.counts_from
-        return True
+        return grant
 
-    def update_leader(
-        self,
-        known: Leader | None,
-        status: Status | None = None,
-        failsafe: Mapping[str, str] | None = None,
-    ) -> bool:
-        """Renew the leader lock, and then publish `status` and `failsafe` as `publish_leader_state` does.
-
-        Return False if another member holds the lock; the caller must demote at once. Raise DcsError if the holder is
-        unknown, and Vacant if the lock has expired. An expired lock is not created again here, because another member
-        may have been the primary in the meantime. The caller has to enter the leader race with a fresh view."""
-        self.counts_from, asked = inf, self._monotonic()
+    def renew_lock(
+        self, known: Leader | None, status: Status | None = None, failsafe: Mapping[str, str] | None = None
+    ) -> RenewalTiming | None:
+        asked = self._monotonic()
         seen_before, self._loop_seen_at = self._loop_seen_at, asked
         try:
-            grant = self.backend.renew(known, self.timeout)
+            grant = self._request_renewal(known, status, failsafe)
         except DcsError:
             self._loop_seen_at = min(seen_before, asked)  # Failed renewals must not keep the session and lock alive.
             raise
         if grant is None:
-            return False
-        self.counts_from, self.renewed_at = grant.counts_from, self._monotonic()
-        if grant.counts_from > asked:
-            self.renewal_seconds = self.renewed_at - asked
-        elif grant.renewal_seconds is not None:
-            self.renewal_seconds = grant.renewal_seconds
-        self._unreachable = False
-        self.publish_leader_state(status, failsafe)
-        return True
+            return None
+        now = self._monotonic()
+        seconds = now - asked if grant.counts_from > asked else grant.renewal_seconds
+        timing = RenewalTiming(grant.counts_from, now, self._last_renewal.seconds if seconds is None else seconds)
+        self._last_renewal, self._unreachable = timing, False
+        return timing
+
+    def _request_renewal(
+        self, known: Leader | None, status: Status | None, failsafe: Mapping[str, str] | None
+    ) -> Grant | None:
+        """Send the renewal alone. A DCS that stores the lock, `/status` and `/failsafe` in one object overrides this.
+
+        It records what it has written in `_last_status` and `_last_failsafe`, so that no second write follows."""
+        return self.backend.renew(known, self.timeout)
 
     def delete_leader(self, status: Status | None = None) -> bool:
-        """Publish the last WAL position, and then release the leader lock if this member holds it. Best effort.
-
-        If `status` records a clean shutdown, the lock is kept until that record is written. Otherwise a standby that
-        lacks WAL could be promoted."""
         changed = None if status is None else self._changed_status(status)
 
         def publish_and_release() -> bool:
@@ -205,10 +190,6 @@ class Dcs(ABC):
     # ---------------------------------------------------------------- /initialize
 
     def initialize(self, system_identifier: str = "", *, create: bool, empty: int | None = None) -> bool:
-        """Write the initialize key. Best effort.
-
-        If `empty` is given, the key must still have that revision. Otherwise, with `create`, it must not exist yet."""
-
         def write() -> bool:
             if empty is None and not create:
                 return self._put(keys.INITIALIZE, system_identifier)
@@ -217,17 +198,9 @@ class Dcs(ABC):
         return self._best_effort(keys.INITIALIZE, write)
 
     def win_initialization(self) -> bool:
-        """Create the empty initialize key, which gives this member the right to bootstrap the cluster.
-
-        Return False if the key already exists. After DcsError, the key may or may not have been created."""
         return self._write_if(keys.INITIALIZE, "", None) is not None
 
     def cancel_initialization(self, revision: int | None = None) -> bool:
-        """Delete the initialize key if it is empty and has the given revision, if any. Best effort.
-
-        Return True if no empty key is left. A key with a value is never deleted: it shows that the cluster exists, and
-        without it a member would bootstrap another one."""
-
         def remove() -> bool:
             raw = self.backend.load(self.timeout).get(keys.INITIALIZE)
             if raw is None or raw.value:
@@ -239,9 +212,6 @@ class Dcs(ABC):
     # ---------------------------------------------------------------- /status and /failsafe
 
     def publish_leader_state(self, status: Status | None, failsafe: Mapping[str, str] | None) -> None:
-        """Write `/status` and `/failsafe` if they have changed. Best effort.
-
-        This can take seconds, so the caller should record a renewal of its lease first."""
         if status is not None:
             self.write_status(status)
         if failsafe is not None and failsafe != self._last_failsafe:
@@ -250,7 +220,6 @@ class Dcs(ABC):
                 self._last_failsafe = dict(failsafe)
 
     def write_status(self, status: Status) -> bool:
-        """Write `/status` if it has changed. Fields that are None keep their last value. Best effort."""
         changed = self._changed_status(status)
         if changed is None:
             return True
@@ -260,12 +229,6 @@ class Dcs(ABC):
         return False
 
     def announce_timeline(self, timeline: int, known: int | None, position: int, replayed: int = 0) -> bool:
-        """Record in `/status` that this member is about to be promoted at `position` and to start `timeline`.
-
-        `known` is the timeline that was announced when the caller chose its number. Return False if another one was
-        announced since, or if the DCS is unavailable. `replayed` is a position that the server has certainly reached;
-        the new timeline starts after the last complete record, which may be before `position`."""
-
         def write() -> bool:
             raw = self.backend.load(self.timeout).get(keys.STATUS)
             found = parse_status(raw)[0] if raw else Status()
@@ -288,7 +251,6 @@ class Dcs(ABC):
         return self._best_effort(keys.STATUS, write, always=True)
 
     def write_legacy_optime(self, lsn: int) -> bool:
-        """Write `/optime/leader`, which only members older than Patroni 2.1.0 read. Best effort."""
         return self._best_effort(keys.LEGACY_OPTIME, lambda: self._put(keys.LEGACY_OPTIME, str(lsn)))
 
     def _changed_status(self, status: Status) -> Status | None:
@@ -299,7 +261,6 @@ class Dcs(ABC):
     # ---------------------------------------------------------------- other keys
 
     def touch_member(self, data: Mapping[str, Any]) -> bool:
-        """Write this member's key. Best effort."""
         self._loop_seen_at = self._monotonic()
 
         def touch() -> bool:
@@ -308,7 +269,6 @@ class Dcs(ABC):
         return self._best_effort("member", touch)
 
     def set_config_value(self, value: Mapping[str, Any], revision: int | None = None) -> bool:
-        """Replace the dynamic configuration. If a revision is given, the key must still have it. Raises DcsError."""
         return self._write(keys.CONFIG, self._check_size(keys.CONFIG, compact_json(dict(value))), revision)
 
     def manual_failover(
@@ -318,18 +278,12 @@ class Dcs(ABC):
         scheduled_at: datetime | None = None,
         revision: int | None = None,
     ) -> bool:
-        """Write the failover key, or clear it if all values are None. Best effort.
-
-        If a revision is given, the key must still have it."""
         text = encode_failover(leader, candidate, scheduled_at)
         return self._best_effort(keys.FAILOVER, lambda: self._write(keys.FAILOVER, text, revision))
 
     def write_sync_state(
         self, leader: str | None, voters: Iterable[str], quorum: int, revision: int | None
     ) -> SyncState | None:
-        """Write `/sync` if it still has `revision`, or create it if `revision` is None.
-
-        Return the new state with its revision, or None if the write was refused or the DCS is unavailable."""
         names = tuple(sorted(voters))
         try:
             new = self._write_if(keys.SYNC, encode_sync(leader, names, quorum), revision)
@@ -339,25 +293,17 @@ class Dcs(ABC):
         return None if new is None else SyncState(leader, names, quorum, new)
 
     def delete_sync_state(self, revision: int | None = None) -> bool:
-        """Delete `/sync`. If a revision is given, the key must still have it. Best effort."""
         return self._best_effort(keys.SYNC, lambda: self.backend.delete(keys.SYNC, revision, self.timeout))
 
     def set_history_value(self, rows: Iterable[Iterable[Any]]) -> bool:
-        """Replace the timeline history. Best effort."""
         text = compact_json([list(row) for row in rows])
         return self._best_effort(keys.HISTORY, lambda: self._put_checked(keys.HISTORY, text))
 
     def write_upgrade(self, upgrade: Upgrade) -> Upgrade | None:
-        """Write `/upgrade` if it still has `upgrade.revision`, or create it if that is 0. Raises DcsError.
-
-        Return the value with its new revision, or None if another client has changed the key."""
         revision = self._write_if(keys.UPGRADE, keys.encode_upgrade(upgrade), upgrade.revision or None)
         return None if revision is None else replace(upgrade, revision=revision)
 
     def reset_for_new_system(self, system_identifier: str, position: int) -> None:
-        """Reset the keys for a cluster that has a new system identifier and new timelines. Raises DcsError.
-
-        `/initialize` is written last. The caller must repeat the call while that key has the old identifier."""
         self._put(keys.HISTORY, "[]")
         self.backend.delete(keys.SYNC, None, self.timeout)
         self._last_status = Status(position)
@@ -365,7 +311,6 @@ class Dcs(ABC):
         self._put(keys.INITIALIZE, system_identifier)
 
     def delete_cluster(self) -> bool:
-        """Delete every key of the cluster. Raises DcsError."""
         return self.backend.delete_tree(self.timeout)
 
     # ---------------------------------------------------------------- helpers for writing

@@ -4,7 +4,7 @@ The DCS deletes the lock `ttl` seconds after it has received the last renewal, a
 The lease is the time for which this member may rely on the lock. Five rules keep it on the safe side:
 
 * The lease counts from before the renewal was sent. The DCS counts from its arrival, so the lock always expires later.
-  A DCS that ends sessions sooner than `ttl` reports the difference in `Dcs.missing_seconds`.
+  A DCS that ends sessions sooner than `ttl` reports the difference in `LeaderLock.missing_seconds`.
 * A lower `ttl` shortens the running lease at once, before the DCS knows the new value.
 * A renewal and a release never overlap, because both hold one mutex from the request to its result. Once a release has
   begun, `handed_over` prevents renewals until the long action that released the lock has ended.
@@ -24,6 +24,7 @@ from contextlib import contextmanager, suppress
 from enum import Enum, auto
 
 from ..dcs import DcsError, Vacant
+from ..dcs.ports import LeaderLock, RenewalTiming
 from ..domain.cluster import Cluster, Leader, Status
 from ..domain.model import PgState, Role
 from .failsafe import FailsafeState
@@ -67,7 +68,9 @@ class Lease:
         unreleased_since: float | None = None,
     ) -> None:
         self._parts, self._failsafe, self._changed, self._clean_end = parts, failsafe, changed, clean_end
+        self._dcs: LeaderLock = parts.dcs
         self._mutex = parts.runtime.lock()
+        self._last_renewal = RenewalTiming()
         self._until, self._confirmed_at = until, confirmed_at
         self._handed_over, self._released, self._unreleased_since = handed_over, released, unreleased_since
         # A primary that is already running when the daemon starts gets the time for one read and one renewal.
@@ -119,6 +122,11 @@ class Lease:
         return self._confirmed_at
 
     @property
+    def last_renewal(self) -> RenewalTiming:
+        """The timing of the last renewal that the DCS has confirmed."""
+        return self._last_renewal
+
+    @property
     def running_since(self) -> float | None:
         """The time from which the running lease counts, or None if no lease is running."""
         return self._confirmed_at if self.left > 0 else None
@@ -128,7 +136,7 @@ class Lease:
         """True if the lock was confirmed so recently that the loop has time to notice its loss and to act, and this
         member has not consented to another leader in failsafe mode."""
         timing = self._parts.config.timing
-        needed = timing.ttl - self._parts.dcs.missing_seconds - timing.loop_wait - timing.retry_timeout
+        needed = timing.ttl - self._dcs.missing_seconds - timing.loop_wait - timing.retry_timeout
         return self.left > needed and self._failsafe.leader() is None
 
     @property
@@ -157,6 +165,10 @@ class Lease:
         """True if the other members, not the DCS, have granted the running lease."""
         return self._failsafe.by_consent and self.left > 0
 
+    def limit_dcs_calls(self, deadline: float) -> None:
+        """End the DCS calls of all threads by `deadline`, until this is called again. `inf` removes the limit."""
+        self._dcs.limit_calls(deadline)
+
     # ------------------------------------------------------------------------------------ acquiring
 
     def acquire(self, expected: Status) -> bool:
@@ -166,8 +178,9 @@ class Lease:
         means that this machine was suspended and the election is out of date. The lock is then released again."""
         if self._failsafe.leader() is not None:
             return False
-        dcs, since = self._parts.dcs, self._parts.runtime.monotonic()
-        if not dcs.attempt_to_acquire_leader():
+        dcs, since = self._dcs, self._parts.runtime.monotonic()
+        grant = dcs.acquire_lock()
+        if grant is None:
             return False
         try:
             unchanged = dcs.get_cluster().status == expected
@@ -178,23 +191,25 @@ class Lease:
             logger.warning("Another member has led since this one decided to lead: the lock is released again")
             self.release(None, role=None)
             return False
-        self._confirm(since)  # the guardian of a previous daemon may fire before the next renewal
+        self._confirm(since, grant.counts_from)  # the guardian of a previous daemon may fire before the next renewal
         return True
 
     def acquire_after_bootstrap(self, owned: Leader | None) -> bool:
         """Renew the lock if this member has `owned` it, otherwise acquire it, and begin a lease. Raises DcsError.
 
         The lock is never overwritten, because its holder may have the data of the cluster."""
-        dcs, since = self._parts.dcs, self._parts.runtime.monotonic()
-        held = None
+        since = self._parts.runtime.monotonic()
         if owned is not None:
             with suppress(Vacant):
-                held = dcs.update_leader(owned)
-        if held is None:
-            held = dcs.attempt_to_acquire_leader()
-        if held:
-            self.grant(since)
-        return held
+                timing = self._dcs.renew_lock(owned)
+                if timing is not None:
+                    self._last_renewal = timing
+                    self._grant_by_dcs(since, timing.counts_from)
+                return timing is not None
+        grant = self._dcs.acquire_lock()
+        if grant is not None:
+            self._grant_by_dcs(since, grant.counts_from)
+        return grant is not None
 
     def run_exclusively(self, work: Callable[[], None]) -> bool:
         """Hold the free lock while `work` changes keys, so that no member begins to lead meanwhile. Raises DcsError.
@@ -202,10 +217,10 @@ class Lease:
         Return False, without calling `work`, if another member holds the lock or has this member's failsafe promise.
         No lease begins. If `work` raises or the release fails, the lock stays in the DCS, and the next cycle finds that
         this member is the leader. The caller must therefore check that this member may be the leader."""
-        if self._failsafe.leader() is not None or not self._parts.dcs.attempt_to_acquire_leader():
+        if self._failsafe.leader() is not None or self._dcs.acquire_lock() is None:
             return False
         work()
-        self._parts.dcs.delete_leader()
+        self._dcs.delete_leader()
         return True
 
     # ------------------------------------------------------------------------------------ renewing
@@ -216,9 +231,11 @@ class Lease:
             if since is None:
                 return Renewal.REFUSED
             self._failsafe.offer(members, view.failsafe)
-            result = self._send_renewal(view.leader, since)
-            if result is Renewal.RENEWED:  # after a lapse, this member's status and member list may be out of date
-                self._parts.dcs.publish_leader_state(status, members)
+            if self._until <= since:  # after a lapse, this member's status and member list may be out of date
+                status = members = None
+            result = self._send_renewal(view.leader, since, status, members)
+            if result is Renewal.RENEWED:
+                self._dcs.publish_leader_state(status, members)
             return result
 
     def renew_while_stopping(self, leader: Leader | None) -> bool:
@@ -229,7 +246,7 @@ class Lease:
         with self.renewal() as since:
             if since is None or not self._until or self.left > timing.ttl - timing.loop_wait / 2:
                 return True
-            self._parts.dcs.answer_by = self.force_at
+            self.limit_dcs_calls(self.force_at)
             try:
                 return self._send_renewal(leader, since) in (Renewal.RENEWED, Renewal.RENEWED_AFTER_LAPSE)
             except DcsError as error:
@@ -239,35 +256,41 @@ class Lease:
                 self.drop()
                 return False
 
-    def _send_renewal(self, leader: Leader | None, since: float) -> Renewal:
+    def _send_renewal(self, leader: Leader | None, since: float, status: Status | None = None, members: Mapping[str, str] | None = None) -> Renewal:
         """Ask the DCS, and extend or drop the lease accordingly. The caller holds the mutex. Raises DcsError."""
         lapsed = self._until <= since
         try:
-            renewed = self._parts.dcs.update_leader(leader)
+            timing = self._dcs.renew_lock(leader, status, members)
         except Vacant:
             self.drop()
             return Renewal.VACANT
-        if not renewed:
+        if timing is None:
             self.drop()
             return Renewal.REFUSED
-        self._confirm(since)  # before any other write, which the lease enforcer would not wait for
+        self._last_renewal = timing
+        self._confirm(since, timing.counts_from)  # before any other write, which the lease enforcer would not wait for
         return Renewal.RENEWED_AFTER_LAPSE if lapsed else Renewal.RENEWED
 
-    def _confirm(self, since: float) -> None:
-        self.grant(since)
+    def _confirm(self, since: float, counts_from: float) -> None:
+        self._grant_by_dcs(since, counts_from)
         self._parts.watchdog.keepalive(self._confirmed_at)
 
     @contextmanager
     def renewal(self) -> Iterator[float | None]:
-        """Exclude a release for the duration of the block. Yield the current time for `grant`, or None if the lock has
-        been given up and must not be renewed."""
+        """Exclude a release for the duration of the block. Yield the time from which a new lease counts, or None if
+        the lock has been given up and must not be renewed."""
         with self._mutex:
             yield None if self._handed_over or self._withheld or self.unreleased else self._parts.runtime.monotonic()
 
-    def grant(self, since: float, *, by_consent: bool = False) -> None:
-        """Record that a request sent at `since` has confirmed the lock or, with `by_consent`, that all agreed."""
-        if not by_consent:
-            since = min(since, self._parts.dcs.counts_from) - self._parts.dcs.missing_seconds
+    def grant_by_consent(self, since: float) -> None:
+        """Record that all members have agreed to a request that was sent at `since`."""
+        self._grant(since, by_consent=True)
+
+    def _grant_by_dcs(self, since: float, counts_from: float) -> None:
+        """Record that the DCS has confirmed the lock to a call that began at `since`. See `Grant.counts_from`."""
+        self._grant(min(since, counts_from) - self._dcs.missing_seconds, by_consent=False)
+
+    def _grant(self, since: float, *, by_consent: bool) -> None:
         with self._mutex:
             if not self._handed_over:
                 with self._failsafe.lock:
@@ -311,7 +334,7 @@ class Lease:
                 self._parts.server.set_role(role)
             self._changed()
             self._final_status = status
-            self._released = self._parts.dcs.delete_leader(self._final_status)
+            self._released = self._dcs.delete_leader(self._final_status)
             if self._released:
                 self._final_status = None
                 self._unreleased_since = None
@@ -351,7 +374,7 @@ class Lease:
     def release_again(self) -> None:
         """Repeat an unanswered release, unless another member holds the lock, whose `/status` it would overwrite."""
         try:
-            holder = self._parts.dcs.get_cluster().leader_name
+            holder = self._dcs.get_cluster().leader_name
         except DcsError:
             return  # the release would not arrive either
         if holder in (None, self._parts.name):

@@ -373,7 +373,7 @@ class RequestQueue:
     def _write_failover(self, pending: _Pending) -> None:
         request = pending.request
         assert isinstance(request, node.WriteFailover)
-        slow = self._parts.dcs.renewal_seconds > _QUICK * self._parts.config.timing.retry_timeout
+        slow = self._state.lease.last_renewal.seconds > _QUICK * self._parts.config.timing.retry_timeout
         if slow and self._state.lease.left > 0:
             logger.warning("The store answers too slowly for a switchover: no member could take over soon")
             return pending.answer(503, "failed to write failover key into DCS")

@@ -64,7 +64,7 @@ class Shutdown:
         if not led:  # only a standby can ask the leader
             leave_sync(state)
         self._stop_server()
-        parts.dcs.answer_by = float("inf")  # no more writes are possible, so the release needs no deadline
+        lease.limit_dcs_calls(float("inf"))  # no more writes are possible, so the release needs no deadline
         state.apply(handover_memory.SHUTDOWN_ENDED)
         if parts.server.observe().postmaster_alive or state.killed_processes_left:
             logger.error("PostgreSQL shutdown failed, leader key not removed. Leaving watchdog running.")

@@ -38,6 +38,25 @@ def renewed(world: World, node: SimNode) -> None:
         world.kernel.run_until(world.kernel.now + 0.01)
 
 
+def test_a_renewal_carries_the_status_unless_the_lease_has_lapsed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A DCS that writes the lock and the status together must not publish a status that may be out of date."""
+    world = World(1)
+    node = led(world, watchdog=False)
+    assert node.loop is not None
+    request, carried = node.dcs._request_renewal, []
+
+    def record(known: Any, status: Any, failsafe: Any) -> Any:
+        carried.append(status is not None)
+        return request(known, status, failsafe)
+
+    monkeypatch.setattr(node.dcs, "_request_renewal", record)
+    renewed(world, node)
+    node.loop._state.lease.drop()
+    renewed(world, node)
+    assert carried[:2] == [True, False]
+    world.end()
+
+
 def test_a_leader_whose_cycles_fail_is_stopped_before_its_lock_can_be_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(1)
     world.start()

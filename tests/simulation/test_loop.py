@@ -781,6 +781,6 @@ def test_who_found_its_lock_gone_does_not_lead_by_consent(monkeypatch: pytest.Mo
         monkeypatch.setattr(node.dcs, "get_cluster", away)
         raise Vacant
 
-    monkeypatch.setattr(node.dcs, "update_leader", gone)
+    monkeypatch.setattr(node.dcs, "renew_lock", gone)
     world.kernel.run_until(world.kernel.now + 12.0)
     assert not node.server.writable

@@ -135,7 +135,7 @@ def _unexpected(error: Exception) -> Callable[..., Any]:
     return call
 
 
-@pytest.mark.parametrize("call", ["get_cluster", "update_leader"])
+@pytest.mark.parametrize("call", ["get_cluster", "renew_lock"])
 def test_a_client_of_the_store_that_raises_anything_is_a_store_that_does_not_answer(
     call: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

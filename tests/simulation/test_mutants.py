@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone import ha
+from patroni_clone.dcs.ports import RenewalTiming
 from patroni_clone.dcs import Dcs
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.tags import Tags
@@ -104,8 +105,8 @@ def stays_primary_without_lock(patch: Patch) -> None:
 
 @mutant(focus="woken_late")
 def refused_renewal_ignored(patch: Patch) -> None:
-    original = Dcs.update_leader
-    patch.setattr(Dcs, "update_leader", lambda dcs, *args: original(dcs, *args) or True)
+    original = Dcs.renew_lock
+    patch.setattr(Dcs, "renew_lock", lambda dcs, *args: original(dcs, *args) or RenewalTiming())
 
 
 @mutant()

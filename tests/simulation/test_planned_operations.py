@@ -250,16 +250,16 @@ def test_a_member_that_stood_still_between_decision_and_lock_does_not_lead_by_wh
     world, first, complete, lagging = one_lags(1)
     lagging.power_off()
     dcs, tries = complete.dcs, []
-    take = dcs.attempt_to_acquire_leader
+    take = dcs.acquire_lock
 
-    def late() -> bool:
+    def late() -> object:
         if not tries:
             end = complete.server.observe().position + 10_000_000
             world.store.put(STATUS, Status(end, clean_stop=CleanStop(end, 1, (first.name,))).encode())
         tries.append(world.kernel.now)
         return take()
 
-    dcs.attempt_to_acquire_leader = late  # type: ignore[method-assign]
+    dcs.acquire_lock = late  # type: ignore[method-assign]
     first.power_off()
     assert until_led(world, 120) is None
     assert len(tries) == 1

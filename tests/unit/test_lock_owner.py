@@ -8,7 +8,8 @@ from pathlib import Path
 import patroni_clone
 from patroni_clone.dcs import Dcs
 
-OPERATIONS = {"attempt_to_acquire_leader", "update_leader", "delete_leader"}
+OPERATIONS = {"acquire_lock", "renew_lock", "delete_leader", "limit_calls"}
+RELEASED_OPERATIONS = {"attempt_to_acquire_leader", "update_leader", "answer_by"}
 PACKAGE = Path(patroni_clone.__file__).parent
 EXEMPT = {"dcs", "cli", "simulate", "_compat"}
 """The implementations of the DCS, and code that does not run in the daemon."""
@@ -21,6 +22,6 @@ def test_only_the_leader_lock_module_uses_the_lock_operations_of_the_dcs() -> No
         (path.relative_to(PACKAGE).as_posix(), node.attr)
         for path in sources
         for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Attribute) and node.attr in OPERATIONS
+        if isinstance(node, ast.Attribute) and node.attr in OPERATIONS | RELEASED_OPERATIONS
     }
     assert uses == {("loop/leader_lock.py", name) for name in OPERATIONS}

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import time
+from math import inf
+
 from patroni_clone.dcs import Dcs, DcsSettings
 from patroni_clone.domain.cluster import LEADER, RawKey, Status
 
@@ -71,3 +74,22 @@ def test_the_cluster_operations_reach_the_subclass() -> None:
     assert dcs.get_cluster().unlocked
     assert dcs.delete_cluster()
     assert dcs.keys == {}
+
+
+def test_the_released_timing_attributes_keep_their_meaning() -> None:
+    class RenewedEarlier(InMemory):
+        def _renew(self, known):
+            self.counts_from, self.renewal_seconds = -5.0, 3.0
+            return super()._renew(known)
+
+    dcs = RenewedEarlier(DcsSettings("batman", "n1", {}))
+    assert (dcs.answer_by, dcs.counts_from, dcs.renewal_seconds, dcs.renewed_at) == (inf, inf, 0.0, -inf)
+    dcs.answer_by = time.monotonic()
+    assert dcs.patience < dcs.timing.retry_timeout
+    assert dcs.attempt_to_acquire_leader()
+    assert dcs.update_leader(None)
+    assert (dcs.counts_from, dcs.renewal_seconds) == (-5.0, 3.0)
+    assert dcs.renewed_at >= dcs.answer_by
+    assert dcs.renew_lock(None).counts_from == -5.0
+    assert dcs.delete_leader()
+    assert dcs.acquire_lock().counts_from == inf

@@ -60,7 +60,7 @@ def _decline_lock(loop: Context, step: s.DeclineLock, obs: m.Observation) -> m.O
 
 @HANDLERS.add(s.LeadByConsent)
 def _lead_by_consent(loop: Context, step: s.LeadByConsent, obs: m.Observation) -> m.Observation:
-    loop.state.lease.grant(step.since, by_consent=True)
+    loop.state.lease.grant_by_consent(step.since)
     loop.parts.watchdog.keepalive(step.since)
     return obs
 
