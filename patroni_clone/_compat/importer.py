@@ -66,6 +66,20 @@ def _add_default_features(module: ModuleType) -> None:
         function.__kwdefaults__ = {**(function.__kwdefaults__ or {}), "features": _ReleasedFeatures(target)}
 
 
+def _accept_monitor(module: ModuleType) -> None:
+    """Let `LogicalSlots` take the unused second argument that it had in 73cc3a5."""
+    current = module.LogicalSlots.__init__
+
+    def init(self: Any, runtime: Any, wal_level: Any, restart: Any, *more: Any, monitor: object = None) -> None:
+        current(self, runtime, *((restart, *more) if more else (wal_level, restart)))
+
+    module.LogicalSlots.__init__ = init
+
+
+_FORMER_SIGNATURES = {"postgresql.slots.logical_slots": _accept_monitor}
+"""The modules with a name that stays but has lost an argument, and the function that restores it."""
+
+
 def _add_former_names(module: ModuleType) -> None:
     """Add the module's rows of `NAMES` to its classes, and serve the others through `__getattr__`."""
     former = NAMES.get(module.__name__.removeprefix(PACKAGE))
@@ -97,6 +111,8 @@ class _ExtendingLoader(SourceFileLoader):
         super().exec_module(module)
         _add_former_names(module)
         _add_default_features(module)
+        if restore := _FORMER_SIGNATURES.get(module.__name__.removeprefix(PACKAGE)):
+            restore(module)
 
 
 class _AliasLoader:
@@ -117,7 +133,7 @@ class _Finder:
         if name in MODULES:
             return ModuleSpec(name, _AliasLoader())  # type: ignore[arg-type]  # a loader needs no base class
         short = name.removeprefix(PACKAGE)
-        if not name.startswith(PACKAGE) or (short not in NAMES and short not in FEATURES):
+        if not name.startswith(PACKAGE) or not any(short in table for table in (NAMES, FEATURES, _FORMER_SIGNATURES)):
             return None
         spec = PathFinder.find_spec(name, path)
         if spec is not None and isinstance(spec.loader, SourceFileLoader):

@@ -25,7 +25,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any
 
 from msgspec import Struct
 
@@ -117,16 +117,9 @@ class LogicalSlots:
         runtime: Runtime,
         wal_level: Callable[[], str | None],
         restart: Callable[[Callable[[], None], CriticalTask | None], StartResult],
-        *more: Any,
-        monitor: object = None,
     ) -> None:
         """`wal_level` returns the value for the next start. `restart` restarts the server and calls a function in
-        between.
-
-        The earlier form `(runtime, monitor, wal_level, restart)` is also accepted; `monitor` is not used.
-        """
-        if more:
-            wal_level, restart = cast(Any, restart), more[0]
+        between."""
         self._runtime = runtime
         self._wal_level = wal_level
         self._restarted = restart
