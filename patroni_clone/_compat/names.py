@@ -160,12 +160,36 @@ NAMES: dict[str, dict[str, str]] = {
     # ------------------------------------------------------------------------------------ dcs
     "dcs.etcd3": {"Etcd3.section": "_compat.constants:ETCD3_SECTION"},
     "dcs.etcd": {"Etcd.section": "_compat.constants:ETCD_SECTION"},
-    "dcs.raft.node": {"JOURNAL_BYTES": "_compat.constants:JOURNAL_BYTES"},
+    "dcs.raft.journal": {
+        "END_PLACE": "dcs.raft.journal:END_FIELD_OFFSET",
+        "mend": "dcs.raft.journal:truncate_torn_record",
+    },
+    "dcs.raft.node": {
+        "JOURNAL_BYTES": "_compat.constants:JOURNAL_BYTES",
+        "Pulse": "dcs.raft.node:TickState",
+        "RaftNode.prove": "dcs.raft.node:RaftNode.read_barrier",
+    },
+    "dcs.raft.transport": {
+        "Transport.keep_promises": "dcs.raft.transport:Transport.send_deferred",
+        "contradiction": "dcs.raft.transport:find_conflict",
+        "without_known": "dcs.raft.transport:strip_known_entries",
+    },
     "dcs.budget": {"patiently": "dcs.budget:retry_denied"},
     "dcs.etcd.http": {"Broken": "dcs.etcd_common.servers:EndpointError"},
-    "dcs.etcd.watch_cache": {"Mirror": "dcs.etcd.watch_cache:V2WatchCache"},
+    "dcs.etcd.watch_cache": {
+        "Mirror": "dcs.etcd.watch_cache:V2WatchCache",
+        "V2WatchCache.came_back": "dcs.etcd.watch_cache:V2WatchCache.wait_for_echo",
+    },
+    "dcs.etcd3.client": {
+        "Rejected.nameless": "dcs.etcd3.client:Rejected.user_unknown",
+        "Rejected.token_trouble": "dcs.etcd3.client:Rejected.needs_login",
+    },
     "dcs.etcd3.http2": {"Connection.goodbye": "_compat.dcs:goodbye"},
-    "dcs.etcd3.watch_cache": {"Mirror": "dcs.etcd3.watch_cache:V3WatchCache"},
+    "dcs.etcd3.watch_cache": {
+        "Mirror": "dcs.etcd3.watch_cache:V3WatchCache",
+        "V3WatchCache.begin_with": "dcs.etcd3.watch_cache:V3WatchCache.set_baseline",
+        "V3WatchCache.doubt": "dcs.etcd3.watch_cache:V3WatchCache.invalidate",
+    },
     "dcs.etcd_common.backend": {
         "ALMOST": "dcs.budget:EARLY_FACTOR",
         "AnyMirror": "_compat.dcs:AnyMirror",

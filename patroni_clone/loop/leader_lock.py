@@ -256,7 +256,13 @@ class Lease:
                 self.drop()
                 return False
 
-    def _send_renewal(self, leader: Leader | None, since: float, status: Status | None = None, members: Mapping[str, str] | None = None) -> Renewal:
+    def _send_renewal(
+        self,
+        leader: Leader | None,
+        since: float,
+        status: Status | None = None,
+        members: Mapping[str, str] | None = None,
+    ) -> Renewal:
         """Ask the DCS, and extend or drop the lease accordingly. The caller holds the mutex. Raises DcsError."""
         lapsed = self._until <= since
         try:

@@ -31,7 +31,7 @@ from patroni_clone.dcs.raft import Raft
 from patroni_clone.dcs.raft.node import RaftNode
 from patroni_clone.dcs.raft.settings import TIMERS, RaftSettings
 from patroni_clone.dcs.raft.store import KVStoreTTL
-from patroni_clone.dcs.raft.transport import Contact, without_known
+from patroni_clone.dcs.raft.transport import Contact, strip_known_entries
 from patroni_clone.domain.timing import Timing
 from tests.support.etcd import PATIENT, wait_until
 from tests.support.patronictl import run
@@ -188,7 +188,7 @@ def test_command_line_tool_reads_what_was_just_written(three: Members) -> None:
 def test_others_are_told_of_changes_and_not_of_renewals(three: Members) -> None:
     first, second, _ = (three.running[index] for index in range(3))
     for dcs in three.running.values():
-        dcs.backend._node.prove(dcs.base, 60)  # it was told of all that other tests have done
+        dcs.backend._node.read_barrier(dcs.base, 60)  # it was told of all that other tests have done
     three.changes.clear()
     assert first.attempt_to_acquire_leader()
     assert first.update_leader(None)
@@ -518,7 +518,7 @@ def test_new_voter_joins_by_itself_and_can_be_removed(tmp_path: Path, caplog: py
         fourth.start()
         try:
             until(lambda: extra in cluster.running[0].backend._node.addresses())
-            fourth.prove("/", 60)
+            fourth.read_barrier("/", 60)
         finally:
             fourth.close()
         assert "does not name the voter" not in caplog.text
@@ -543,7 +543,7 @@ def test_a_new_voter_joins_also_if_nobody_answers_when_it_starts(tmp_path: Path)
             until(lambda: all(thread.name != "raft-ask" for thread in threading.enumerate()))
             cluster.start(0, 1, 2)
             until(lambda: extra in cluster.running[0].backend._node.addresses())
-            new.prove("/", 60)
+            new.read_barrier("/", 60)
         finally:
             new.close()
 
@@ -574,7 +574,7 @@ def test_wrong_password_does_not_get_in(tmp_path: Path) -> None:
         intruder = voter(tmp_path, cluster.addresses, 2, password="wrong")
         try:
             with pytest.raises(DcsError):
-                intruder.prove("/", 1.5)
+                intruder.read_barrier("/", 1.5)
             assert f"partner_node_status_server_{cluster.addresses[2]}: 0" in status(cluster, 0)
             assert first.set_config_value({"still": "works"})
         finally:
@@ -857,7 +857,7 @@ def test_only_contradicting_entries_are_cut_off(
     message = {"prevLogIdx": begin, "prevLogTerm": source[begin - 1][2], "entries": entries, "commit_index": commit}
     common = next((i for i, (a, b) in enumerate(zip(log, source, strict=False)) if a != b), min(len(log), len(source)))
     committed = min(commit, common)
-    given_message, agreed = without_known(message, log, committed)
+    given_message, agreed = strip_known_entries(message, log, committed)
     if begin > len(log) or log[begin - 1][2] != source[begin - 1][2]:
         assert given_message == message  # refused by the library, which cuts nothing off
         assert agreed == committed or (agreed is None and log[-1][2] == source[begin - 1][2])
@@ -880,7 +880,7 @@ def test_only_contradicting_entries_are_cut_off(
 
 def test_a_part_of_a_snapshot_commits_nothing() -> None:
     message = {"type": "append_entries", "term": 3, "commit_index": 7, "serialized": None}
-    assert without_known(message, [(b"", 1, 0), (b"", 2, 1)], 1) == ({**message, "commit_index": 1}, None)
+    assert strip_known_entries(message, [(b"", 1, 0), (b"", 2, 1)], 1) == ({**message, "commit_index": 1}, None)
 
 
 def test_nothing_is_sent_before_both_ends_know_each_other() -> None:

@@ -116,7 +116,7 @@ def test_a_vote_is_on_disk_before_it_is_given(tmp_path: Path, disk: Disk) -> Non
 
         def election() -> tuple[int, int]:
             leader = cluster.leader()
-            return leader, cluster.running[leader].backend._node._pulse.term
+            return leader, cluster.running[leader].backend._node._tick_state.term
 
         def state() -> tuple[int, int, dict[Path, bytes]] | None:
             """With what was on the disks then, if no other election began meanwhile."""
@@ -197,9 +197,9 @@ def test_slow_disks_take_no_raft_leader_down(tmp_path: Path, disk: Disk) -> None
 
         def undisturbed() -> bool:
             """On a busy machine the leader may be silent for other reasons, but not each time."""
-            before = cluster.leader(), first.backend._node._pulse.term
+            before = cluster.leader(), first.backend._node._tick_state.term
             written = [wrote(first, {"number": number}) for number in range(3)]
-            return all(written) and (cluster.leader(), first.backend._node._pulse.term) == before
+            return all(written) and (cluster.leader(), first.backend._node._tick_state.term) == before
 
         until(undisturbed, 180)
 
@@ -248,7 +248,7 @@ def test_one_write_that_took_long_does_not_make_a_voter_patient(tmp_path: Path, 
 def test_a_voter_keeps_its_port_until_its_files_are_complete(tmp_path: Path, disk: Disk) -> None:
     """The port keeps the next daemon from files that are still written."""
     node = voter(tmp_path, addresses(1), 0)
-    node.prove("/", 60)
+    node.read_barrier("/", 60)
     store: Any = node._store
     files = store._KVStoreTTL__disk
     disk.seconds = 0.25  # four writes at most, for which an end waits four seconds

@@ -26,7 +26,7 @@ def _exchange(tmp_path: Path, addresses: list[str], fresh: list[str]) -> None:
             addresses[index] = fresh[index]
             voters[index] = raft.voter(tmp_path, addresses, index)
             wait_until(partial(_are_voters, addresses, voters[index]), what="the new list")
-        voters[0].prove("/service/batman/", 20)
+        voters[0].read_barrier("/service/batman/", 20)
     finally:
         for voter in voters:
             voter.close()
@@ -53,5 +53,5 @@ def test_all_members_can_get_new_addresses_as_fast_as_they_start(tmp_path: Path)
             cluster.addresses[index] = address
             cluster.start(index)
         for member in cluster.running.values():
-            member.backend._node.prove("/service/batman/", 20)
+            member.backend._node.read_barrier("/service/batman/", 20)
             assert sorted(member.backend._node.addresses()) == sorted(cluster.addresses)

@@ -120,7 +120,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
             if self._member_value is None:
                 return None
             revision = self._write_member(self._member_value, budget)
-        if not cache.came_back(revision, min(_ECHO_SECONDS, budget.remaining())):
+        if not cache.wait_for_echo(revision, min(_ECHO_SECONDS, budget.remaining())):
             cache.restart("my own write did not come back")
             return None
         return cache.snapshot(cycle)

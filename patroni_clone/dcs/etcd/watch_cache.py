@@ -113,7 +113,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
                 self._expected.append((revision, sent_at))
                 self._note_echoes()
 
-    def came_back(self, revision: int, seconds: float) -> bool:
+    def wait_for_echo(self, revision: int, seconds: float) -> bool:
         """Wait until the own write with this revision has appeared in the stream. Return False if it does not."""
         with self._condition:
             self._condition.wait_for(lambda: not self._live or self._seen >= revision, seconds)

@@ -118,7 +118,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
                     return snapshot
             found = read_tree(self._client, self.base, budget, self._read_and_renew)[0]
             if self._cache is not None:
-                self._cache.begin_with(found)
+                self._cache.set_baseline(found)
             return found
 
     @property
@@ -221,7 +221,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             return False
         # The key exists with this daemon's lease, so an earlier attempt of this call has succeeded.
         if self._cache is not None:
-            self._cache.doubt("the answer to the winner was lost")
+            self._cache.invalidate("the answer to the winner was lost")
         return True
 
     def renew(self, known: Leader | None, timeout: float) -> Grant | None:
@@ -254,7 +254,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         for _ in range(_TRIES):
             if held is None:
                 if self._cache is not None:
-                    self._cache.doubt("the lock has gone")
+                    self._cache.invalidate("the lock has gone")
                 raise Vacant
             if held.value != self.name or self._is_mine(held):
                 return held.value == self.name
@@ -339,7 +339,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         with self._translate_errors():
             self._client.call(DELETE, DeleteRequest(prefix, prefix_end(prefix)), Budget(timeout))
             if self._cache is not None:
-                self._cache.doubt("the cluster was removed")
+                self._cache.invalidate("the cluster was removed")
             return True
         return False
 
@@ -441,7 +441,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         if self._cache is not None:
             cached = self._cache.get(key)
             if (cached.revision if cached else 0) != (found.mod_revision if found else 0):
-                self._cache.doubt(f"{key} is not what it seemed to be")
+                self._cache.invalidate(f"{key} is not what it seemed to be")
 
 
 class Etcd3(Dcs):

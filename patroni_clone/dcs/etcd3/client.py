@@ -100,12 +100,12 @@ class Rejected(Exception):
         return "invalid auth token" in str(self)
 
     @property
-    def nameless(self) -> bool:
+    def user_unknown(self) -> bool:
         """True if the server does not know the user. Without --client-cert-auth, it ignores the client certificate."""
         return "user name is empty" in str(self)
 
     @property
-    def token_trouble(self) -> bool:
+    def needs_login(self) -> bool:
         return any(text in str(self) for text in _TOKEN_ERRORS)
 
 
@@ -293,9 +293,9 @@ class Client:
             try:
                 return self._accept_answers(answered, questions), answered
             except Rejected as error:
-                if error.nameless and self._settings.username is None:
+                if error.user_unknown and self._settings.username is None:
                     raise EndpointRefused(error) from None
-                if not error.token_trouble or self._settings.username is None:
+                if not error.needs_login or self._settings.username is None:
                     raise
                 if last and error.token_invalid:  # This affects a replaced server before etcd 3.4.19 and 3.5.5.
                     self._drop(answered.connection)

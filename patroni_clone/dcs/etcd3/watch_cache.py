@@ -86,7 +86,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
         with self._condition:
             return dict(self._keys) if self._usable() else None
 
-    def begin_with(self, keys: Mapping[str, RawKey]) -> None:
+    def set_baseline(self, keys: Mapping[str, RawKey]) -> None:
         """Remember the keys that the HA loop has read before the cache existed, so that later changes are reported."""
         with self._condition:
             if not self._built:
@@ -130,9 +130,9 @@ class V3WatchCache(WatchCache[WatchResponse]):
             if agrees:
                 self._revision, self._verified_at = max(cached_revision, answer.header.revision), now
         if not agrees:
-            self.doubt("the watch is behind the store")
+            self.invalidate("the watch is behind the store")
 
-    def doubt(self, why: str) -> None:
+    def invalidate(self, why: str) -> None:
         """Stop using the cache, and have the thread rebuild it."""
         with self._condition:
             self._read_outdated = True

@@ -59,7 +59,7 @@ class RaftBackend(Backend):
         ready = False
         while not ready:
             try:
-                self._node.prove(self.base, budget.remaining() if self.settings.ctl else _WAITING_LOG_PERIOD)
+                self._node.read_barrier(self.base, budget.remaining() if self.settings.ctl else _WAITING_LOG_PERIOD)
                 ready = True
             except DcsError:
                 if self.settings.ctl or self._node.closing:
@@ -97,7 +97,7 @@ class RaftBackend(Backend):
 
     def load(self, timeout: float) -> Mapping[str, RawKey]:
         if self.settings.ctl or not self._node.current():
-            self._node.prove(self.base, timeout)
+            self._node.read_barrier(self.base, timeout)
         return {
             key[len(self.base) :]: RawKey(str(entry.get("value", "")), int(entry.get("index", 0)))
             for key, entry in self._node.entries().items()

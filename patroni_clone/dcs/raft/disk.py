@@ -32,7 +32,7 @@ from typing import Any
 from msgspec import Struct
 
 from ...system.threads import Thread
-from .journal import END_PLACE, Record, decoded, encoded, encoded_end, new_file
+from .journal import END_FIELD_OFFSET, Record, decoded, encoded, encoded_end, new_file
 
 logger = logging.getLogger(__name__)
 
@@ -107,7 +107,7 @@ class Disk:
         os.fchmod(descriptor, 0o600)
         if not found:
             return descriptor
-        _write_all(descriptor, encoded_end(self._end), END_PLACE)
+        _write_all(descriptor, encoded_end(self._end), END_FIELD_OFFSET)
         os.fsync(descriptor)
         tail = max(len(found) - self._end, 0)
         if found.count(0, self._end) != tail:
@@ -342,7 +342,7 @@ class Disk:
         _write_all(self._descriptor, data, self._end)
         if max(len(command) for command, _, _ in entries) > _SECTOR - 24:
             os.fdatasync(self._descriptor)
-        _write_all(self._descriptor, encoded_end(self._end + len(data)), END_PLACE)
+        _write_all(self._descriptor, encoded_end(self._end + len(data)), END_FIELD_OFFSET)
         os.fdatasync(self._descriptor)
         self._end += len(data)
 

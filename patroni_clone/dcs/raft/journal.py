@@ -24,21 +24,21 @@ from pysyncobj.journal import (
 Record = tuple[bytes, int, int]
 """The command, index and term of a log entry."""
 
-END_PLACE = LAST_RECORD_OFFSET_OFFSET
-_NUMBERS = 16  # The size of index and term, in bytes.
+END_FIELD_OFFSET = LAST_RECORD_OFFSET_OFFSET
+_INDEX_AND_TERM_BYTES = 16
 
 
 def encoded(records: Iterable[Record]) -> bytes:
     """Encode records as they appear in the file."""
     parts = []
     for command, index, term in records:
-        size = struct.pack("<I", _NUMBERS + len(command))
+        size = struct.pack("<I", _INDEX_AND_TERM_BYTES + len(command))
         parts += [size, struct.pack("<QQ", index, term), command, size]
     return b"".join(parts)
 
 
 def encoded_end(end: int) -> bytes:
-    """Encode the header field at `END_PLACE`."""
+    """Encode the header field at `END_FIELD_OFFSET`."""
     return struct.pack("<I", end)
 
 
@@ -55,28 +55,32 @@ def new_file(records: Iterable[Record]) -> bytes:
 def decoded(content: bytes) -> tuple[list[Record], int]:
     """Return the complete records of a journal, and the offset at which the last one ends."""
     records: list[Record] = []
-    place = FIRST_RECORD_OFFSET
-    if len(content) < place:
-        return records, place
-    (end,) = struct.unpack_from("<I", content, END_PLACE)
-    while place + _NUMBERS + 8 <= min(end, len(content)):
-        size, index, term = struct.unpack_from("<IQQ", content, place)
-        after = place + size + 8
-        if size <= _NUMBERS or after > len(content) or content[after - 4 : after] != content[place : place + 4]:
+    offset = FIRST_RECORD_OFFSET
+    if len(content) < offset:
+        return records, offset
+    (end,) = struct.unpack_from("<I", content, END_FIELD_OFFSET)
+    while offset + _INDEX_AND_TERM_BYTES + 8 <= min(end, len(content)):
+        size, index, term = struct.unpack_from("<IQQ", content, offset)
+        after = offset + size + 8
+        if (
+            size <= _INDEX_AND_TERM_BYTES
+            or after > len(content)
+            or content[after - 4 : after] != content[offset : offset + 4]
+        ):
             break
         if records and (index != records[-1][1] + 1 or term < records[-1][2]):
             break
-        records.append((content[place + 4 + _NUMBERS : after - 4], index, term))
-        place = after
-    return records, place
+        records.append((content[offset + 4 + _INDEX_AND_TERM_BYTES : after - 4], index, term))
+        offset = after
+    return records, offset
 
 
-def mend(path: str) -> None:
+def truncate_torn_record(path: str) -> None:
     """Remove a torn record from the end of a journal, so that pysyncobj itself can read the file. Raises OSError."""
     with open(path, "r+b") as file:
         content = file.read()
         if content:
-            file.seek(END_PLACE)
+            file.seek(END_FIELD_OFFSET)
             file.write(encoded_end(decoded(content)[1]))
     if not content:
         os.unlink(path)  # The file was created but never written.

@@ -50,7 +50,7 @@ class NoNetworkYet(DcsConfigError):
     """The node's own address cannot be resolved, or no interface has it. The network may still be starting."""
 
 
-class Pulse(Struct, frozen=True):
+class TickState(Struct, frozen=True):
     """The state after the node's last tick.
 
     `in_touch` is True if a follower hears the raft leader, or if the raft leader hears the majority."""
@@ -70,7 +70,7 @@ class RaftNode:
         self._on_applied = on_applied
         self._store: KVStoreTTL | None = None
         self._contact = Contact()
-        self._pulse = Pulse()
+        self._tick_state = TickState()
         self._leadership = threading.Condition()
         self._proven_term = -1
         self._leases: dict[str, tuple[int, float]] = {}
@@ -339,8 +339,11 @@ class RaftNode:
             in_touch = self._contact.majority(store.otherNodes, silence)
         else:
             in_touch = leader is not None and self._contact.seconds_since(leader) <= silence and store.hasQuorum
-        before, self._pulse = self._pulse, Pulse(time.monotonic(), store.raftCurrentTerm, leader, in_touch)
-        if (before.term, before.leader) != (self._pulse.term, leader):
+        before, self._tick_state = (
+            self._tick_state,
+            TickState(time.monotonic(), store.raftCurrentTerm, leader, in_touch),
+        )
+        if (before.term, before.leader) != (self._tick_state.term, leader):
             with self._leadership:
                 self._leadership.notify_all()
 
@@ -390,28 +393,28 @@ class RaftNode:
         raise DcsError(self._describe_timeout(timeout))
 
     def _await_leader(self, deadline: Deadline) -> None:
-        before = self._pulse
+        before = self._tick_state
         # A new raft leader that does not accept commands yet is asked again soon.
         pause = 0.05 if before.leader else REPEAT
         with self._leadership:
-            if self._pulse.leader == before.leader and not self._closing.is_set():
+            if self._tick_state.leader == before.leader and not self._closing.is_set():
                 self._leadership.wait(min(pause, deadline.remaining()))
 
-    def prove(self, base: str, timeout: float) -> None:
+    def read_barrier(self, base: str, timeout: float) -> None:
         """Wait until the local state contains everything that was committed before this call. Raises DcsError.
 
         The proof is a write whose condition fails on every node. It changes nothing, but it passes through the raft
         log."""
         entry = {"value": "", "created": 0.0, "updated": 0.0, "index": 0}
-        term = self._pulse.term
+        term = self._tick_state.term
         self.submit("_set", f"{base}barrier", entry, timeout=timeout, prevValue="never")
         self._proven_term = term
 
     def current(self) -> bool:
-        """Return True if the local state can be read without `prove`.
+        """Return True if the local state can be read without `read_barrier`.
 
         That requires a proof in this term, no unanswered command since then, and contact with the majority."""
-        pulse, store = self._pulse, self._store
+        pulse, store = self._tick_state, self._store
         return (
             store is not None
             and pulse.in_touch
@@ -431,7 +434,7 @@ class RaftNode:
     def _describe_timeout(self, timeout: float) -> str:
         if self._closing.is_set() or self._store is None:
             return "the raft node is closed"
-        leader = self._pulse.leader
+        leader = self._tick_state.leader
         state = f"the raft leader {leader} did not answer" if leader else "the raft cluster has no leader"
         return f"{state} within {timeout:g} s (members: {', '.join(self.addresses())})"
 

@@ -80,7 +80,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         }
         self.__replace(parts)
         self.__know_voters()
-        self.addOnTickCallback(self._SyncObj__transport.keep_promises)
+        self.addOnTickCallback(self._SyncObj__transport.send_deferred)
 
     def __replace(self, parts: Mapping[str, Any]) -> None:
         for name, value in parts.items():

@@ -180,7 +180,7 @@ class Transport(TCPTransport):  # type: ignore[misc]
         else:
             self._pending_ack = None
 
-    def keep_promises(self) -> None:
+    def send_deferred(self) -> None:
         """Send the votes and acknowledgements that were waiting for the disk."""
         disk, term = self._disk, self._syncObj.raftCurrentTerm
         if disk is None:
@@ -229,19 +229,19 @@ class Transport(TCPTransport):  # type: ignore[misc]
         if message["type"] == "next_node_idx" and message.get("term", term) != term:
             return  # It describes the log of an earlier term, which may have been truncated since.
         if message["type"] == "append_entries" and message["term"] >= term:
-            other = contradiction(message, self._log(), self._syncObj.raftLastApplied) or self._leader_is_behind(
+            other = find_conflict(message, self._log(), self._syncObj.raftLastApplied) or self._leader_is_behind(
                 message
             )
             if other is not None:
                 self._syncObj.forget(other)
-            message, self._agreed = without_known(message, self._log(), self._syncObj.raftCommitIndex)
+            message, self._agreed = strip_known_entries(message, self._log(), self._syncObj.raftCommitIndex)
         try:
             super()._onMessageReceived(node, message)
         finally:
             self._agreed = None
 
     def _leader_is_behind(self, message: dict[str, Any]) -> tuple[int, int] | None:
-        """Like `contradiction`, but for a log that starts after the end of the raft leader's.
+        """Like `find_conflict`, but for a log that starts after the end of the raft leader's.
 
         The raft leader then finds no entry before the one that this node asks for. A single such message is normal
         after an election."""
@@ -286,7 +286,7 @@ class Transport(TCPTransport):  # type: ignore[misc]
             del self._connections[node]
 
 
-def contradiction(message: dict[str, Any], log: Any, applied: int) -> tuple[int, int] | None:
+def find_conflict(message: dict[str, Any], log: Any, applied: int) -> tuple[int, int] | None:
     """Return the term and index of an entry of the raft leader that differs from one that this node has applied.
 
     If there is one, a majority has lost entries that it had acknowledged, and this node's state belongs to another
@@ -299,7 +299,7 @@ def contradiction(message: dict[str, Any], log: Any, applied: int) -> tuple[int,
     return next(((term, i) for i, term in theirs if first <= i <= last and log[i - first][2] != term), None)
 
 
-def without_known(message: dict[str, Any], log: Any, committed: int) -> tuple[dict[str, Any], int | None]:
+def strip_known_entries(message: dict[str, Any], log: Any, committed: int) -> tuple[dict[str, Any], int | None]:
     """Remove the entries that this node already has from a message of the raft leader.
 
     pysyncobj truncates its log where the entries of a message start, and a raft leader sends entries again if a lagging

@@ -162,7 +162,7 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
             read, connect = super()._connect(host, hostip, port)
         except Exception as error:
             self.client.failure = f"{host}:{port}: {error}"
-            if self.client.outlived and isinstance(error, (ConnectionDropped, KazooTimeoutError)):
+            if self.client.session_timed_out and isinstance(error, (ConnectionDropped, KazooTimeoutError)):
                 raise SessionExpiredError from None
             raise
         if session == self.client._session_id and read != self._initial_read_timeout:
@@ -176,7 +176,7 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
 
     def _submit(self, request: Any, timeout: float, xid: Any = None) -> None:
         """Send a request, or close the session if the HA loop hangs. Even a ping would keep the session alive."""
-        if xid and self.client.neglected:
+        if xid and self.client.loop_stalled:
             # This also happens when a standby takes long to stop.
             logger.warning("The member key and the lock were not renewed within ttl: ending the session with ZooKeeper")
             super()._submit(CloseInstance, timeout, xid)
@@ -276,12 +276,12 @@ class _Client(KazooClient):  # type: ignore[misc]
             return super()._call(request, async_object)
 
     @property
-    def neglected(self) -> bool:
+    def loop_stalled(self) -> bool:
         """True if the HA loop hangs, and a missing connection is not the explanation."""
         return self._loop_hangs() and time.monotonic() - self.begun_at >= self._session_timeout / 1000
 
     @property
-    def outlived(self) -> bool:
+    def session_timed_out(self) -> bool:
         """True if no server has accepted the session for the length of its timeout.
 
         Servers that have lost their data never accept it, and do not report it as expired either. They refuse any
