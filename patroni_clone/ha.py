@@ -259,12 +259,6 @@ class HaLoop:
         self.publish()
 
     def _lease_changed(self) -> None:
-        lease = self._state.lease
-        if lease.prolonged:  # the rest can wait for the end of the cycle; the enforcer merely wakes too early
-            with self._changed:
-                now = self._parts.runtime.monotonic()
-                self._published = replace(self._published, published_at=now, lease_until=lease.until)
-            return
         self._enforcer.look_again()
         self.publish()
 

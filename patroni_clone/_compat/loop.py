@@ -59,6 +59,8 @@ def _renamed_attribute(name: str) -> property:
     return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
 
 
+prolonged = False
+"""Every change of the lease is now handled in full."""
 outrun = _renamed_attribute("superseded")
 beside = _renamed_attribute("parallel_work")
 

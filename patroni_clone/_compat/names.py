@@ -250,7 +250,7 @@ NAMES: dict[str, dict[str, str]] = {
         "observed": "_compat.loop:observed",
         "somebody_has": "loop.catchup:wait_for_catchup",
     },
-    "loop.leader_lock": {"Lease.grant": "_compat.loop:grant"},
+    "loop.leader_lock": {"Lease.grant": "_compat.loop:grant", "Lease.prolonged": "_compat.loop:prolonged"},
     "loop.known_peers": {"Fellows": "_compat.loop:Fellows", "led_elsewhere": "_compat.loop:led_elsewhere"},
     "loop.lease_enforcer": {"Fence": "loop.lease_enforcer:LeaseEnforcer"},
     "loop.long_action": {

@@ -79,8 +79,6 @@ class Lease:
         self._final_status: Status | None = None
         """The position of the last clean stop, which the next release publishes. None once the primary runs again."""
         self._withheld = False
-        self.prolonged = False
-        """True if the last change only moved the end of the lease to a later time."""
 
     # ------------------------------------------------------------------------------------ state
 
@@ -301,8 +299,6 @@ class Lease:
             if not self._handed_over:
                 with self._failsafe.lock:
                     self._until = since + self._parts.config.timing.ttl
-                    later = since >= self._confirmed_at and self._until >= self._relied_on_until
-                    self.prolonged = later and by_consent == self._failsafe.by_consent
                     self._confirmed_at = since
                     self._relied_on_until = self._until
                     self._failsafe.by_consent = by_consent
@@ -311,7 +307,6 @@ class Lease:
     def shorten(self) -> None:
         """Apply a lower `ttl` before the DCS gets it, because the DCS may then delete the lock that much sooner."""
         with self._mutex:
-            self.prolonged = False
             latest = self._confirmed_at + self._parts.config.timing.ttl
             self._until = min(self._until, latest)
             if self._confirmed_at:
@@ -321,7 +316,7 @@ class Lease:
     def drop(self) -> None:
         """End the lease, because the lock is lost or its owner is unknown."""
         with self._mutex:
-            self._until, self.prolonged = 0.0, False
+            self._until = 0.0
             self._failsafe.by_consent = False
         self._changed()
 
@@ -335,7 +330,7 @@ class Lease:
         status = status or self._final_status or self._clean_end()
         with self._mutex:
             self._handed_over = True
-            self._until, self.prolonged = 0.0, False
+            self._until = 0.0
             if role is not None:
                 self._parts.server.set_role(role)
             self._changed()

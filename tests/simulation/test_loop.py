@@ -608,7 +608,7 @@ def test_a_wall_clock_that_jumps_moves_nothing(world: World, monkeypatch: pytest
         world.run(35.0)
         assert leader(world) is node
         assert node.server.writable
-        assert loop(node).status().serial >= cycles + 3, "it went on as before"
+        assert loop(node).status().serial >= cycles + 6, "three cycles, each publishing twice"
 
 
 def test_a_lease_is_as_long_as_the_store_lets_it_live(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
