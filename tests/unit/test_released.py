@@ -160,10 +160,11 @@ def test_the_pid_file_has_the_fields_of_both_releases(tmp_path: Path) -> None:
 def test_no_former_path_is_one_of_today() -> None:
     """The former path would hide the module. The forwarding disk program is only run, never imported."""
     here = Path(patroni_clone.__file__).parent
+    program = here / RELEASED_DISK_PROGRAM
     for old in MODULES:
         place = here.joinpath(*old.split(".")[1:])
         found = {file for file in (*place.glob("*.py"), place.with_suffix(".py")) if file.exists()}
-        assert found <= {here / RELEASED_DISK_PROGRAM}, old
+        assert found <= {program, program.with_name("__init__.py")}, old
 
 
 def test_levels_of_loggers_apply_under_their_former_names() -> None:
