@@ -304,11 +304,11 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         return None if revision is None else replace(upgrade, revision=revision)
 
     def reset_for_new_system(self, system_identifier: str, position: int) -> None:
-        self._put(keys.HISTORY, "[]")
-        self.backend.delete(keys.SYNC, None, self.timeout)
+        if not (self._put(keys.HISTORY, "[]") and self.backend.delete(keys.SYNC, None, self.timeout)):
+            return  # `/initialize` keeps the old identifier, so the caller repeats all writes
         self._last_status = Status(position)
-        self._put(keys.STATUS, self._last_status.encode())
-        self._put(keys.INITIALIZE, system_identifier)
+        if self._put(keys.STATUS, self._last_status.encode()):
+            self._put(keys.INITIALIZE, system_identifier)
 
     def delete_cluster(self) -> bool:
         return self.backend.delete_tree(self.timeout)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.cluster import CONFIG, INITIALIZE, LEADER, UPGRADE, encode_upgrade
+from patroni_clone.domain.cluster import CONFIG, HISTORY, INITIALIZE, LEADER, STATUS, SYNC, UPGRADE, encode_upgrade
 from patroni_clone.domain.model import Consent
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Phase
@@ -93,3 +93,18 @@ def test_primary_start_timeout_limits_the_start_after_a_cancelled_upgrade() -> N
         world.run(0.1, step=0.1)
     node.server.slow = 1.0
     assert until_led(world, 45, but=node) is not None
+
+
+@pytest.mark.parametrize("refused", [HISTORY, SYNC, STATUS, INITIALIZE])
+def test_the_reset_of_the_keys_is_repeated_after_a_refused_write(refused: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Once `/initialize` has the new identifier, no member would repeat the other writes."""
+    world, _ = settled(2, untagged=True)
+    node, old = begun(world, "convert"), world.store.keys[INITIALIZE].value
+    put, delete = SimBackend.put, SimBackend.delete
+    monkeypatch.setattr(SimBackend, "put", lambda dcs, name, *more: name != refused and put(dcs, name, *more))
+    monkeypatch.setattr(SimBackend, "delete", lambda dcs, name, *more: name != refused and delete(dcs, name, *more))
+    world.run(90.0)
+    assert (key(world).committed, world.store.keys[INITIALIZE].value) == (True, old)
+    monkeypatch.undo()
+    world.settle(300.0)
+    assert (leader(world), world.store.keys[INITIALIZE].value) == (node, key(world).new)
