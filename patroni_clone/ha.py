@@ -52,6 +52,7 @@ from .rules.reporting.member_key import record
 from .rules.steps import Decision, Demote, Reason, done
 
 _CYCLE_MARGIN = 1.2  # the next cycle may need this much longer than the last one to renew the lock
+_DCS_TURN = 1 / 6  # the share of a short ttl for which one cycle in failsafe mode waits for the DCS
 _VOTE_RETRY_SECONDS = 1.0  # a repeated request for a vote wakes the loop at most this often
 
 
@@ -289,7 +290,7 @@ class HaLoop:
         lease = self._state.lease
         with self._mutex:
             self._enforce_lease()  # if the sleep has outlasted the lease, stop the primary before asking the DCS
-            lease.limit_dcs_calls(self._dcs_deadline())
+            lease.limit_dcs_calls(self._dcs_deadline(in_cycle=True))
             began, message = self._parts.runtime.monotonic(), DEFECT
             with logged:
                 message = self._cycle()
@@ -316,12 +317,15 @@ class HaLoop:
         else:
             self._failed_cycles.record_failure(began)
 
-    def _dcs_deadline(self) -> float:
+    def _dcs_deadline(self, *, in_cycle: bool = False) -> float:
         """Return the time by which a primary needs the DCS's response, because it must be demoted afterwards."""
         lease, last = self._state.lease, self._state.last
         leads = self._parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED) and lease.left > 0
         if not leads or last is None or self._enforcer.exempt():
             return float("inf")
+        if in_cycle and failsafe.in_background(self._dynamic):  # Each failed cycle collects the members' answers.
+            turn = self._parts.config.timing.ttl * _DCS_TURN
+            return min(self._parts.runtime.monotonic() + turn, lease.stop_at - failsafe.ANSWER_SECONDS)
         asking = 2 * failsafe.try_seconds(last) if self._dynamic.failsafe_mode else 0.0  # the time to ask the members
         return lease.stop_at - asking
 

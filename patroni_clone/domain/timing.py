@@ -45,6 +45,11 @@ class Timing(Struct, frozen=True):
     loop_wait: int = LOOP_WAIT
     retry_timeout: int = RETRY_TIMEOUT
 
+    @property
+    def short(self) -> bool:
+        """True if `ttl` is lower than Patroni allows, which requires `fast_failover`."""
+        return self.ttl < MINIMA["ttl"]
+
 
 def minima(dynamic: Mapping[str, Any]) -> Mapping[str, int]:
     """Return the minimum of each timer, in seconds, for a dynamic configuration."""

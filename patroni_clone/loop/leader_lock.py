@@ -27,6 +27,7 @@ from ..dcs import DcsError, Vacant
 from ..dcs.ports import LeaderLock, RenewalTiming
 from ..domain.cluster import Cluster, Leader, Status
 from ..domain.model import PgState, Role
+from ..domain.values import parse_bool
 from .failsafe import FailsafeState
 from .log import logger
 from .parts import Parts
@@ -111,6 +112,8 @@ class Lease:
 
         With a short `ttl`, the DCS still gets `retry_timeout` to answer, and clients get less time to disconnect."""
         timing, force_at = self._parts.config.timing, self.force_at
+        if timing.short and parse_bool(self._parts.config.dynamic.get("failsafe_mode")):
+            return force_at - _FEWEST_SECONDS  # The other members need time to answer, too.
         answered = self._confirmed_at + timing.loop_wait + timing.retry_timeout
         return max(force_at - _CLIENT_SECONDS, min(force_at - _FEWEST_SECONDS, answered))
 
@@ -266,7 +269,8 @@ class Lease:
         try:
             timing = self._dcs.renew_lock(leader, status, members)
         except Vacant:
-            self.drop()
+            if not self.by_consent:  # Otherwise the members' promises still keep them from acquiring the lock.
+                self.drop()
             return Renewal.VACANT
         if timing is None:
             self.drop()

@@ -18,6 +18,7 @@ from ..rules.failover.failsafe import led_by
 from ..rules.memory import LoopMemory, promotion_memory, rewind_memory
 from ..rules.model import Answers, Observation
 from ..rules.steps import Decision, UpdateMemory
+from .consent_poller import ConsentPoller
 from .failsafe import FailsafeState
 from .leader_lock import Lease
 from .log import logger
@@ -68,6 +69,7 @@ class LoopState:
     def __post_init__(self) -> None:
         self.failsafe = FailsafeState(self.parts.name, self.parts.runtime.monotonic)
         self.lease = Lease(self.parts, self.failsafe, self.publish, self.clean_end)
+        self.consent_poller = ConsentPoller(self.parts.runtime, self.lease)
         self._dynamic = Dynamic()
 
     def dynamic(self, view: Cluster) -> Dynamic:

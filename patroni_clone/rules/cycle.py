@@ -100,7 +100,7 @@ def _store_unavailable(obs: Observation) -> Decision | None:
     allowed = failsafe.keep_leading(obs) if restarts or not obs.primary_starts else ()
     if isinstance(allowed, Decision):
         return allowed
-    if obs.now < obs.stop_at and not _commits_alone(obs):
+    if obs.now < obs.stop_at and (_within_retry_timeout(obs) or not _commits_alone(obs)):
         return done("DCS is not accessible, asking again while the leader lock is valid", reasons=allowed)
     if obs.primary_starts:
         # Between the stop and the start there is no server to demote, but soon there will be one.
@@ -119,6 +119,13 @@ def _store_unavailable(obs: Observation) -> Decision | None:
         Demote(offline=True),
         reasons=allowed,
     )
+
+
+def _within_retry_timeout(obs: Observation) -> bool:
+    """Return True if the DCS has not had `retry_timeout` yet, because the cycle only gave it a short turn."""
+    timing = obs.dynamic.timing
+    due = obs.lease_until - timing.ttl + timing.loop_wait
+    return failsafe.in_background(obs.dynamic) and obs.now < due + timing.retry_timeout
 
 
 def _commits_alone(obs: Observation) -> bool:

@@ -14,6 +14,7 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from ..domain.timing import Timing
 from . import settings
 
 MODES: Mapping[str, Mapping[str, Any]] = {
@@ -70,11 +71,17 @@ class Plan(Struct, frozen=True):
     @property
     def dynamic(self) -> dict[str, Any]:
         """The part of the dynamic configuration that is the same for all seeds."""
-        return {**TIMERS, **self.timers, **MODES[self.mode]}
+        return {**TIMERS, **self._timer_settings, **MODES[self.mode]}
+
+    @property
+    def _timer_settings(self) -> dict[str, Any]:
+        """The timers. A short `ttl` comes with the settings that `patronictl failover-time` gives it."""
+        short = Timing(**self.timers).short
+        return {**self.timers, **({"fast_failover": True, "failsafe_mode": True} if short else {})}
 
     def configuration(self, seed: int) -> dict[str, Any]:
         """Return the dynamic configuration for one history."""
-        return {**settings.drawn(seed), **self.timers} if self.mode == "any" else self.dynamic
+        return {**settings.drawn(seed), **self._timer_settings} if self.mode == "any" else self.dynamic
 
 
 def run(plan: Plan, seed: int) -> Run:

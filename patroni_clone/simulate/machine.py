@@ -102,8 +102,11 @@ class SimPeers:
                 answers[member.name] = Consent(member.name, "502")
             else:
                 answers[member.name] = node.loop.accept_failsafe(ping)
-                if self._node.world.random.random() < 0.02:
-                    answers[member.name] = Consent(member.name, "no answer")  # the answer was lost
+                lost = self._node.world.random.random() < 0.02
+                if lost and Timing(ping.ttl).short:
+                    host.sleep(0.5)  # The request is sent again on another connection.
+                elif lost:
+                    answers[member.name] = Consent(member.name, "no answer")
         silent = {a.name for a in answers.values() if a.error == "no answer"}
         if silent:
             host.sleep(1.0 if silent.isdisjoint(m.name for m in members) else 2 * seconds)

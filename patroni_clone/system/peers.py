@@ -9,16 +9,19 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
 from ..domain.cluster import Member, primary_role
 from ..domain.health import PLACES, DiskSpace
 from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState, Role
+from ..domain.timing import TTL, Timing
 from ..domain.upgrading import Examination, read_examination, unexamined
 from ..domain.values import is_true, parse_int
 from .httpclient import ApiClient, ApiUnreachable, endpoint_url
 from .log_once import LogOnce
+from .reachable import is_silent
 from .threads import try_start_thread
 from .worker_pool import WorkerPool
 
@@ -34,6 +37,13 @@ CONNECT_SECONDS = 1.25
 
 The kernel of a running host accepts a connection at once, however busy the daemon is. TCP retransmits a lost packet
 after 1 second.
+"""
+_SILENT_SHARE, _LEAST_SILENT_SECONDS = 0.04, 0.4
+"""With a short `ttl`, a host counts as down after this share of it, but not before so many seconds."""
+_RESEND_SECONDS = 0.5
+"""With a short `ttl`, an unanswered failsafe request is also sent on another connection after this time.
+
+TCP doubles its pause with each lost packet, so a single connection can stall for longer than the lease.
 """
 NAME_SECONDS = 3.0
 EXAMINE_SECONDS = 300.0
@@ -61,14 +71,16 @@ class Peers:
     def __init__(self, config: Mapping[str, Any], *, ask_seconds: float = ASK_SECONDS) -> None:
         self._ask_seconds = ask_seconds
         self._client = ApiClient(config)
+        self._timing = Timing(config.get("ttl", TTL))
         self._scope: str | None = config.get("scope")
         self._pool = WorkerPool("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
         self._failures = LogOnce(logger)
         self._pool.start()
 
     def reload(self, config: Mapping[str, Any]) -> None:
-        """Use new credentials and TLS settings for the following requests."""
+        """Use new credentials, TLS settings and timers for the following requests."""
         self._client = ApiClient(config)
+        self._timing = Timing(config.get("ttl", TTL))
 
     def close(self) -> None:
         self._pool.close()
@@ -85,6 +97,9 @@ class Peers:
         """
 
         def call(client: ApiClient, member: Member, left: float) -> PeerAnswer:
+            if enough is None and self._is_down(member):
+                self._log_failure(member.name, f"GET {member.api_url} (timed out)", repeated=False)
+                return PeerAnswer(member.name, error="timed out")
             return self._ask(client, member, left, logging.INFO if enough is None else logging.DEBUG)
 
         return self._in_parallel(
@@ -135,7 +150,8 @@ class Peers:
             return Consent(name, error=why)
 
         limit = 2 * seconds if members else min(2 * seconds, MOMENT_SECONDS)
-        return self._in_parallel((*members, *others), call, failed, limit, all_answered, MOMENT_SECONDS)
+        resend = _RESEND_SECONDS if self._timing.short else inf
+        return self._in_parallel((*members, *others), call, failed, limit, all_answered, MOMENT_SECONDS, resend)
 
     def examine(
         self, members: Sequence[Member], to: int, bin_dir: str | None
@@ -161,6 +177,17 @@ class Peers:
             return dict(found)
 
         return answers
+
+    def _is_down(self, member: Member) -> bool:
+        """With a short `ttl`, return True if the member's host is silent. An election waits for the failed primary."""
+        if not self._timing.short:
+            return False
+        try:
+            url = urlsplit(member.api_url or "")
+            host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
+        except ValueError:
+            return False
+        return is_silent(host, port, max(_LEAST_SILENT_SECONDS, self._timing.ttl * _SILENT_SHARE))
 
     def _ask(self, client: ApiClient, member: Member, seconds: float, level: int) -> PeerAnswer:
         url = member.api_url or ""
@@ -202,26 +229,33 @@ class Peers:
         seconds: float,
         enough: Callable[[Mapping[str, T]], bool] | None = None,
         grace: float = 0.0,
+        resend: float = inf,
     ) -> dict[str, T]:
         """Run `call` for each member, wait up to `seconds`, and return one result for each member.
 
         `failed` builds the result for a member that does not answer. Once `enough` accepts the results, the remaining
-        members get another `grace` seconds.
+        members get another `grace` seconds. Every `resend` seconds, `call` runs once more for each member that has not
+        answered, and the first result counts.
         """
         answers = {m.name: failed(m.name, "it has published no api_url") for m in members}
-        asked = [m for m in members if m.api_url]
+        waiting = {m.name: m for m in members if m.api_url}
+        answers |= {name: failed(name, _NO_ANSWER) for name in waiting}
         done: queue.SimpleQueue[tuple[str, T]] = queue.SimpleQueue()
-        client = self._client
-        deadline = time.monotonic() + seconds
-        for member in asked:
-            answers[member.name] = failed(member.name, _NO_ANSWER)
-            self._pool.submit(_job(call, client, member, deadline, done))
-        for _ in asked:
+        client, send_at = self._client, time.monotonic()
+        deadline = send_at + seconds
+        while waiting:
+            if time.monotonic() >= send_at:
+                send_at = time.monotonic() + resend
+                for member in waiting.values():
+                    self._pool.submit(_job(call, client, member, deadline, done))
             try:
-                name, answer = done.get(timeout=max(0.0, deadline - time.monotonic()))
+                name, answer = done.get(timeout=max(0.0, min(deadline, send_at) - time.monotonic()))
             except queue.Empty:
-                break
-            answers[name] = answer
+                if time.monotonic() >= deadline:
+                    break
+                continue
+            if waiting.pop(name, None) is not None:
+                answers[name] = answer
             if enough is not None and enough(answers):
                 deadline = min(deadline, time.monotonic() + grace)
         return answers

@@ -28,7 +28,7 @@ def _renew(loop: Context, step: s.Renew, obs: m.Observation) -> m.Observation:
     if result is Renewal.VACANT:
         # A running primary races for the lock like any member, on a new view. `reloaded` stays False, because the
         # rules that reload the view take further steps with it.
-        return answered(loop.reload_view(replace(obs, lease_until=0.0)), reloaded=False)
+        return answered(loop.reload_view(replace(obs, lease_until=loop.state.lease.until)), reloaded=False)
     oldest = obs.cluster.min_version
     if step.status is not None and oldest is not None and oldest < (2, 1, 0):
         loop.parts.dcs.write_legacy_optime(step.status.optime)

@@ -11,6 +11,7 @@ from ...domain.model import Consent, FailsafePing, PeerAnswer
 from ...rules import model as m
 from ...rules import steps as s
 from ...rules.data_version import comparable, newest
+from ...rules.failover import failsafe
 from ...rules.memory import election_memory
 from ...rules.memory.election_memory import Vote
 from ..log import logger
@@ -50,12 +51,19 @@ def _request_votes(loop: Context, step: s.RequestVotes, obs: m.Observation) -> m
 
 @HANDLERS.add(s.AskConsent, on_error=_no_consent)
 def _ask_consent(loop: Context, step: s.AskConsent, obs: m.Observation) -> m.Observation:
-    parts, since = loop.parts, loop.parts.runtime.monotonic()
+    parts = loop.parts
     me = parts.identity()
     checkpointed = obs.server.control_timeline >= obs.server.timeline
     ping = FailsafePing(parts.name, me.conn_url, me.api_url, step.slots, parts.config.timing.ttl, checkpointed)
-    answers = parts.peers.request_consent(step.members, ping, seconds=step.seconds, others=step.others)
-    return answered(obs, consent=m.ConsentRound(since, parts.runtime.monotonic(), answers))
+
+    def ask() -> m.ConsentRound:
+        since = parts.runtime.monotonic()
+        answers = parts.peers.request_consent(step.members, ping, seconds=step.seconds, others=step.others)
+        return m.ConsentRound(since, parts.runtime.monotonic(), answers)
+
+    if failsafe.in_background(obs.dynamic):
+        return answered(obs, consent=loop.state.consent_poller.latest(step.members, ask))
+    return answered(obs, consent=ask())
 
 
 @HANDLERS.add(s.Detach, on_error=assume(detached=False))

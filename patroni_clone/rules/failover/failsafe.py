@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ... import __version__
 from ...domain.cluster import Cluster, Leader, Member
+from ...domain.dynamic import Dynamic
 from ...domain.model import FailsafePing
 from ...domain.values import slot_name
 from ..asking import require_peers
@@ -26,6 +27,8 @@ from .precedence import patience
 
 CONTINUE = "continue to run as a leader because failsafe mode is enabled and all members are accessible"
 TRY_SECONDS = 2.0  # TCP retransmits a lost first packet after one second.
+ANSWER_SECONDS = 0.25
+"""How long a cycle waits for members that are asked in the background."""
 
 
 def topology(obs: Observation) -> Mapping[str, str] | None:
@@ -51,6 +54,11 @@ def try_seconds(obs: Observation) -> float:
     """Return the timeout for each of the two tries. It grows with `retry_timeout`, and both tries fit into that."""
     limit = obs.dynamic.timing.retry_timeout
     return min(limit / 2, max(TRY_SECONDS, limit / 5))
+
+
+def in_background(dynamic: Dynamic) -> bool:
+    """Return True if the lease is so short that the members are asked while the primary keeps trying the DCS."""
+    return dynamic.failsafe_mode and dynamic.timing.short
 
 
 def keep_leading(obs: Observation) -> Decision | tuple[Reason, ...]:

@@ -1,0 +1,97 @@
+"""Failsafe mode with a short `ttl`: the primary asks the members for consent while the loop keeps trying the DCS.
+
+A short lease has no time for one after the other. If a member has failed together with the leader of the DCS, only the
+DCS can save the primary, and waiting for that member would use up the lease. If the network loses packets, only the
+members can, and they need all the time that is left.
+
+The thread only collects answers. The rules judge them, and the loop grants the lease. An answer that has waited for the
+loop is still safe to use, because the lease counts from the moment at which its round began.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ..domain.cluster import Member
+from ..domain.model import Consent
+from ..domain.ports import Runtime
+from ..rules.failover.failsafe import ANSWER_SECONDS
+from ..rules.model import ConsentRound
+from .leader_lock import Lease
+from .log import logged
+
+_INTERVAL_SECONDS = 1.0  # between the beginnings of two rounds
+
+
+class _Request(Struct, frozen=True):
+    """The members that must agree, the function that asks them once, and when the loop last needed their answers."""
+
+    members: Sequence[Member]
+    ask: Callable[[], ConsentRound]
+    at: float
+
+
+class ConsentPoller:
+    """Repeats rounds of failsafe requests until the DCS confirms the lock again or the primary has to stop."""
+
+    def __init__(self, runtime: Runtime, lease: Lease) -> None:
+        self._runtime, self._lease = runtime, lease
+        self._mutex, self._answered = runtime.lock(), runtime.alarm()
+        self._request: _Request | None = None
+        """None while no thread runs."""
+        self._rounds: dict[bool, tuple[Sequence[Member], ConsentRound]] = {}
+        """The last round in which all members agreed (True), and the last one in which they did not (False)."""
+
+    def latest(self, members: Sequence[Member], ask: Callable[[], ConsentRound]) -> ConsentRound:
+        """Return the best recent round, and keep asking. A member that has not answered yet counts as refusing."""
+        with self._mutex:
+            running, self._request = self._request is not None, _Request(members, ask, self._runtime.monotonic())
+        if not running:
+            try:
+                self._runtime.spawn("failsafe", self._run)
+            except RuntimeError:  # Failsafe mode must work even if the system cannot start a thread.
+                self._request = None
+                return ask()
+        self._answered.wait(0)
+        if self._recent(members, agreed=True) is None:
+            self._answered.wait(ANSWER_SECONDS)
+        now = self._runtime.monotonic()
+        found = self._recent(members, agreed=True) or self._recent(members, agreed=False)
+        if found is None:
+            return ConsentRound(now, now, {m.name: Consent(m.name, "it has not answered yet") for m in members})
+        return replace(found, ended=now)
+
+    def _recent(self, members: Sequence[Member], *, agreed: bool) -> ConsentRound | None:
+        """Return the last round of these members with this result, unless it is older than the lease.
+
+        The round that has granted the lease remains valid until the primary has to stop."""
+        asked, found = self._rounds.get(agreed, ((), None))
+        lease = self._lease
+        if found is None or asked != members:
+            return None
+        granted = found.since == lease.confirmed_at and self._runtime.monotonic() < lease.stop_at
+        return found if granted or found.since > lease.confirmed_at else None
+
+    def _run(self) -> None:
+        request = self._request
+        while request is not None:
+            began = self._runtime.monotonic()
+            with logged:
+                found = request.ask()
+                self._rounds[all(found.answers[m.name].error is None for m in request.members)] = request.members, found
+                self._answered.set()
+            self._runtime.sleep(max(0.0, began + _INTERVAL_SECONDS - self._runtime.monotonic()))
+            request = self._next_request()
+
+    def _next_request(self) -> _Request | None:
+        """Return what to ask next, or None if the thread ends. Further promises would only delay a failover."""
+        lease = self._lease
+        with self._mutex:
+            assert self._request is not None
+            unconfirmed = lease.by_consent or lease.confirmed_at < self._request.at
+            if not (unconfirmed and lease.left > 0 and self._runtime.monotonic() < lease.stop_at):
+                self._request = None
+            return self._request
