@@ -30,7 +30,7 @@ nav:
       - Guardian: guardian.md
       - Watchdog devices: watchdog.md
       - Failsafe mode: failsafe.md
-      - Fast failover: fast-failover.md
+      - Failover time: fast-failover.md
   - Runbooks:
       - Overview: operations/index.md
       - Planned work: operations/planned.md

@@ -497,6 +497,23 @@ def edit_config(
     edit(session, cluster_name, group, Changes(**changes), force=force, quiet=quiet)
 
 
+@ctl.command("failover-time", help="Show or change how soon a failed primary is replaced")
+@argument_default_cluster
+@option_citus_group
+@click.option("--set", "seconds", type=click.Choice(("30", "10", "5")), help="The new failover time in seconds")
+@option_force
+@pass_session
+def failover_time(
+    session: Session, /, cluster_name: str | None, group: int | None, seconds: str | None, force: bool
+) -> None:
+    from .cli.failover_time import change, show
+
+    if seconds is None:
+        show(session, cluster_name, group)
+    else:
+        change(session, cluster_name, group, int(seconds), force=force)
+
+
 @ctl.command("demote-cluster", help="Demote cluster to a standby cluster")
 @argument_default_cluster
 @option_force

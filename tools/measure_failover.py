@@ -17,6 +17,7 @@ import statistics
 import subprocess
 import sys
 import time
+import traceback
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
@@ -26,6 +27,7 @@ from pathlib import Path
 from typing import Any
 
 import psutil
+import psycopg2
 import urllib3
 from pysyncobj.utility import TcpUtility, UtilityException
 
@@ -157,10 +159,28 @@ def place_primary(cluster: NetworkedCluster, run: Run, *, with_dcs_leader: bool)
             ApiClient(primary.config).request("POST", url, body, 60)
 
 
+class RelayedWriter(Writer):
+    """Tries the servers one by one. The relay accepts a connection to a machine that is down and then closes it, and
+    libpq would not try the next server after that."""
+
+    def _connect(self, timeout: int = 2) -> Any:
+        servers = self._servers
+        try:
+            *first, last = servers["port"].split(",")
+            for port in first:
+                self._servers = {"host": LOCALHOST, "port": port}
+                with suppress(psycopg2.OperationalError):
+                    return super()._connect(timeout)
+            self._servers = {"host": LOCALHOST, "port": last}
+            return super()._connect(timeout)
+        finally:
+            self._servers = servers
+
+
 @contextmanager
 def writing(cluster: NetworkedCluster) -> Iterator[Writer]:
     ports = [member.pg_port for member in cluster.members]
-    writer = Writer(ports, *SUPERUSER, table=f"rows_{time.monotonic_ns()}", every=WRITE_INTERVAL)
+    writer = RelayedWriter(ports, *SUPERUSER, table=f"rows_{time.monotonic_ns()}", every=WRITE_INTERVAL)
     writer.start()
     try:
         cluster.until_written(writer, 20)
@@ -254,7 +274,9 @@ def endure(cluster: NetworkedCluster, run: Run, fault: Callable[[NetworkedCluste
     statement = "SELECT pg_postmaster_start_time() WHERE NOT pg_is_in_recovery()"
     demotions, longest = 0, 0.0
     for number in range(run.rounds):
-        primary = place_primary(cluster, run, with_dcs_leader=False) if fault is lose_dcs_leader else settled(cluster, run)
+        primary = (
+            place_primary(cluster, run, with_dcs_leader=False) if fault is lose_dcs_leader else settled(cluster, run)
+        )
         since = cluster.value(primary, statement)
         with writing(cluster) as writer:
             await_phase(primary, run.dynamic["loop_wait"] * (number + 0.5) / run.rounds)
@@ -308,7 +330,9 @@ def main() -> None:
     with ProcessPoolExecutor(given.jobs) as pool:
         for run, future in [(run, pool.submit(measure, run)) for run in runs]:
             error = future.exception()
-            text, kept = (f"not measured: {error!r}", False) if error else future.result()
+            if error:
+                traceback.print_exception(error)
+            text, kept = ("not measured", False) if error else future.result()
             print(f"| {run.case} | {run.choice} | {run.dcs} | {text} |", flush=True)
             passed = passed and kept
     sys.exit(0 if passed else 1)

@@ -1,5 +1,5 @@
 """Short timers: the lock of a node that dies ends within seconds, and another member takes over. How long nobody can
-write tells `python -m tools.measure_cluster --only fast`."""
+write tells `python -m tools.measure_failover power`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from contextlib import suppress
 import pytest
 
 from tests.support.cluster import TestCluster, deadline_of, running_cluster
+from tests.support.patronictl import run_process
 
 
 @pytest.fixture(scope="module", params=["etcd3", "raft"])
@@ -40,3 +41,14 @@ def test_a_dead_node_with_a_short_lease_is_replaced(cluster: TestCluster) -> Non
         cluster.until_written(writer)
         leader.start()
         cluster.settle()
+
+
+def test_the_failover_time_is_changed_in_both_directions(cluster: TestCluster) -> None:
+    """On a busy machine the cluster may lack a leader for a moment. The command then refuses, and is repeated."""
+    config = str(cluster.members[0].config_file)
+    assert "Failover time: custom (ttl=5 " in cluster.ctl("failover-time")
+    for seconds, ttl in ((10, 9), (30, 30), (5, 5)):
+        command = ("-c", config, "failover-time", "--set", str(seconds))
+        cluster.wait(lambda: run_process(*command, typed="y\n").returncode == 0, 180, "the change")  # noqa: B023
+        assert f"Failover time: {seconds} seconds (ttl={ttl} " in cluster.ctl("failover-time")
+        cluster.wait(lambda: ttl / 2 < lease_left(cluster) < ttl, 60, f"a lease of {ttl} seconds")  # noqa: B023

@@ -25,7 +25,7 @@ ELSEWHERE = {
     "upgrade --cancel": "the same",
     "upgrade --back": "the same",
     "upgrade --finish": "the same",
-    "edit-config -s fast_failover=true": "too fast for a machine that is busy with tests: test_fast_failover.py",
+    "failover-time --set": "too fast for a machine that is busy with tests: test_fast_failover.py",
 }
 """Beginnings of commands that are not run here."""
 NAMES_ONLY = ("failover", "flush", "reinit", "reload", "remove", "restart")

@@ -1,0 +1,158 @@
+"""`failover-time`: show the cluster's failover time, or change it in a safe order."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+
+from ..domain import failover_time
+from ..domain.cluster import Cluster, Member
+from ..domain.dynamic import Dynamic
+from ..domain.timing import Deadline, Timing
+from ..domain.values import parse_int, slot_name
+from ..watchdog.settings import Settings as WatchdogSettings
+from .session import ApiError, Session, Store, loop_seconds
+
+_CYCLES = 3
+"""The cycles after which a member surely uses a change. The first may have read the DCS before the change, and the
+second applies it at its end."""
+_POLL_SECONDS = 0.3
+_AGAIN = "The settings that are in effect are safe. Run the command again"
+
+
+def show(session: Session, name: str | None, group: int | None) -> None:
+    """Print the failover time and the settings that determine it."""
+    store = session.own_store(name, group)
+    click.echo(_describe(_config_of(store, store.read())))
+
+
+def change(session: Session, name: str | None, group: int | None, seconds: int, *, force: bool) -> None:
+    """Write the settings of a choice step by step, and wait for the members after each. Raises ClickException."""
+    store = session.own_store(name, group)
+    cluster = store.read()
+    config, wanted = _config_of(store, cluster), failover_time.CHOICES[seconds]
+    steps = failover_time.steps(config, seconds)
+    click.echo(_describe(config))
+    if not steps:
+        click.echo("Not changed")
+        return
+    timing = Dynamic(wanted).timing
+    if timing.short:
+        _check_members(store, cluster)
+        _check_local_settings(session.config, timing)
+    if not force and not click.confirm(f"Change the failover time of cluster {store.name} to {seconds} seconds?"):
+        return
+    for step in steps:
+        if timing.short and step is not steps[0]:
+            _check_members(store, store.read())  # A member may have joined meanwhile.
+        before, config = config, _write(store, config, step)
+        click.echo(f"Set {_settings(config)}")
+        if step is not steps[-1] or Dynamic(before).timing.ttl != timing.ttl:
+            _wait_for_members(store, loop_seconds(cluster), all_of_them=timing.short)
+    click.echo(_describe(config))
+
+
+def _config_of(store: Store, cluster: Cluster) -> Mapping[str, Any]:
+    if cluster.config is None:
+        raise click.ClickException(f"The config key does not exist in the cluster {store.name}")
+    if not cluster.config.valid:
+        raise click.ClickException("The dynamic configuration is invalid. Correct it with: patronictl edit-config")
+    return cluster.config.data
+
+
+def _settings(config: Mapping[str, Any]) -> str:
+    dynamic = Dynamic(config)
+    timing, failsafe = dynamic.timing, "on" if dynamic.failsafe_mode else "off"
+    return (
+        f"ttl={timing.ttl} loop_wait={timing.loop_wait} retry_timeout={timing.retry_timeout} failsafe_mode={failsafe}"
+    )
+
+
+def _describe(config: Mapping[str, Any]) -> str:
+    choice = failover_time.choice_of(config)
+    return f"Failover time: {f'{choice} seconds' if choice else 'custom'} ({_settings(config)})"
+
+
+def _status(store: Store, member: Member) -> Mapping[str, Any]:
+    """Return the member's `GET /patroni`. Raises ApiError."""
+    status = store.session.request(member, "GET", "/patroni").json()
+    if not isinstance(status, dict) or not isinstance(status.get("patroni"), dict):
+        raise ApiError(f"{member.api_url} did not report a version")
+    return status
+
+
+def _check_members(store: Store, cluster: Cluster) -> None:
+    """Raise ClickException unless the cluster has a leader and every running member is known to run patroni_clone."""
+    if cluster.unlocked:
+        raise click.ClickException("The cluster has no leader. Shorten the failover time when it has one again")
+    for member in cluster.members:
+        try:
+            about = _status(store, member)["patroni"]
+        except ApiError as error:
+            raise click.ClickException(
+                f"Cannot check that {member.name} runs patroni_clone: {error}. Start or stop its daemon, and try again"
+            ) from None
+        if "release" not in about:
+            raise click.ClickException(
+                f"{member.name} runs Patroni {about.get('version')} or the first release of patroni_clone. Patroni "
+                "does not accept a ttl below 20 seconds, so members that disagree on it could cause a split brain. "
+                "Install the current patroni_clone on that member first"
+            )
+    running = {slot_name(member.name) for member in cluster.members}
+    if down := sorted(set(cluster.status.retain_slots or ()) - running):
+        click.echo(f"Warning: do not start Patroni on the members that are down: {', '.join(down)}", err=True)
+
+
+def _check_local_settings(config: Mapping[str, Any], timing: Timing) -> None:
+    """Check this configuration file for settings that defeat a short `ttl`. Other members probably share them."""
+    section = config.get("watchdog")
+    margin = parse_int(section.get("safety_margin")) if isinstance(section, Mapping) else None
+    usual = WatchdogSettings.read({}, timing).timeout
+    if WatchdogSettings.read({"safety_margin": margin}, timing).timeout < usual:
+        raise click.ClickException(
+            f"watchdog.safety_margin={margin} leaves too little of a ttl of {timing.ttl} seconds to renew the leader "
+            "lock. Remove the setting on all members, reload them, and try again"
+        )
+    if "consul" in config:
+        click.echo(
+            "Warning: a failover takes 20 seconds or more unless session_ttl_min of the Consul servers is at most "
+            f"{timing.ttl / 2:g} seconds",
+            err=True,
+        )
+
+
+def _write(store: Store, expected: Mapping[str, Any], step: Mapping[str, object]) -> Mapping[str, Any]:
+    """Apply one step and return the new configuration, unless another client has changed the configuration."""
+    config, wanted = store.read().config, {**expected, **step}
+    with store.session.store_errors():
+        if config is None or config.data != expected or not store.dcs.set_config_value(wanted, config.revision):
+            raise click.ClickException(f"Config modification aborted due to concurrent changes. {_AGAIN}")
+    return wanted
+
+
+def _wait_for_members(store: Store, seconds: float, *, all_of_them: bool) -> None:
+    """Wait until the members use the configuration that is in the DCS. Raises ClickException after `seconds`.
+
+    Members do not report their timers, but every version reports when a cycle last read the DCS. Without `all_of_them`,
+    a member whose REST API does not respond is skipped, so that it cannot prevent a return to safer settings."""
+    deadline = Deadline(_CYCLES * seconds)
+    waiting: Sequence[Member] = store.read().members
+    reads: dict[str, set[object]] = {member.name: set() for member in waiting}
+
+    def has_applied(member: Member) -> bool:
+        try:
+            reads[member.name].add(_status(store, member).get("dcs_last_seen"))
+        except ApiError:
+            return not all_of_them
+        return len(reads[member.name]) > _CYCLES
+
+    while waiting := [member for member in waiting if not has_applied(member)]:
+        if deadline.passed:
+            names = ", ".join(member.name for member in waiting)
+            raise click.ClickException(
+                f"The change has not reached {names}. Check that the daemons there can read the DCS. {_AGAIN}"
+            )
+        time.sleep(_POLL_SECONDS)

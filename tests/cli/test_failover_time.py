@@ -1,0 +1,115 @@
+"""`patronictl failover-time`: the order of its writes, and its refusals."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from itertools import count
+from typing import Any
+
+import pytest
+
+from tests.support.batman import Cluster3
+
+CLONE = {"version": "4.1.5", "release": "1.0"}
+PATRONI = {"version": "4.1.5"}
+
+
+def reports(batman: Cluster3, name: str, about: dict[str, str], cycle: Callable[[], int] | None = None) -> None:
+    """Let a member answer `GET /patroni`. By default it has run another cycle before each request."""
+    cycle = cycle or count().__next__
+    batman.apis[name].answers["GET /patroni"] = lambda: (200, json.dumps({"patroni": about, "dcs_last_seen": cycle()}))
+
+
+def stored(batman: Cluster3) -> dict[str, Any]:
+    config = batman.view.config
+    assert config is not None
+    return dict(config.data)
+
+
+@pytest.fixture(autouse=True)
+def _members(batman: Cluster3, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("patroni_clone.cli.failover_time._POLL_SECONDS", 0.01)
+    for name in batman.apis:
+        reports(batman, name, CLONE)
+
+
+def refused(batman: Cluster3) -> str:
+    before = stored(batman)
+    output = batman.run("failover-time", "--set", "10", "--force", code=1)
+    assert stored(batman) == before
+    return output
+
+
+def test_an_existing_configuration_has_the_defaults(batman: Cluster3) -> None:
+    shown = "Failover time: 30 seconds (ttl=30 loop_wait=10 retry_timeout=10 failsafe_mode=off)\n"
+    assert batman.run("failover-time") == shown
+    assert batman.run("failover-time", "--set", "30") == shown + "Not changed\n"
+    batman.run("failover-time", "--set", "10", typed="n\n")
+    assert batman.run("failover-time") == shown
+
+
+def test_ttl_is_lowered_only_after_the_slowest_member_has_the_new_pace(batman: Cluster3) -> None:
+    batman.dynamic(synchronous_mode=True)
+    seen: list[dict[str, Any]] = []
+
+    def cycles() -> Iterator[int]:
+        for request in count():
+            seen.append(stored(batman))
+            yield request // 4
+
+    reports(batman, "n2", CLONE, cycles().__next__)
+    assert "Failover time: 10 seconds" in batman.run("failover-time", "--set", "10", typed="y\n")
+    between = [config for config in seen if (config["ttl"], config["loop_wait"]) == (30, 1)]
+    assert len(between) > 8
+    assert all(config["failsafe_mode"] for config in between)
+    assert stored(batman).items() >= {"ttl": 9, "synchronous_mode": True}.items()
+
+
+def test_ttl_stays_if_a_member_does_not_read_the_dcs(batman: Cluster3, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("patroni_clone.cli.failover_time.loop_seconds", lambda cluster: 0.2)
+    reports(batman, "n2", CLONE, lambda: 1)
+    assert "n2. Check that the daemons" in batman.run("failover-time", "--set", "10", "--force", code=1)
+    assert stored(batman)["ttl"] == 30
+
+
+def test_a_concurrent_change_is_kept(batman: Cluster3) -> None:
+    requests = count()
+
+    def cycle() -> int:
+        if stored(batman)["loop_wait"] == 1:
+            batman.dynamic(ttl=60)
+        return next(requests)
+
+    reports(batman, "n2", CLONE, cycle)
+    assert "concurrent changes" in batman.run("failover-time", "--set", "10", "--force", code=1)
+    assert stored(batman)["ttl"] == 60
+
+
+def test_it_refuses_while_a_member_runs_patroni(batman: Cluster3) -> None:
+    reports(batman, "n1", PATRONI)
+    assert "n1 runs Patroni 4.1.5" in refused(batman)
+
+
+def test_it_refuses_while_a_member_cannot_be_checked(batman: Cluster3) -> None:
+    batman.unreachable("n2")
+    assert "Cannot check that n2 runs patroni_clone" in refused(batman)
+
+
+def test_it_refuses_without_a_leader(batman: Cluster3) -> None:
+    assert batman.leader.delete_leader()
+    assert "no leader" in refused(batman)
+
+
+@pytest.mark.parametrize("margin", [5, -1])
+def test_it_refuses_if_the_watchdog_would_fire_too_soon(batman: Cluster3, margin: int) -> None:
+    batman.config.write_text(batman.config.read_text() + f"watchdog: {{safety_margin: {margin}}}\n")
+    assert f"watchdog.safety_margin={margin}" in refused(batman)
+
+
+def test_no_member_prevents_the_return_to_the_defaults(batman: Cluster3) -> None:
+    batman.run("failover-time", "--set", "5", "--force")
+    reports(batman, "n1", PATRONI)
+    batman.unreachable("n2")
+    assert "Failover time: 30 seconds" in batman.run("failover-time", "--set", "30", "--force")
+    assert stored(batman)["fast_failover"] is False

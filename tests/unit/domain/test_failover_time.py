@@ -1,0 +1,51 @@
+"""The choices of a failover time, and the steps between configurations."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from patroni_clone.config.validation import validate_dynamic
+from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.domain.failover_time import CHOICES, choice_of, steps
+from patroni_clone.domain.timing import adjusted
+
+STARTS: list[Any] = [
+    *CHOICES.values(),
+    {},
+    {"ttl": 120, "loop_wait": 100, "retry_timeout": 10},
+    {"ttl": 20, "loop_wait": 2, "retry_timeout": 9},
+    {"ttl": 7, "loop_wait": 3, "retry_timeout": 2, "fast_failover": "on"},
+    {**CHOICES[10], "failsafe_mode": False},
+    {**CHOICES[30], "fast_failover": True},
+]
+
+
+def test_the_defaults_are_the_choice_of_30_seconds() -> None:
+    assert choice_of({}) == choice_of({"failsafe_mode": True}) == 30
+    assert steps({}, 30) == []
+
+
+def test_a_short_choice_needs_all_its_settings() -> None:
+    assert choice_of(CHOICES[10]) == 10
+    assert choice_of({**CHOICES[10], "failsafe_mode": False}) is None
+    assert choice_of({**CHOICES[10], "fast_failover": False}) is None
+
+
+@pytest.mark.parametrize("seconds", CHOICES)
+@pytest.mark.parametrize("start", STARTS, ids=str)
+def test_each_step_is_valid_and_safe_beside_the_previous_one(start: dict[str, Any], seconds: int) -> None:
+    config = start
+    for step in steps(start, seconds):
+        before, config = Dynamic(config), {**config, **step}
+        timing, warnings = adjusted(config)
+        assert not warnings
+        assert not validate_dynamic(config).findings
+        if timing.ttl != before.timing.ttl:
+            for pace in (timing, before.timing):
+                assert pace.loop_wait + 2 * pace.retry_timeout <= min(timing.ttl, before.timing.ttl)
+        if timing.ttl < before.timing.ttl and timing.short:
+            assert before.failsafe_mode
+    assert choice_of(config) == seconds
+    assert steps(config, seconds) == []
