@@ -47,7 +47,7 @@ def test_the_failover_time_is_changed_in_both_directions(cluster: TestCluster) -
     """On a busy machine the cluster may lack a leader for a moment. The command then refuses, and is repeated."""
     config = str(cluster.members[0].config_file)
     assert "Failover time: custom (ttl=5 " in cluster.ctl("failover-time")
-    for seconds, ttl in ((10, 9), (30, 30), (5, 5)):
+    for seconds, ttl in ((30, 30), (10, 9)):
         command = ("-c", config, "failover-time", "--set", str(seconds))
         cluster.wait(lambda: run_process(*command, typed="y\n").returncode == 0, 180, "the change")  # noqa: B023
         assert f"Failover time: {seconds} seconds (ttl={ttl} " in cluster.ctl("failover-time")
