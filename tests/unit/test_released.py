@@ -10,7 +10,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -29,6 +28,7 @@ from patroni_clone.rules.reporting.member_key import Identity
 from patroni_clone.simulate.machine import SimPeers
 from patroni_clone.simulate.store import SimDcs
 from patroni_clone.simulate.world import World
+from patroni_clone.system import helper
 from patroni_clone.system.log import Logs
 from patroni_clone.watchdog import guardian
 from tests.support.interface import keyword_faults, offered, order_changed
@@ -190,7 +190,7 @@ def test_programs_that_a_running_daemon_starts_by_path_stay_there(program: str) 
 
 def test_the_disk_program_answers_at_its_released_path(tmp_path: Path) -> None:
     program = Path(patroni_clone.__file__).parent / RELEASED_DISK_PROGRAM
-    command = [sys.executable, "-I", "-S", str(program), str(tmp_path), "1"]
+    command = helper.command(str(program), str(tmp_path), "1")
     answers = subprocess.run(command, input="try\n", capture_output=True, text=True, check=True).stdout.splitlines()
     assert answers[0] == f"d {tmp_path.stat().st_dev}"
     assert answers[1].startswith("t ")

@@ -2,6 +2,8 @@
 
 import os
 import runpy
+import sys
 
 if __name__ == "__main__":
-    runpy.run_path(os.path.join(os.path.dirname(__file__), "..", "health", "disk_program.py"), run_name="__main__")
+    # The daemon starts this file through `python -c`, which does not define __file__.
+    runpy.run_path(os.path.join(os.path.dirname(sys.argv[0]), "..", "health", "disk_program.py"), run_name="__main__")
