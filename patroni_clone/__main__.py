@@ -28,6 +28,12 @@ class _Version(argparse.Action):
         parser.exit()
 
 
+def _pid(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and 0 < int(text) < 2**31):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a process ID")
+    return int(text)
+
+
 def argument_parser() -> argparse.ArgumentParser:
     """Return the parser of the command line. The reference page is generated from it."""
     parser = Parser(
@@ -46,6 +52,9 @@ def argument_parser() -> argparse.ArgumentParser:
         "--generate-config", action="store_true", help="write the configuration of a running server to CONFIGFILE"
     )
     mode.add_argument("--print-config-schema", action="store_true", help="print a JSON Schema of the file for editors")
+    mode.add_argument(
+        "--reload", type=_pid, metavar="PID", help="make a running daemon reload its files, and fail if it cannot"
+    )
     parser.add_argument("--dsn", help="with --generate-config: how to connect, as a superuser")
     group = parser.add_argument_group("with --validate-config")
     group.add_argument(
@@ -120,6 +129,10 @@ def _run_tool(given: argparse.Namespace) -> int | None:
         from .configtool.jsonschema import print_schema
 
         return print_schema()
+    if given.reload:
+        from .system.reload_result import reload_daemon
+
+        return reload_daemon(given.reload)
     return None
 
 

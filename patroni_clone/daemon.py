@@ -8,7 +8,6 @@ import os
 import re
 import shutil
 import signal
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -23,6 +22,7 @@ from .config.environment import drop_libpq, for_scripts
 from .dcs import ChangeKind, Dcs, DcsConfigError, DcsError, DcsRefused, create_dcs, section_of
 from .domain.cluster import Cluster
 from .domain.model import DataDir, Role, StopMode
+from .domain.node import NodeStatus
 from .domain.parameter import Catalogue
 from .domain.upgrading import Upgrade
 from .domain.values import format_version, parse_int
@@ -39,10 +39,13 @@ from .rules.memory.rewind_memory import Rewind
 from .rules.replication import slots
 from .rules.reporting.member_key import Identity
 from .rules.steps import Reason, done
+from .system import foreign_unit, helper
 from .system.claim import Claim
+from .system.journal import print_fatal
 from .system.log import Logs
 from .system.notify import Notifier
 from .system.peers import Peers, cluster_version, name_taken
+from .system.reload_result import ReloadListener
 from .system.remarks import Remarks, for_member_key, one_line
 from .system.runtime import EventAlarm, SystemRuntime
 from .system.threads import Thread
@@ -81,10 +84,10 @@ def run(path: str | None) -> int:
     try:
         config = Config.load(path, os.environ)
     except ConfigError as error:
-        print(error, file=sys.stderr)
+        print_fatal(error)
         return EXIT_FAILURE
     if os.geteuid() == 0:  # check this first, because files owned by root would later block the right OS user
-        print(ROOT_REFUSED, file=sys.stderr)
+        print_fatal(ROOT_REFUSED)
         return EXIT_FAILURE
     notifier = Notifier(os.environ)
     logs.reload(config.effective["log"])
@@ -100,7 +103,7 @@ def run(path: str | None) -> int:
     except (Fatal, ConfigError, DcsConfigError, RestConfigError) as error:
         logger.critical("%s", error)
         if logs.in_file:
-            print(error, file=sys.stderr)
+            print_fatal(error)
         code = EXIT_FAILURE
     except Exception:
         logger.exception("Unexpected exception at start or shutdown, please report it as a BUG")
@@ -129,6 +132,8 @@ class _Daemon:
         self._serving = False
         self._settled = False
         self._reload_wanted = False
+        self._reload_failed = False
+        self._reload_listener = ReloadListener()
         self._own_remarks = Remarks()
         self._claims: list[Claim] = []
         """Of the directories that the data have got since the start, with `{version}` in their path."""
@@ -157,8 +162,10 @@ class _Daemon:
                 with guard or nullcontext():
                     # The loop begins only when the REST API listens, and until then a primary needs supervision.
                     wait_for_name_server(read_settings(effective["restapi"]))
+                    self._notifier.status("waiting for the DCS")
                     self._reach_store()
                     view = self._first_view()
+                self._notifier.status("starting")
                 self._choose_configuration(view)
                 self._choose_version(view)
                 self._make_parts(view)
@@ -455,10 +462,19 @@ class _Daemon:
             return self._run_loop()
         finally:
             self._notifier.stopping()
+            self._reload_listener.close()
             self._close_rest()
             self._server.runtime.callbacks.finish(SCRIPT_SECONDS)
             self._peers.close()
             self._recorder.close()
+            self._stop_helpers()
+
+    def _stop_helpers(self) -> None:
+        """Stop the helper processes, except for a guardian that is still armed."""
+        self._fitness.close()
+        self._guard.prepare(False)
+        self._guard.drop_killer()
+        helper.wait_for_children()
 
     def _run_loop(self) -> int:
         """Run the loop to its regular end, because a bug must not leave the server without supervision."""
@@ -497,6 +513,7 @@ class _Daemon:
         self._notifier.alive()
         status = self._loop.status()
         server = status.server
+        self._report_to_systemd(status)
         settled = status.action is None and server.data_dir is DataDir.PRESENT and server.role is not Role.UNINITIALIZED
         # nothing is written into a directory that belongs to another cluster
         owner = status.cluster.initialize if status.cluster else None
@@ -513,6 +530,17 @@ class _Daemon:
         if settled and not self._settled:
             self._settled = True
             self._exempt_from_collection()
+
+    def _report_to_systemd(self, status: NodeStatus) -> None:
+        """Update the line of `systemctl status`, and warn if another unit controls the server."""
+        notes = {"paused": status.dynamic.pause, "the DCS is unreachable": status.store_silent}
+        notes["the last reload failed"] = self._reload_failed
+        member = f"{status.name} in cluster {status.scope}: {status.server.role}, {status.server.state}"
+        self._notifier.status("; ".join([member, *(note for note, applies in notes.items() if applies)]))
+        postmaster = self._server.runtime.held_postmaster
+        remark = foreign_unit.remark(postmaster.pid) if postmaster else ""
+        if self._own_remarks.put("unit", remark) and remark:
+            logger.warning("%s", remark)
 
     @staticmethod
     def _exempt_from_collection() -> None:
@@ -564,23 +592,28 @@ class _Daemon:
             if section:
                 self._dcs.reload(section)
 
-        def reload(step: Callable[[], None]) -> None:
+        def reload(step: Callable[[], None]) -> bool:
             try:
                 step()
+                return True
             except (ValueError, OSError, DcsConfigError, RestConfigError) as error:
                 logger.error("Failed to reload %s: %s", config.place, error)
             except Exception:
                 logger.exception("Failed to reload %s", config.place)
+            return False
 
         with self._own_remarks.attempt("daemon"):
             reload(lambda: self._logs.reload(effective["log"]))
             reload(lambda: self._peers.reload(effective))
             reload(self._reload_rest)
             reload(lambda: self._watchdog.reload(effective["watchdog"], config.timing))
-        reload(lambda: self._server.reload(effective, config.dynamic, config.timing, force=local))
+        server_reloaded = reload(lambda: self._server.reload(effective, config.dynamic, config.timing, force=local))
         with self._own_remarks.attempt("DCS"):
             reload(store)
         if local:
+            failures = [config.unapplied.get("local"), *self._own_remarks.get("daemon"), *self._own_remarks.get("DCS")]
+            self._reload_failed = any(failures) or not server_reloaded
+            self._reload_listener.report(not self._reload_failed)
             self._notifier.ready()
 
     def _reload_rest(self) -> None:

@@ -60,7 +60,12 @@ def _listener_pid(address: str) -> int:
         client.setblocking(False)
         try:
             client.connect(address)
-            answer = client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+            return peer_pid(client)
         except OSError:
             return 0
+
+
+def peer_pid(client: socket.socket) -> int:
+    """Return the pid of the process that listens at the other end of a Unix socket. Raises OSError."""
+    answer = client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     return int(_CREDENTIALS.unpack(answer)[0])

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TextIO
 
 from ..config.section import Section, default_of
+from .journal import with_priority
 from .log_file import LogFile
 from .logger_names import levels_by_logger
 from .threads import Thread, start_thread
@@ -55,6 +56,9 @@ else:
 
 class _Stream(_StreamHandler):
     """Writes to standard error, and silently drops lines that cannot be written."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return with_priority(super().format(record), record.levelno, self.stream)
 
     def handleError(self, record: logging.LogRecord) -> None:
         if not isinstance(sys.exc_info()[1], OSError):

@@ -25,6 +25,7 @@ class Notifier:
         for_this_process = not pid or pid == str(os.getpid())
         self.watchdog_interval = int(interval) / 1e6 if interval.isdigit() and for_this_process and address else 0.0
         """systemd expects a call of `alive` within this many seconds. 0 means that it expects none."""
+        self._status = ""
 
     def ready(self) -> None:
         error = self._send("READY=1")
@@ -39,8 +40,14 @@ class Notifier:
         """
         self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
 
+    def status(self, text: str) -> None:
+        """Set the line that `systemctl status` shows. Nothing is sent if it is unchanged."""
+        if text != self._status and self._send(f"STATUS={' '.join(text.split())}") is None:
+            self._status = text
+
     def stopping(self) -> None:
         self._send("STOPPING=1")
+        self.status("")
 
     def extend(self, seconds: float) -> None:
         """Ask systemd to wait at least `seconds` more for the start or the stop."""

@@ -260,7 +260,8 @@ def report(
     reason = f"{stamp}: {text}".encode()[: SIZE - REASON_AT - 1] + b"\0"
     if memory is not None:
         memory[REASON_AT : REASON_AT + len(reason)] = reason
-    say(f"{stamp} CRITICAL: guardian: {text}\n")
+    priority = "<2>" if "JOURNAL_STREAM" in os.environ else ""  # The systemd journal reads this prefix as "critical".
+    say(f"{priority}{stamp} CRITICAL: guardian: {text}\n")
     os.pwrite(descriptor, reason, REASON_AT)
 
 

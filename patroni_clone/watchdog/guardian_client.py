@@ -14,7 +14,7 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from ..system import helper
+from ..system import helper, journal
 from ..system.log_once import LogOnce
 from . import guardian
 
@@ -293,7 +293,7 @@ class Guard:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             bufsize=0,
-            env={},
+            env=journal.child_environment(),
             cwd="/",
             start_new_session=True,
         )

@@ -83,8 +83,9 @@ def test_systemd_would_find_a_mistake(unit: Path) -> None:
 
 def test_the_unit_leaves_the_server_to_the_daemon() -> None:
     lines = (TOP / "systemd" / "patroni.service").read_text().splitlines()
-    for line in ("Type=notify", "KillMode=process", "ExecReload=/bin/kill -HUP $MAINPID", "User=postgres"):
+    for line in ("Type=notify", "KillMode=process", "Restart=on-failure", "User=postgres"):
         assert line in lines
+    assert "ExecReload=/usr/local/bin/patroni --reload $MAINPID" in lines
 
 
 def test_one_session_that_is_killed_for_its_memory_ends_neither_the_daemon_nor_the_server() -> None:
