@@ -28,8 +28,8 @@ def patronictl_commands() -> list[str]:
 
 
 _SHELL = (
-    r"(?:/\S+/python3?|/\S+/pip|apt|chown|curl|echo|etcdctl|eval|install|ls|modprobe|mv|patroni(?!ctl)\w*|pip|python"
-    r"|runuser|scripts/\w+|systemctl|udevadm|umask|wdctl) "
+    r"(?:/\S+/python3?|/\S+/pip|/\S+/detach-postgresql|apt|chown|curl|echo|etcdctl|eval|install|ls|modprobe|mv"
+    r"|patroni(?!ctl)\w*|pip|python|runuser|scripts/\w+|systemctl|udevadm|umask|wdctl) "
 )
 """How a command line begins that is none of patronictl's."""
 

@@ -16,7 +16,9 @@ import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
+
+import yaml
 
 _SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "machines"
 _TIMEOUT = 270.0
@@ -31,6 +33,8 @@ apt-get install -y postgresql
 """
 """Installs PostgreSQL without Debian's cluster `main`."""
 INSTALL = f"{INSTALL_POSTGRESQL}apt-get install -y {PACKAGE}\n"
+MAIN_PID = "systemctl show --value --property MainPID patroni"
+POSTMASTER_PID = "head -n 1 /var/lib/postgresql/batman/data/postmaster.pid"
 
 
 def reason_to_skip() -> str:
@@ -38,7 +42,13 @@ def reason_to_skip() -> str:
     check = subprocess.run([_SCRIPT, "check"], capture_output=True, text=True)
     if check.returncode:
         return check.stderr.strip()
-    return "" if os.environ.get("PATRONI_TEST_PACKAGE") else "there is no package: run these tests with scripts/test"
+    return "" if os.environ.get("PATRONI_TEST_PACKAGE") else "scripts/test has not built the image and the package"
+
+
+def python_version() -> str:
+    """Return the version of the machines' Python, such as 3.11."""
+    image = subprocess.run([_SCRIPT, "image"], capture_output=True, text=True, check=True).stdout.strip()
+    return Path(image, "usr/bin/python3").readlink().name.removeprefix("python")
 
 
 class Machine:
@@ -86,6 +96,36 @@ class Machine:
 
     def write(self, path: str, text: str, owner: str = "root:root", mode: str = "644") -> None:
         self.run(f"install -D -m {mode} /dev/null {path}; chown {owner} {path}; cat >{path}", stdin=text)
+
+    def configure(self, *partners: Machine, path: str = "/etc/patroni/patroni.yml", **sections: Any) -> None:
+        """Write the configuration of a member of the cluster `batman`. `sections` replace the defaults, and None
+        removes one."""
+        raft = {
+            "self_addr": f"{self.address}:2222",
+            "partner_addrs": [f"{other.address}:2222" for other in partners if other is not self],
+            "data_dir": "/var/lib/patroni",
+        }
+        postgresql = {
+            "listen": "0.0.0.0:5432",
+            "connect_address": f"{self.address}:5432",
+            "data_dir": "/var/lib/postgresql/batman/data",
+            "bin_dir": self.run("echo /usr/lib/postgresql/*/bin"),
+            "authentication": {
+                "superuser": {"username": "postgres", "password": "secret"},
+                "replication": {"username": "replicator", "password": "secret"},
+            },
+            "pg_hba": ["local all all peer", "host all,replication all samenet scram-sha-256"],
+        }
+        defaults = {
+            "scope": "batman",
+            "name": self.name,
+            "restapi": {"listen": f"{self.address}:8008", "connect_address": f"{self.address}:8008"},
+            "raft": raft,
+            "bootstrap": {"dcs": {"loop_wait": 2}},
+            "postgresql": postgresql,
+        }
+        config = {name: value for name, value in (defaults | sections).items() if value is not None}
+        self.write(path, yaml.safe_dump(config), "postgres:", "600")
 
     def journal(self, options: str = "-u 'patroni*'") -> str:
         return self.attempt(f"journalctl --sync; journalctl --no-pager --quiet --output=cat {options}").stdout

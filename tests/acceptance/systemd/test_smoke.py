@@ -1,13 +1,111 @@
-"""One machine, from the installation of the package to its removal. CI runs this module."""
+"""The package and its unit on one machine. The tests share the member, and the last one removes the package."""
 
 from __future__ import annotations
 
-from tests.support.systemd import INSTALL, Machines
+from collections.abc import Iterator
+
+import pytest
+
+from patroni_clone import ctl
+from tests.support.systemd import INSTALL, MAIN_PID, POSTMASTER_PID, Machine, Machines
+
+pytestmark = pytest.mark.timeout(900)  # Installing packages takes minutes on a busy host.
+
+STATUS = "systemctl show --value --property StatusText patroni"
+IS_PRIMARY = "curl --silent --fail $address:8008/primary"
+PROCESSES = "ps --user postgres --format stat=,args= | grep -v ^Z"
 
 
-def test_the_package_installs() -> None:
+@pytest.fixture(scope="module")
+def installed() -> Iterator[Machine]:
     with Machines() as machines:
         [machine] = machines.boot("db1")
         machine.run(INSTALL)
-        assert "patroni 4." in machine.run("patroni --version")
-        machine.run("/usr/lib/patroni-clone/bin/python3 -c 'import cryptography, pysyncobj'")
+        yield machine
+
+
+@pytest.fixture
+def member(installed: Machine) -> Machine:
+    installed.configure()
+    installed.run("systemctl reset-failed; systemctl enable --now patroni")
+    installed.wait_for(IS_PRIMARY)
+    return installed
+
+
+def test_the_environment_is_complete(installed: Machine) -> None:
+    python = "/usr/lib/patroni-clone/bin/python3"
+    assert installed.run(f"{python} -m patroni --version") == installed.run("patroni --version")
+    installed.run(f"{python} -c 'import cryptography.x509, pysyncobj'")
+    assert installed.attempt("/usr/bin/python3 -c 'import patroni'").returncode == 1
+    assert installed.run("stat -c %U:%G:%a /etc/patroni") == "root:postgres:750"
+
+
+def test_every_command_has_a_man_page(installed: Machine) -> None:
+    pages = installed.run("cd /usr/lib/patroni-clone/bin; for n in patroni*; do zcat /usr/share/man/man1/$n.1.gz; done")
+    assert r"\-\-validate\-config" in pages
+    for name, command in ctl.ctl.commands.items():
+        assert command.hidden or f".SS patronictl {name}".replace("-", r"\-") in pages
+
+
+def test_the_package_names_the_libraries_that_it_bundles(installed: Machine) -> None:
+    assert "OpenSSL and libpq" in installed.run("dpkg --status patroni-clone")
+    bundled = installed.run("cat /usr/share/doc/patroni-clone/bundled.txt")
+    assert all(f"\n  {name}-" in bundled for name in ("libssl", "libpq", "cryptography"))
+
+
+def test_a_configuration_that_prevents_the_start_is_logged_as_critical(installed: Machine) -> None:
+    installed.write("/etc/patroni/broken.yml", "name: [")
+    assert installed.attempt("systemctl start patroni@broken").returncode
+    installed.run("systemctl stop patroni@broken")
+    installed.wait_for("journalctl --priority crit --identifier patroni@broken | grep broken.yml")
+
+
+def test_status_shows_the_role_and_short_process_titles(member: Machine) -> None:
+    member.wait_for(f"{STATUS} | grep -x 'db1 in cluster batman: primary, running'")
+    for program in ("guardian.py", "disk_program.py"):
+        member.wait_for(f"systemctl status --full patroni | grep 'patroni: {program} /var/lib/postgresql/batman/data'")
+
+
+@pytest.mark.parametrize(
+    ("fault", "message"),
+    [
+        ("echo 'name: [' >>/etc/patroni/patroni.yml", "Exception when reloading local configuration"),
+        (r"sed -i 's|^restapi:|&\n  certfile: /etc/hostname|' /etc/patroni/patroni.yml", "keeps its previous"),
+    ],
+)
+def test_a_reload_fails_if_the_file_cannot_be_applied(member: Machine, fault: str, message: str) -> None:
+    daemon = member.run(MAIN_PID)
+    member.run(fault)
+    assert member.attempt("systemctl reload patroni").returncode
+    member.wait_for(f"journalctl --priority err --identifier patroni | grep '{message}'")
+    member.wait_for(f"{STATUS} | grep 'the last reload failed'")
+    assert "INFO" not in member.journal("--priority err --identifier patroni")
+    member.configure(tags={"site": "gotham"})
+    member.run("systemctl reload patroni")
+    member.wait_for(f"{IS_PRIMARY} | grep gotham; {STATUS} | grep -v failed")
+    assert member.run(MAIN_PID) == daemon
+
+
+def test_a_killed_daemon_is_restarted_and_adopts_its_server(member: Machine) -> None:
+    daemon, server = member.run(MAIN_PID), member.run(POSTMASTER_PID)
+    member.run(f"kill -KILL {daemon}")
+    member.wait_for(f"{MAIN_PID} | grep -vx -e 0 -e {daemon}; {IS_PRIMARY}")
+    assert member.run(POSTMASTER_PID) == server
+
+
+def test_no_process_outlives_the_unit(member: Machine) -> None:
+    member.run("systemctl restart patroni")  # This daemon starts its own guardian.
+    member.wait_for(f"{IS_PRIMARY}; {PROCESSES} | grep guardian.py; {PROCESSES} | grep disk_program.py")
+    leftovers = member.journal().count("(python3) remains running")
+    member.run("systemctl stop patroni")
+    assert member.journal().count("(python3) remains running") == leftovers
+    member.wait_for(f"! {PROCESSES}")
+    assert member.run(STATUS) == ""
+    assert "Traceback" not in member.journal()
+
+
+def test_a_removal_stops_the_server_and_keeps_the_configuration(member: Machine) -> None:
+    member.run("apt-get purge -y patroni-clone")
+    member.wait_for(f"! {PROCESSES}")
+    assert member.run("find /usr /etc/systemd -name '*patroni*'; dpkg-divert --list '*patroni*'") == ""
+    member.run("test -e /etc/patroni/patroni.yml")

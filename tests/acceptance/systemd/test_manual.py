@@ -1,13 +1,13 @@
-"""A stranger's path: three machines set up by nothing but the commands of the page `start`, in its order; then, on
-these machines, what two of the runbooks say. The README has no commands but those."""
+"""Three machines are set up with only the commands of the manual, and then follow two of its runbooks."""
 
 from __future__ import annotations
 
 import re
 import shutil
-import tempfile
+import subprocess
+import sys
+import tomllib
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,19 +15,15 @@ import pytest
 
 from tests.support.book import shell_commands
 from tests.support.etcd import wait_until
-from tests.support.machines import PIP_SECONDS, Machine, end_services
-from tests.support.network import Network
+from tests.support.systemd import POSTMASTER_PID, Machine, Machines, on_all, python_version
 
-TOP = Path(__file__).resolve().parents[2]
+pytestmark = pytest.mark.timeout(900)  # Installing packages takes minutes on a busy host.
+
+TOP = Path(__file__).resolve().parents[3]
 NAMES = ("db1", "db2", "db3")
-OTHERS = {
-    "scripts/demo": ("scripts/demo", "-m patroni_clone.demo"),
-    "scripts/test": ("scripts/test", "-m pytest"),
-    "scripts/deb": ("scripts/deb", "dpkg-deb"),
-    "apt install ./dist/patroni-clone_*.deb": ("scripts/try-deb-inside", "/tmp/patroni-clone_*.deb"),
-}
-"""Commands of the README, and a line of the file that runs the same: test_demo.py, this test, scripts/try-deb."""
-
+PIP_SECONDS = 800.0
+"""The time limit of a block that runs pip."""
+PIP_CONFIG = "[global]\nno-index = true\nfind-links = /share/wheels\n[install]\ncompile = false\n"
 INSTALLING = r"pip wheel|/opt/patroni/bin/pip install ('patroni|--no-index)"
 ELSEWHERE = {
     "/opt/patroni/bin/pip install '.": "step 4 of the page",
@@ -40,10 +36,11 @@ ELSEWHERE = {
     "python -m tools.": "the same",
     "python -m patroni_clone.simulate": "test_quoted_simulations in unit/test_book.py",
     "python -m patroni_clone.replay": "names the program",
-    "apt install ": "scripts/try-deb",
+    "apt install ": "test_smoke.py",
+    "/usr/share/patroni_clone/detach-postgresql ": "test_adoption.py",
     "patroni_raft_controller ": "needs the section raft: tests/support/stores.py",
     "systemctl edit ": "opens an editor",
-    "systemctl status ": "only shows something",
+    "systemctl status ": "fails while the unit is stopped; test_smoke.py runs it",
     "systemctl restart postgresql": "what nobody should do",
     "etcdctl auth enable": "needs a user root: test_etcd3_access.py",
     "ls -l /dev/watchdog": "needs the device of a real machine",
@@ -79,41 +76,41 @@ def blocks(page: str, section: str = "") -> list[Block]:
 
 
 @pytest.fixture(scope="module")
-def room() -> Iterator[Path]:
-    path = Path(tempfile.mkdtemp(prefix="pc-"))  # short: there are sockets in it
-    yield path
-    shutil.rmtree(path, ignore_errors=True)
+def network() -> Iterator[Machines]:
+    """A network whose shared directory has a checkout, and the wheels that pip would fetch from an index."""
+    settings = tomllib.loads((TOP / "pyproject.toml").read_text())
+    project = settings["project"]
+    wanted = [
+        *settings["build-system"]["requires"],
+        *project["dependencies"],
+        *project["optional-dependencies"]["etcd3"],
+    ]
+    with Machines() as network:
+        unwanted = shutil.ignore_patterns("tests", "docs", ".*", "__pycache__", "build", "dist", "*.egg-info")
+        shutil.copytree(TOP, network.share / "checkout", ignore=unwanted)
+        download = [sys.executable, "-m", "pip", "download", "--quiet", "--no-cache-dir", "--only-binary=:all:"]
+        target = ["--python-version", python_version(), "--dest", str(network.share / "wheels")]
+        subprocess.run([*download, *target, *wanted], check=True)
+        yield network
 
 
-def checkout(room: Path) -> Path:
-    """What a stranger has cloned; without the tests, which nobody installs."""
-    unwanted = shutil.ignore_patterns("tests", "docs", ".*", "__pycache__", "build", "*.egg-info")
-    return Path(shutil.copytree(TOP, room / "checkout", ignore=unwanted))
+def boot(network: Machines, *names: str) -> list[Machine]:
+    """Boot machines that have a checkout in /root/checkout."""
+    machines = network.boot(*names)
+    for machine in machines:
+        machine.write("/etc/pip.conf", PIP_CONFIG)
+        machine.run("cp -r /share/checkout /root/")
+    return machines
 
 
 @pytest.fixture(scope="module")
-def installed(room: Path) -> tuple[Path, Path]:
-    """A checkout, and what the page installs from it."""
-    source, opt = checkout(room), room / "opt"
-    opt.mkdir()
-    with Machine(room / "installing", source, opt) as machine:  # with the network of this computer
-        for block in blocks("start.md"):
-            if "install" in block.how:
-                machine.run(block.text, PIP_SECONDS)
-    return source, opt
-
-
-@pytest.fixture(scope="module")
-def machines(room: Path, installed: tuple[Path, Path]) -> Iterator[Mapping[str, Machine]]:
-    """Three of them, with nothing but what the page installs."""
-    source, opt = installed
-    with ExitStack() as stack:
-        network = stack.enter_context(Network({name: [] for name in NAMES}, prefix="10.0.0"))
-        found = {name: stack.enter_context(Machine(room / name, source, opt, network.launcher(name))) for name in NAMES}
-        stack.callback(end_services, [*found.values()])
-        for name in found:
-            assert network.address(name) == f"10.0.0.{NAMES.index(name) + 1}"
-        yield found
+def machines(network: Machines) -> Mapping[str, Machine]:
+    """Three machines with only what the page installs."""
+    found = boot(network, *NAMES)
+    for block in blocks("start.md"):
+        if "install" in block.how:
+            on_all(found, f"cd /root/checkout\n{block.text}", PIP_SECONDS)
+    return {machine.name: machine for machine in found}
 
 
 @pytest.fixture(scope="module")
@@ -128,7 +125,7 @@ def until_whole(machine: Machine) -> str:
     """The table, once it shows a leader whom the others follow, in a cluster with an identifier."""
 
     def whole() -> str | None:
-        table = machine.run("patronictl list")
+        table = machine.attempt("patronictl list").stdout
         found = re.search(r"\(\d+\)", table) and table.count("Leader") == 1 and table.count("streaming") == 2
         return table if found else None
 
@@ -138,37 +135,30 @@ def until_whole(machine: Machine) -> str:
 def follow(machines: Mapping[str, Machine], commands: list[Block]) -> None:
     for block in commands:
         for name in block.machines if "install" not in block.how else ():
-            text = block.text.replace("me=db1 address=10.0.0.1", f"me={name} address=10.0.0.{NAMES.index(name) + 1}")
-            try:
-                carry_out(machines[name], block.how, text)
-            except AssertionError as error:
-                logs = [f"--- {n}\n{m.log('patroni')[-3000:]}" for n, m in machines.items()]
-                raise AssertionError("\n".join([str(error), text, *logs])) from None
+            carry_out(machines[name], block.how, f"cd /root/checkout\n{block.text}")
 
 
 def carry_out(machine: Machine, how: str, text: str) -> None:
-    """Run a block; `until` in the comment says that it is tried again."""
-    shows = re.search(r"until it shows (\d+) (\w+)", how)
-    if shows:
-        wait_until(lambda: (machine.try_(text) or "").count(shows[2]) == int(shows[1]), 180, how)
+    """Run a block. If its comment says `until`, repeat it until that condition holds."""
+    if shows := re.search(r"until it shows (\d+) (\w+)", how):
+        machine.wait_for(f'[ "$( ({text}) | grep -c {shows[2]})" = {shows[1]} ]')
     elif "until it works" in how:
-        wait_until(lambda: machine.try_(text) is not None, 200, how)
+        machine.wait_for(text)
     else:
         machine.run(text)
 
 
 def servers(machines: Mapping[str, Machine]) -> dict[str, str]:
     """The process id of each machine's PostgreSQL."""
-    return {n: m.run("head -n 1 /var/lib/postgresql/batman/data/postmaster.pid") for n, m in machines.items()}
+    return {n: m.run(POSTMASTER_PID) for n, m in machines.items()}
 
 
-@pytest.mark.timeout(900)
-def test_the_page_installs_the_programs(installed: tuple[Path, Path]) -> None:
-    assert {"patroni", "patronictl"} <= {program.name for program in (installed[1] / "bin").iterdir()}
+def test_the_page_installs_the_programs(machines: Mapping[str, Machine]) -> None:
+    assert {"patroni", "patronictl"} <= set(machines["db1"].run("ls /opt/patroni/bin").split())
 
 
 def test_three_machines_step_by_step(cluster: Mapping[str, Machine]) -> None:
-    assert not any("Traceback" in machine.log("patroni") for machine in cluster.values())
+    assert not any("Traceback" in machine.journal() for machine in cluster.values())
 
 
 def test_another_version_of_the_daemon_leaves_the_servers_running(cluster: Mapping[str, Machine]) -> None:
@@ -176,34 +166,29 @@ def test_another_version_of_the_daemon_leaves_the_servers_running(cluster: Mappi
     follow(cluster, blocks("operations/upgrade.md", "This daemon"))
     assert servers(cluster) == before
     assert "Maintenance mode" not in cluster["db1"].run("patronictl list")
-    told = {name: machine.log("patroni").count("taking it over") for name, machine in cluster.items()}
+    told = {name: machine.journal().count("taking it over") for name, machine in cluster.items()}
     assert all(told.values()), told
 
 
 @pytest.fixture(scope="module")
-def other(room: Path, installed: tuple[Path, Path]) -> Iterator[Machine]:
-    """A machine with a repository of this program, for the other ways to install it into an environment like the one
-    that the page makes."""
-    opt = Path(
-        shutil.copytree(installed[1], room / "other-opt", symlinks=True, ignore=shutil.ignore_patterns("__pyc*"))
-    )
-    with Machine(room / "other", checkout(room / "other-source"), opt) as machine:
-        git = "git -C /srv/git/patroni_clone -c user.name=x -c user.email=x"
-        machine.run(
-            f"mkdir -p /srv/git; cp -r . /srv/git/patroni_clone; {git} init -q; {git} add .; {git} commit -qm all"
-        )
-        machine.run("PATH=/opt/patroni/bin:$PATH; pip uninstall --yes --quiet patroni-clone", PIP_SECONDS)
-        yield machine
+def other(network: Machines, machines: Mapping[str, Machine]) -> Machine:
+    """A fourth machine with a git repository of the program, and with the page's environment but not the program."""
+    [machine] = boot(network, "other")
+    machines["db1"].run("cp -a /opt/patroni /share/environment")
+    git = "git -C /srv/git/patroni_clone -c user.name=x -c user.email=x"
+    machine.run("apt-get install -y git python3-venv; mv /share/environment /opt/patroni; mkdir /srv/git")
+    machine.run(f"cp -r /share/checkout /srv/git/patroni_clone; {git} init -q; {git} add .; {git} commit -qm all")
+    machine.run("/opt/patroni/bin/pip uninstall --yes --quiet patroni-clone")
+    return machine
 
 
-@pytest.mark.timeout(900)
 @pytest.mark.parametrize("way", ["from wheels", "from a repository"])
 def test_other_ways_to_install(other: Machine, way: str) -> None:
     commands = [command for command in shell_commands() if re.match(INSTALLING, command)]
     assert len(commands) == 3
     for command in sorted(commands, key=lambda c: "--no-index" in c):  # which takes what the other has collected
         if ("git+" in command) == (way == "from a repository"):
-            other.run(command, PIP_SECONDS)
+            other.run(f"cd /root/checkout; PATH=/opt/patroni/bin:$PATH; {command}", PIP_SECONDS)
     assert "4." in other.run("/opt/patroni/bin/patroni --version")
     other.run("/opt/patroni/bin/pip uninstall --yes --quiet patroni-clone")
 
@@ -213,11 +198,11 @@ def test_the_other_command_lines_of_the_manual(cluster: Mapping[str, Machine]) -
     machine = cluster["db1"]
     commands = [c for c in shell_commands() if not re.match(INSTALLING, c) and not c.startswith(tuple(ELSEWHERE))]
     assert len(commands) > 20
-    machine.run("cp /etc/patroni/patroni.yml /srv; cd /var/lib/postgresql/batman")
+    machine.run("cp /etc/patroni/patroni.yml /srv; chown postgres: /srv")
     for command in sorted(commands, key=lambda c: c.startswith(("systemctl ", "mv "))):  # what stops the server is last
         if "user add" in command:  # asks for a password, twice
             command = f"(sleep 1; echo robin; sleep 1; echo robin) | script -qec '{command}' /dev/null"
-        machine.run(f"({command})")
+        machine.run(f"systemctl reset-failed; cd /var/lib/postgresql/batman || true; {command}")
         if command.startswith("mv "):
             machine.run("sed -i 's|data_dir: .*|data_dir: /srv/batman|' /srv/patroni.yml")
         machine.run("cat /srv/patroni.yml >/etc/patroni/patroni.yml")
@@ -232,15 +217,4 @@ def test_a_store_that_has_lost_its_data(cluster: Mapping[str, Machine]) -> None:
     assert identifier
     assert identifier[1] in until_whole(machine)
     assert "member_slots_ttl: 1234" in machine.run("patronictl show-config")
-    assert not any("Traceback" in machine.log("patroni") for machine in cluster.values())
-
-
-def test_the_readme_has_no_commands_but_tested_ones() -> None:
-    """Single lines, indented. For more it sends to the page whose commands are carried out above."""
-    text = (TOP / "README.md").read_text(encoding="utf-8")
-    assert "```" not in text
-    commands = re.findall(r"^    (?![+| ])(.*)$", text, re.MULTILINE)
-    assert commands
-    for command in commands:
-        file, line = OTHERS[command]
-        assert line in (TOP / file).read_text(encoding="utf-8")
+    assert not any("Traceback" in machine.journal() for machine in cluster.values())

@@ -1,0 +1,26 @@
+"""The README has only commands that a test runs."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+TOP = Path(__file__).resolve().parents[2]
+COMMANDS = {
+    "scripts/demo": ("scripts/demo", "-m patroni_clone.demo"),
+    "scripts/test": ("scripts/test", "-m pytest"),
+    "scripts/deb": ("scripts/deb", "dpkg-deb"),
+    "apt install ./dist/patroni-clone_*.deb": ("tests/support/systemd.py", "apt-get install -y {PACKAGE}"),
+}
+"""Maps each command to a file that runs its equivalent, and to a part of that line."""
+
+
+def test_the_readme_has_no_commands_but_tested_ones() -> None:
+    """Its commands are single indented lines. For longer instructions it refers to the manual."""
+    text = (TOP / "README.md").read_text(encoding="utf-8")
+    assert "```" not in text
+    commands = re.findall(r"^    (?![+| ])(.*)$", text, re.MULTILINE)
+    assert commands
+    for command in commands:
+        file, line = COMMANDS[command]
+        assert line in (TOP / file).read_text(encoding="utf-8")
