@@ -56,7 +56,7 @@ def argparse_options(parser: argparse.ArgumentParser) -> Iterator[str]:
 
 def click_options(context: click.Context) -> Iterator[str]:
     records = (parameter.get_help_record(context) for parameter in context.command.get_params(context))
-    return definitions(record for record in records if record)
+    return definitions(record for record in records if record and record[0].startswith("-"))
 
 
 def click_usage(context: click.Context) -> str:
