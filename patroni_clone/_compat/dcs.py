@@ -10,6 +10,7 @@ from typing import Any, Protocol, cast
 from msgspec.structs import replace
 
 from ..dcs.backend import Backend, ChangeKind, Grant, OnChange
+from ..dcs.ports import RenewalTiming
 from ..domain.cluster import Leader, RawKey, Status
 
 
@@ -88,7 +89,7 @@ def notify(dcs: Any, key: str, kind: ChangeKind) -> None:
 
 def attempt_to_acquire_leader(self: Any) -> bool:
     self.counts_from = inf
-    grant = self.acquire_lock()
+    grant = _inherited(self, "acquire_lock")(self)
     if grant is not None:
         self.counts_from = grant.counts_from
     return grant is not None
@@ -98,11 +99,35 @@ def update_leader(
     self: Any, known: Leader | None, status: Status | None = None, failsafe: Mapping[str, str] | None = None
 ) -> bool:
     self.counts_from = inf
-    timing = self.renew_lock(known, status, failsafe)
+    timing = _inherited(self, "renew_lock")(self, known, status, failsafe)
     if timing is not None:
         self.counts_from = timing.counts_from
         self.publish_leader_state(status, failsafe)
     return timing is not None
+
+
+def acquire_through_override(self: Any) -> Grant | None:
+    """Implement `acquire_lock` for a subclass that overrides `attempt_to_acquire_leader`."""
+    self.counts_from = inf
+    return Grant(self.counts_from) if self.attempt_to_acquire_leader() else None
+
+
+def renew_through_override(
+    self: Any, known: Leader | None, status: Status | None = None, failsafe: Mapping[str, str] | None = None
+) -> RenewalTiming | None:
+    """Implement `renew_lock` for a subclass that overrides `update_leader`.
+
+    The released loop did not pass `status` and `failsafe` either, because writing them would delay the lease."""
+    self.counts_from = inf
+    if not self.update_leader(known):
+        return None
+    return RenewalTiming(self.counts_from, self._monotonic(), self.renewal_seconds)
+
+
+def _inherited(dcs: Any, name: str) -> Any:
+    """Return the method that an override of its former name reaches with `super()`, so that it does not call itself."""
+    methods = (vars(base)[name] for base in type(dcs).__mro__ if name in vars(base))
+    return next(method for method in methods if method not in (acquire_through_override, renew_through_override))
 
 
 def _renewal_field(name: str) -> property:

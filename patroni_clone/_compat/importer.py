@@ -7,7 +7,7 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 
 from .modules import MODULES, PACKAGE
-from .names import FEATURES, NAMES
+from .names import FEATURES, NAMES, OVERRIDES
 
 TYPE_CHECKING = False  # every command imports this module, and `typing` would slow down `patroni --version`
 if TYPE_CHECKING:
@@ -76,8 +76,36 @@ def _accept_monitor(module: ModuleType) -> None:
     module.LogicalSlots.__init__ = init
 
 
-_FORMER_SIGNATURES = {"postgresql.slots.logical_slots": _accept_monitor}
-"""The modules with a name that stays but has lost an argument, and the function that restores it."""
+def _accept_released_ports(module: ModuleType) -> None:
+    """Let `HaLoop` take ports that were written for a release. Only a caller of a release omits `features`."""
+    from functools import wraps
+
+    current = module.HaLoop.__init__
+
+    @wraps(current)
+    def init(self: Any, parts: Any, *args: Any, **kwargs: Any) -> None:
+        current(self, parts if "features" in kwargs else _resolve("_compat.ports:adapt")(parts), *args, **kwargs)
+
+    module.HaLoop.__init__ = init
+
+
+_FORMER_SIGNATURES = {"postgresql.slots.logical_slots": _accept_monitor, "ha": _accept_released_ports}
+"""The modules with a name that stays but whose arguments have changed, and the function that accepts the former."""
+
+
+def _call_overrides(owner: Any, rows: dict[str, str]) -> None:
+    """Make the current methods of `owner` call what a program's subclass defines under their former names."""
+
+    def init_subclass(cls: type, /, **options: Any) -> None:
+        super(owner, cls).__init_subclass__(**options)
+        for former, target in rows.items():
+            class_name, _, current = target.partition(":")[2].rpartition(".")
+            current, bridge = OVERRIDES.get(target, (current if class_name == owner.__name__ else former, ""))
+            base = next(base for base in cls.__mro__ if former in vars(base) or current in vars(base))
+            if current not in vars(base) and not base.__module__.startswith(PACKAGE):
+                setattr(cls, current, _resolve(bridge) if bridge else vars(base)[former])
+
+    owner.__init_subclass__ = classmethod(init_subclass)
 
 
 def _add_former_names(module: ModuleType) -> None:
@@ -85,11 +113,17 @@ def _add_former_names(module: ModuleType) -> None:
     former = NAMES.get(module.__name__.removeprefix(PACKAGE))
     if not former:
         return
+    classes: dict[type, dict[str, str]] = {}
     for qualified, target in former.items():
         class_name, _, name = qualified.rpartition(".")
         if class_name:
             owner = getattr(module, class_name)
             setattr(owner, name, _FormerAttribute(owner, name, target))
+            classes.setdefault(owner, {})[name] = target
+        elif "__all__" in vars(module):
+            module.__all__.append(name)
+    for owner, rows in classes.items():
+        _call_overrides(owner, rows)
 
     def lookup(name: str) -> Any:
         if name == "__all__":  # Without it, `from module import *` would find only the current names.

@@ -15,7 +15,7 @@ _UNGROUPED = """
     started_at was_paused followed_outside optime_since problems
 """  # the attributes of the released `Memory` that are now in groups
 
-_UPGRADER = {
+UPGRADER_METHODS = {
     "heed": "apply_upgrade_key",
     "notice": "save_local_settings",
     "take_over": "switch_to_new_data",
@@ -30,7 +30,7 @@ _UPGRADER = {
 
 def _upgrader_methods(module: str, *classes: str) -> dict[str, str]:
     """Return the rows for the renamed methods of the port `Upgrader` in these classes."""
-    return {f"{owner}.{old}": f"{module}:{owner}.{new}" for owner in classes for old, new in _UPGRADER.items()}
+    return {f"{owner}.{old}": f"{module}:{owner}.{new}" for owner in classes for old, new in UPGRADER_METHODS.items()}
 
 
 NAMES: dict[str, dict[str, str]] = {
@@ -542,6 +542,13 @@ NAMES: dict[str, dict[str, str]] = {
         "UPGRADE": "features.upgrade.rest:FIELDS",
     },
 }
+
+OVERRIDES: dict[str, tuple[str, str]] = {
+    "_compat.dcs:attempt_to_acquire_leader": ("acquire_lock", "_compat.dcs:acquire_through_override"),
+    "_compat.dcs:update_leader": ("renew_lock", "_compat.dcs:renew_through_override"),
+}
+"""For a target in `NAMES` whose successor has another result: the successor's name, and the function that replaces it
+in a subclass that overrides the former method. A method that was only renamed needs no row."""
 
 FEATURES: dict[str, dict[str, str]] = {
     "api": {"RestApi.__init__": "_compat.features:REST"},

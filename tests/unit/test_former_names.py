@@ -43,3 +43,10 @@ def test_every_row_resolves() -> None:
 def test_the_programs_load_only_the_tables(entry_point: str) -> None:
     program = f"import sys, patroni_clone.{entry_point}; print(*sorted(m for m in sys.modules if '._compat.' in m))"
     assert output_of(program).split() == [f"patroni_clone._compat.{name}" for name in ("importer", "modules", "names")]
+
+
+def test_a_wildcard_import_includes_the_former_names_of_a_module_with_a_list_of_exports() -> None:
+    for path, former in NAMES.items():
+        imported: dict[str, object] = {}
+        exec(f"from patroni_clone.{path} import *", imported)
+        assert {name for name in former if "." not in name} <= imported.keys(), path
