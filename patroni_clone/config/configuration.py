@@ -7,7 +7,6 @@ import logging
 import os
 import re
 import stat
-import tempfile
 from collections.abc import Iterable, Mapping, MutableMapping
 from typing import Any
 
@@ -16,6 +15,7 @@ from ..domain.parameter import Catalogue
 from ..domain.tags import Tags
 from ..domain.timing import MINIMA, Timing, adjusted
 from ..domain.values import parse_bool, same_values
+from ..system.files import replace_file
 from . import schema, versions
 from .checks.fatal import check_dynamic
 from .checks.parameters import own_parameter_findings
@@ -347,10 +347,12 @@ class Config:
         was_adjusted = bool(adjusted(self.dynamic)[1])
         timers = {name: getattr(self.timing, name) for name in MINIMA if was_adjusted or name in self.dynamic}
         adjusted_copy = {**self.dynamic, **timers}
+        path = self._cache_path()
         try:
-            _replace_file(self._cache_path(), json.dumps(adjusted_copy))
+            mode = 0o640 if os.stat(os.path.dirname(path)).st_mode & stat.S_IRGRP else 0o600
+            replace_file(path, json.dumps(adjusted_copy), mode=mode, sync=False)  # A flush could block the loop.
         except OSError as error:
-            self._warn_once([f"The dynamic configuration could not be saved in {self._cache_path()}: {error.strerror}"])
+            self._warn_once([f"The dynamic configuration could not be saved in {path}: {error.strerror}"])
             return
         self._cached, self._cached_for = self.dynamic, started
 
@@ -437,21 +439,3 @@ def _has_usable_type(section: str, value: object) -> bool:
     """Return False if a key that must be a section has another type, so that patronictl cannot use it."""
     key = schema.LOCAL.get(section)
     return key is None or key.kind != "mapping" or isinstance(value, Mapping)
-
-
-def _replace_file(path: str, text: str) -> None:
-    """Replace a file atomically. The group may read the file if it may read the directory. Raises OSError.
-
-    `system.files` cannot be used here, because `system` imports this package.
-    """
-    directory = os.path.dirname(path)
-    mode = 0o640 if os.stat(directory).st_mode & stat.S_IRGRP else 0o600
-    descriptor, temporary = tempfile.mkstemp(prefix=os.path.basename(path), dir=directory)
-    try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            file.write(text)
-            os.fchmod(file.fileno(), mode)
-        os.replace(temporary, path)
-    except BaseException:
-        os.unlink(temporary)
-        raise
