@@ -12,7 +12,7 @@ from patroni_clone.domain.model import Consent
 from patroni_clone.domain.tags import Tags
 from patroni_clone.domain.upgrading import Phase
 from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, reverse
-from patroni_clone.simulate.machine import SimNote, SimPeers
+from patroni_clone.simulate.machine import SimNode, SimNote, SimPeers
 from patroni_clone.simulate.store import SimBackend, Store
 from patroni_clone.simulate.world import World
 
@@ -22,8 +22,8 @@ from .test_upgrades import answer, begun, key, leader, upgrade_all
 TIMERS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 
 
-def test_a_rollback_is_not_cancelled_while_a_primary_runs_in_failsafe_mode(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The member would keep the lock if its release failed, although it has promised to follow that primary."""
+def upgraded_with_failsafe_mode(monkeypatch: pytest.MonkeyPatch) -> tuple[World, SimNode, SimNode]:
+    """Return the world, the member that keeps the old data, and the primary."""
     world = World(5, 4, dynamic={**TIMERS, "failsafe_mode": True})
     for node in world.nodes.values():
         node.config.tags = Tags({})
@@ -39,11 +39,31 @@ def test_a_rollback_is_not_cancelled_while_a_primary_runs_in_failsafe_mode(monke
                 return found
 
     monkeypatch.setattr(SimPeers, "request_consent", without_losses)
+    return world, reserve, primary
+
+
+def test_a_rollback_is_refused_while_a_primary_runs_in_failsafe_mode(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, reserve, primary = upgraded_with_failsafe_mode(monkeypatch)
     primary.dcs.cut()
     world.run(60.0)
     assert (LEADER in world.store.keys, primary.server.writable) == (False, True)
+    refusal = answer(world, reserve, RevertUpgrade())
+    assert (refusal.status, key(world).phase) == (409, Phase.DONE)
+    assert f"{primary.name} is the primary in failsafe mode" in str(refusal.body)
+    primary.dcs.mend()
+    world.run(60.0)
     assert answer(world, reserve, RevertUpgrade()).status == 202
-    world.run(20.0)
+    world.run(120.0)
+    assert leader(world) is reserve
+
+
+def test_a_rollback_is_not_cancelled_while_a_primary_runs_in_failsafe_mode(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The member would keep the lock if its release failed, although it has promised to follow that primary."""
+    world, reserve, primary = upgraded_with_failsafe_mode(monkeypatch)
+    primary.dcs.cut()
+    assert answer(world, reserve, RevertUpgrade()).status == 202  # the primary has not asked for consent yet
+    world.run(80.0)
+    assert (LEADER in world.store.keys, primary.server.writable) == (False, True)
     monkeypatch.setattr(SimBackend, "release", lambda backend, timeout: False)
     # One standby is busy with the rollback, and the other waits for its turn.
     answers = [answer(world, node, CancelUpgrade()) for node in world.nodes.values() if node not in (reserve, primary)]

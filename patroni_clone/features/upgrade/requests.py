@@ -169,13 +169,23 @@ class _Handlers:
             text += f". What {back.leader} may have written with PostgreSQL {back.to_version} before is not part of it"
         return Answer(202, text)
 
+    def _failsafe_primary(self) -> str:
+        """Describe the primary that this member has promised to follow, or return an empty string."""
+        ping = self._state.failsafe.leader()
+        if ping is None:
+            return ""
+        return (
+            f"{ping.name} is the primary in failsafe mode. Restore its connection to the DCS, or stop it, "
+            f"and try again after {max(ping.ttl, self._parts.config.timing.ttl)} seconds"
+        )
+
     def _primary_without_lock(self, cluster: Cluster, back: Upgrade) -> str:
         """Describe a primary that runs although the lock is free, or return an empty string.
 
         These are the vetoes of an election. They apply because this member becomes the leader if it fails to release
         the lock."""
-        if (ping := self._state.failsafe.leader()) is not None:
-            return f"{ping.name} is the primary in failsafe mode. Restore its connection to the DCS, or stop it"
+        if primary := self._failsafe_primary():
+            return primary
         election, known = self._state.memory.election, self._parts.fellows
         if known is None or election.last_led_view is not None:
             return ""
@@ -213,6 +223,8 @@ class _Handlers:
             )
         if refusal := self._rollback_refusal(cluster, before, back):
             return Answer(*refusal)
+        if primary := self._failsafe_primary():  # It cannot read `/upgrade`, so it would not step down.
+            return Answer(409, primary)
         if self._parts.dcs.write_upgrade(begin_rollback(self._state, back)) is None:
             return Answer(409, "/upgrade was changed by somebody else")
         self._wake()
