@@ -5,19 +5,26 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any, cast
 
+import pytest
 from msgspec.structs import replace
 
 from patroni_clone.api import RestApi
+from patroni_clone.cli.doctor.command import run
+from patroni_clone.cli.doctor.results import warning
 from patroni_clone.cli.feature import CliFeature
 from patroni_clone.cli.session import Session, Store
+from patroni_clone.dcs import DcsSettings
 from patroni_clone.domain.upgrading import Phase, Upgrade
 from patroni_clone.loop.feature import Feature
 from patroni_clone.rest.feature import RestFeature
 from patroni_clone.rules.cycle import FeatureRules
 from patroni_clone.simulate.world import World
 from tests.support.api import LivingNode, call, free_ports, node_status, view
+
+from .test_released_dcs import InMemory
 
 UPGRADING = replace(view(), upgrade=Upgrade("a", "15", "18", "n0", Phase.CONVERT))
 
@@ -57,6 +64,21 @@ def test_notes_below_the_member_table() -> None:
 
     assert last_line(Session(features=(CliFeature(notes=lambda cluster: [" Clients paused"]),))) == " Clients paused"
     assert last_line(Session()) == " Upgrade 15 -> 18: convert"
+
+
+def test_a_check_reaches_the_report_of_doctor(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def checks(store: Store, cluster: Any, facts: Any) -> Any:
+        yield warning("poolers", f"{store.name} has {[fact.name for fact in facts]}", "Resume CLUSTER")
+
+    port = free_ports(1)[0]
+    (tmp_path / "ctl.yml").write_text(f"scope: batman\netcd3: {{host: '127.0.0.1:{port}'}}\n")
+    session = Session(str(tmp_path / "ctl.yml"), features=(CliFeature(checks=checks),))
+    dcs = InMemory(DcsSettings("batman", "n1", {}))
+    dcs.touch_member({"api_url": f"http://127.0.0.1:{port}/patroni"})
+    session._stores["batman", None] = Store("batman", None, dcs, session)
+    run(session, None, None, "json")
+    last = json.loads(capsys.readouterr().out)["findings"][-1]
+    assert (last["check"], last["text"], last["remedy"]) == ("poolers", "batman has ['n1']", "Resume batman")
 
 
 def test_a_member_field_reaches_the_dcs() -> None:
