@@ -141,7 +141,9 @@ class Machines:
     """A network of machines. Leaving the context stops them and removes their disks."""
 
     def __enter__(self) -> Self:
-        self._directory = Path(tempfile.mkdtemp(prefix="machines-", dir="/var/tmp"))
+        # A disk can take minutes to remove the machines' files, so they are kept in memory if scripts/test allows it.
+        place = "/dev/shm" if tempfile.gettempdir() == "/dev/shm" else "/var/tmp"
+        self._directory = Path(tempfile.mkdtemp(prefix="machines-", dir=place))
         self._count = 0
         self.share = self._directory / "share"
         """The directory that is /share on each machine."""
