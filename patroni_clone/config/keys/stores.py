@@ -81,7 +81,7 @@ _CONSUL: tuple[_Row, ...] = (
 _RAFT: tuple[_Row, ...] = (
     ("self_addr", "address", None, "HOST:PORT of this voter, reachable for all others", "restart"),
     ("bind_addr", "address", None, "HOST:PORT to listen on; without it self_addr", "restart"),
-    ("partner_addrs", "hosts", None, "HOST:PORT of the other voters", "restart"),
+    ("partner_addrs", "hosts", None, "HOST:PORT of the other voters"),
     ("data_dir", "text", ".", "directory of the journal", "restart"),
     ("password", "text", None, "encrypts what the voters say to each other", "restart"),
     ("append_entries_period", "number", 0.1, "seconds between heartbeats", "restart"),

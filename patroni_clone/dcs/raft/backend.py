@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any
 
 from ...domain import cluster as keys
@@ -81,6 +82,10 @@ class RaftBackend(Backend):
     def set_timing(self, timing: Timing) -> None:
         super().set_timing(timing)
         self._node.set_timing(timing)
+
+    def reload(self, section: Mapping[str, Any]) -> None:
+        """Take the new `partner_addrs`. They only name whom to ask, because the raft log determines the voters."""
+        self._node.settings = replace(self._node.settings, partner_addrs=RaftSettings.parse(section).partner_addrs)
 
     def _on_applied(self, key: str, old: Entry | None, new: Entry | None) -> None:
         """Report an applied change to the HA loop, unless this member made it or it only renewed a TTL."""

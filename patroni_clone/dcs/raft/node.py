@@ -244,9 +244,9 @@ class RaftNode:
         self._contact.unlisted = False
         unconfigured = set(known or ()) - {own, *self.settings.partner_addrs}
         for address in unconfigured & self._former_addresses():
-            if self._is_free(address):
+            if self.is_free(address):
                 logger.info("This voter was %s before. Asking the raft cluster not to count that any more", address)
-                self._remove(address)
+                self.remove_voter(address)
                 unconfigured.discard(address)
         for address in unconfigured:
             logger.warning(
@@ -255,7 +255,7 @@ class RaftNode:
                 *(address, own, address),
             )
 
-    def _is_free(self, address: str) -> bool:
+    def is_free(self, address: str) -> bool:
         """Return True if no other voter is at this address. This voter itself may be, if only its name has changed."""
         for _ in range(3):  # A single answer may be late.
             answer = self._admin_command(address, ["status"], 2)
@@ -263,14 +263,17 @@ class RaftNode:
                 return isinstance(answer, dict) and str(answer.get("self")) == self.settings.self_addr
         return True
 
-    def _remove(self, address: str) -> None:
-        """Ask the other voters to remove a voter, until it is gone."""
+    def remove_voter(self, address: str, deadline: Deadline | None = None) -> bool:
+        """Ask the other voters to remove a voter, until it is gone. Return False if the deadline passes first."""
         known = self.ask_members()
-        while address in (known or (address,)) and not self._closing.is_set():
+        while address in (known or (address,)):
+            if self._closing.is_set() or (deadline is not None and deadline.passed):
+                return False
             for partner in self.settings.partner_addrs:
                 self._admin_command(partner, ["remove", address], 2)
             self._closing.wait(1)
             known = self.ask_members()
+        return True
 
     def _former_addresses(self) -> set[str]:
         """Return the addresses of all voters that have used this data directory.
