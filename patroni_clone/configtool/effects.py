@@ -20,6 +20,7 @@ def effects(local: Mapping[str, Any]) -> Iterator[Finding]:
     """Report unknown keys, dynamic settings outside `bootstrap.dcs`, and problems in `pg_hba`."""
     yield from _unknown(local)
     yield from _hba(local)
+    yield from _lockout(local)
 
 
 def _unknown(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -53,7 +54,7 @@ def _hba(local: Mapping[str, Any]) -> Iterator[Finding]:
             hint = f"for example: host replication {user} 10.0.0.0/24 scram-sha-256"
             text = f"does not let {user} replicate, the user of postgresql.authentication.replication"
             yield warning(path, lines, f"{text}: the other members cannot follow", hint)
-        elif path == "postgresql.pg_hba" and not any(_admits_daemon(str(line), local) for line in lines):
+        elif path == "postgresql.pg_hba" and not _admits_daemon(lines, local, str(user), replication=True):
             hint = f"for example: host replication {user} 127.0.0.1/32 scram-sha-256"
             text = "does not let this member's own daemon in for replication, by which it asks for the timeline"
             yield warning(path, lines, text, hint)
@@ -94,23 +95,62 @@ def _admits_replication(line: str, user: str = "") -> bool:
     return fits and "replication" in words[1].split(",")
 
 
-def _admits_daemon(line: str, local: Mapping[str, Any]) -> bool:
-    """Return True if a line admits the daemon's own replication connection, or if that cannot be determined here."""
-    words = line.replace('"', "").split()
-    if not words or words[0] in _HBA_INCLUDES:
-        return bool(words)
-    if not _admits_replication(line):
-        return False
-    if words[0] == "local":
-        return is_true(schema.lookup(local, "postgresql.use_unix_socket_repl"))
-    if len(words) < 5 or is_true(schema.lookup(local, "postgresql.use_unix_socket_repl")):
-        return False
+def _lockout(local: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report rules that refuse the daemon's superuser login to its own server.
+
+    This is a warning, because Patroni's validation accepts such a file, and scripts depend on the exit code.
+    """
+    if schema.lookup(local, "postgresql.parameters.hba_file"):
+        return
+    own = bool(schema.lookup(local, "postgresql.pg_hba"))
+    path = "postgresql.pg_hba" if own else "bootstrap.dcs.postgresql.pg_hba"
+    lines, user = schema.lookup(local, path), schema.lookup(local, "postgresql.authentication.superuser.username")
+    if isinstance(lines, list) and lines and user and not _admits_daemon(lines, local, str(user), replication=False):
+        address = next(iter(_own_addresses(local)), None)
+        by_socket = is_true(schema.lookup(local, "postgresql.use_unix_socket"))
+        rule = f"local all {user}" if by_socket or not address else f"host all {user} {ipaddress.ip_network(address)}"
+        text = "locks the daemon out: a running server keeps its previous rules, and a new cluster cannot be created"
+        yield warning(path, lines, text, f"add, for example: {rule} scram-sha-256")
+
+
+def _own_addresses(local: Mapping[str, Any]) -> list[ipaddress.IPv4Address | ipaddress.IPv6Address]:
+    """Return the addresses from which the daemon may reach its server by TCP, or nothing if they are unknown."""
     try:
-        listen = split_host_port(str(schema.lookup(local, "postgresql.listen")), 5432)[0]
-        mask = f"/{words[4]}" if "/" not in words[3] and words[4][:1].isdigit() else ""
-        network = ipaddress.ip_network(words[3] + mask, strict=False)
-        host = local_host(listen)
-        addresses = ("127.0.0.1", "::1") if host == "localhost" else (host,)
-        return any(ipaddress.ip_address(address) in network for address in addresses)
+        host = local_host(split_host_port(str(schema.lookup(local, "postgresql.listen")), 5432)[0])
+        return [*map(ipaddress.ip_address, ("127.0.0.1", "::1") if host == "localhost" else (host,))]
     except ValueError:
-        return True
+        return []
+
+
+def _admits_daemon(lines: list[Any], local: Mapping[str, Any], user: str, *, replication: bool) -> bool:
+    """Return True if the rules admit the daemon to its own server, or if that cannot be determined here."""
+    by_socket = is_true(schema.lookup(local, f"postgresql.use_unix_socket{'_repl' if replication else ''}"))
+    database = str(schema.lookup(local, "postgresql.database") or "postgres")
+    databases = {"replication"} if replication else {"all", "sameuser", "samerole", database}
+    addresses = _own_addresses(local)
+    for line in map(str, lines):
+        words = line.partition("#")[0].split()
+        if not words:
+            continue
+        if words[0] not in _HBA_TYPES or len(words) < (4 if words[0] == "local" else 5) or '"' in line:
+            return True  # It includes a file, has been reported as invalid, or may have a space within a column.
+        if (words[0] == "local") != by_socket or not (
+            _may_name(words[1], databases) and _may_name(words[2], {"all", user})
+        ):
+            continue
+        if "reject" not in words[3:6] and (by_socket or _may_contain(words[3], words[4], addresses)):
+            return True
+    return False
+
+
+def _may_name(column: str, names: set[str]) -> bool:
+    """Return True if a column has one of the names, or a group, pattern or file that might match."""
+    return any(item in names or item[:1] in ("", "+", "/", "@") for item in column.split(","))
+
+
+def _may_contain(address: str, after: str, own: list[ipaddress.IPv4Address | ipaddress.IPv6Address]) -> bool:
+    try:
+        network = ipaddress.ip_network(address if "/" in address else f"{address}/{after}", strict=False)
+    except ValueError:
+        return True  # It is a keyword or a host name.
+    return not own or any(candidate in network for candidate in own)

@@ -6,7 +6,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,19 +32,19 @@ class Proxy:
 
 
 @contextmanager
-def haproxy(cluster: TestCluster) -> Iterator[Proxy]:
-    """The shipped configuration, with nothing but addresses changed."""
+def haproxy(cluster: TestCluster, edit: Callable[[str], str] = str) -> Iterator[Proxy]:
+    """The shipped configuration, with other addresses, and without the change of the OS user, which needs root."""
     proxy = Proxy(*free_ports(3))
-    text = CONFIGURATION.read_text()
+    text = re.sub(r"    (user|group) haproxy\n", "", CONFIGURATION.read_text())
     form, ports = SHIPPED
     for member, shipped in zip(cluster.members, ports, strict=True):
         assert text.count(form.format(*shipped)) == 2
         text = text.replace(form.format(*shipped), form.format(member.pg_port, member.rest_port))
     for shipped, port in ((5000, proxy.leader), (5001, proxy.replicas), (7000, proxy.stats)):
-        text, count = re.subn(rf"bind \*:{shipped}\b", f"bind 127.0.0.1:{port}", text)
+        text, count = re.subn(rf"bind \S+:{shipped}\b", f"bind 127.0.0.1:{port}", text)
         assert count == 1
     file = cluster.where / "haproxy.cfg"
-    file.write_text(text)
+    file.write_text(edit(text))
     program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin") or "haproxy"
     with open(cluster.where / "haproxy.log", "wb") as log:
         process = subprocess.Popen([program, "-db", "-f", str(file)], stdout=log, stderr=log)

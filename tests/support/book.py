@@ -20,6 +20,7 @@ def pages() -> list[Path]:
 def patronictl_commands() -> list[str]:
     """What follows `patronictl`, inline, in indented lines and in blocks, without comments and redirections."""
     text = "\n".join(page.read_text(encoding="utf-8") for page in pages())
+    text = text.replace("\\\n", "")
     inline = re.findall(r"`patronictl\s([^`]+)`", text)
     lines = re.findall(r"^ *patronictl (?:-c \S+ )?([a-z-]+.*)$", text, re.MULTILINE)
     return sorted(
@@ -52,13 +53,27 @@ def queries() -> list[str]:
 
 
 def configurations() -> list[tuple[str, dict[str, Any]]]:
-    """Parts of configurations, each with its page. Those of start.md are used by a cluster of their own."""
+    """Parts of configurations, each with its page. Those of manual-setup.md are used by a cluster of their own."""
     found = []
     for page in pages():
-        text = page.read_text(encoding="utf-8") if page.name != "start.md" else ""
-        blocks = re.findall(r"(?:^ {4,}.*\n|^\n(?= {4,}))+", text, re.MULTILINE)
+        text = page.read_text(encoding="utf-8") if page.name != "manual-setup.md" else ""
+        unfenced = re.sub(r"```yaml\n.*?```", "", text, flags=re.DOTALL)
+        blocks = re.findall(r"(?:^ {4,}.*\n|^\n(?= {4,}))+", unfenced, re.MULTILINE)
         for block in [*blocks, *re.findall(r"```yaml\n(.*?)```", text, re.DOTALL)]:
             plain = textwrap.dedent(block)
             if re.match(r"\s*[a-z0-9_]+:(\s|$)", plain):
                 found.append((page.name, yaml.safe_load(plain)))
     return found
+
+
+def fenced_blocks(page: str, section: str, language: str) -> list[tuple[str, str]]:
+    """The fenced blocks between a heading and the next one, each with the text of its `run` comment, if any."""
+    text = (TOP / "docs" / page).read_text(encoding="utf-8")
+    part = re.split(r"\n#+ ", re.split(rf"\n#+ {re.escape(section)}\n", text)[1])[0]
+    found = re.findall(rf"(?:<!-- run: ([^\n]*) -->\n)?```{language}\n(.*?)```", part, re.DOTALL)
+    assert found, f"no {language} block in {page}, {section}"
+    return found
+
+
+def shell_blocks(page: str, section: str) -> list[tuple[str, str]]:
+    return fenced_blocks(page, section, "sh")

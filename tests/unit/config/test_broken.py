@@ -186,6 +186,7 @@ def test_errors(tmp_path: Path, changes: dict[str, Any], line: str) -> None:
     assert len(lines) <= 3, lines
 
 
+ADMIT = "host all all all md5"
 WARNINGS: list[tuple[dict[str, Any], str]] = [
     ({"zookeper": {}}, "zookeper {...} is no known key (m.yml, line 23, column 1; did you mean zookeeper?)"),
     ({"restapi__listn": "x"}, "did you mean restapi.listen?"),
@@ -222,9 +223,9 @@ WARNINGS: list[tuple[dict[str, Any], str]] = [
     ({"restapi__listen": "127.0.0.1:8008"}, "is open to this machine only, but others are told to use 10.0.0.1:8008"),
     ({"postgresql__listen": "localhost,::1:5432"}, "but others are told to use 10.0.0.1:5432"),
     ({"postgresql__pg_hba": ["host all all all md5"]}, "lets nobody replicate"),
-    ({"postgresql__pg_hba": ["host replication replicator all md5"]}, "does not let r replicate"),
-    ({"postgresql__pg_hba": ["host replication r 10.9.0.0/16 md5"]}, "does not let this member's own daemon in"),
-    ({"postgresql__pg_hba": ["local replication all peer"]}, "does not let this member's own daemon in"),
+    ({"postgresql__pg_hba": [ADMIT, "host replication replicator all md5"]}, "does not let r replicate"),
+    ({"postgresql__pg_hba": [ADMIT, "host replication r 10.9.0.0/16 md5"]}, "does not let this member's own daemon in"),
+    ({"postgresql__pg_hba": [ADMIT, "local replication all peer"]}, "does not let this member's own daemon in"),
     ({"zookeeper": {"hosts": ["10.0.0.1:2181"]}}, "zookeeper {...} is not used: etcd3 comes first in the alphabet"),
     ({"exhibitor": {"hosts": ["10.0.0.1"]}}, "exhibitor {...} is no store of this program"),
     ({"ctl": {"insecure": True, "cacert": "/ca"}}, "ctl.cacert /ca is not used while ctl.insecure is true"),
