@@ -15,6 +15,7 @@ nav:
   - Concepts: concepts.md
   - Frequent questions: faq.md
   - Set up:
+      - The setup commands: setup.md
       - Installation and service: service.md
       - Configuration: configuration.md
       - Stores: dcs.md
@@ -53,6 +54,7 @@ nav:
       - Environment variables: reference/environment.md
       - REST endpoints: reference/rest.md
       - Commands: reference/commands.md
+      - Setting up by hand: manual-setup.md
       - Python interface: python-api.md
   - Known limits: limits.md
   - Performance: performance.md

@@ -549,6 +549,23 @@ def remove(session: Session, /, cluster_name: str, group: int | None, output: An
     state.remove(session, cluster_name, group, output)
 
 
+class _SetupCommands(click.Group):
+    """Loads the subcommands of `setup` only when one of them is needed."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        from .features.setup.commands import COMMANDS
+
+        return list(COMMANDS)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        from .features.setup.commands import COMMANDS
+
+        return COMMANDS.get(cmd_name)
+
+
+ctl.add_command(_SetupCommands("setup", help="Set up a cluster with TLS and passwords"))
+
+
 # ---------------------------------------------------------------- completion and legacy commands
 
 

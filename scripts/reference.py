@@ -146,9 +146,17 @@ def commands() -> Iterator[str]:
     yield from ("## python -m patroni_clone.simulate", "", *parsed(simulate.argument_parser()))
     yield from ("## python -m patroni_clone.replay", "", *parsed(replay.argument_parser()))
     yield from ("## patronictl", "", cell(ctl.ctl.help or ""), "", *parameters(ctl.ctl))
-    for name, command in sorted(ctl.ctl.commands.items()):
-        if not command.hidden:
-            yield from (f"### patronictl {name}", "", cell(command.help or ""), "", *parameters(command))
+    yield from subcommands("patronictl", ctl.ctl)
+
+
+def subcommands(prefix: str, group: click.Group) -> Iterator[str]:
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        if command is not None and not command.hidden:
+            yield from (f"### {prefix} {name}", "", cell(command.help or ""), "", *parameters(command))
+            if isinstance(command, click.Group):
+                yield from subcommands(f"{prefix} {name}", command)
 
 
 def parsed(parser: argparse.ArgumentParser) -> Iterator[str]:

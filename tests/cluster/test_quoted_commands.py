@@ -18,6 +18,7 @@ from tests.support.cluster import TestCluster, running_cluster
 
 ELSEWHERE = {
     "list -W": "runs until Ctrl-C: tests/cli/test_terminal.py",
+    "setup": "takes several machines: test_setup.py, tests/acceptance/systemd/test_setup.py",
     "demote-cluster": "takes a second cluster: test_standby_cluster.py",
     "promote-cluster": "the same",
     "edit-config -s standby_cluster.": "the same",

@@ -90,6 +90,11 @@ def test_what_holds_a_hazard_exists() -> None:
 def test_quoted_commands_have_these_options(command: str) -> None:
     name, *arguments = shlex.split(command)
     found = ctl.commands[name]
+    if isinstance(found, click.Group):
+        if not arguments:
+            return
+        name, *arguments = arguments
+        found = found.get_command(click.Context(found), name)
     try:
         found.make_context(name, arguments)
     except click.MissingParameter:

@@ -107,7 +107,7 @@ def boot(network: Machines, *names: str) -> list[Machine]:
 def machines(network: Machines) -> Mapping[str, Machine]:
     """Three machines with only what the page installs."""
     found = boot(network, *NAMES)
-    for block in blocks("start.md"):
+    for block in blocks("manual-setup.md"):
         if "install" in block.how:
             on_all(found, f"cd /root/checkout\n{block.text}", PIP_SECONDS)
     return {machine.name: machine for machine in found}
@@ -116,7 +116,7 @@ def machines(network: Machines) -> Mapping[str, Machine]:
 @pytest.fixture(scope="module")
 def cluster(machines: Mapping[str, Machine]) -> Mapping[str, Machine]:
     """The cluster that the page makes of them."""
-    follow(machines, blocks("start.md"))
+    follow(machines, blocks("manual-setup.md"))
     until_whole(machines["db3"])
     return machines
 

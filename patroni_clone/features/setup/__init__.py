@@ -1,0 +1,5 @@
+"""`patronictl setup`: creates a cluster with TLS and passwords, adds and removes members, and renews certificates.
+
+The *setup directory* on one machine holds the plan, the CA and the passwords. From it comes one *bundle* per member,
+which `install` turns into that machine's files. Every later change rewrites the bundles, which are installed again.
+"""

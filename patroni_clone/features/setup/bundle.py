@@ -1,0 +1,82 @@
+"""The bundle: one JSON file with everything that a member needs. It contains secrets, but not the CA's key."""
+
+from __future__ import annotations
+
+import sys
+from datetime import datetime
+from typing import Literal
+
+import msgspec
+from msgspec import Struct
+
+from ...domain.python310 import UTC
+from . import certificates
+from .plan import Member, Plan, SetupError, check
+
+SecretName = Literal[
+    "superuser", "replication", "rewind", "restapi", "raft", "etcd", "etcd-ca.pem", "etcd-client.pem", "etcd-client.key"
+]
+"""The names of the files in `secrets/`. Those that begin with `etcd` belong to an existing etcd."""
+
+_MAX_BYTES = 4 << 20
+
+
+def generated_secrets(plan: Plan) -> tuple[SecretName, ...]:
+    """Return the names of the random passwords that a cluster needs."""
+    always: tuple[SecretName, ...] = ("superuser", "replication", "rewind", "restapi")
+    return (*always, "raft") if plan.dcs == "raft" else always
+
+
+class Bundle(Struct, frozen=True, kw_only=True):
+    """The content of a bundle. `warning` is for whoever opens the file."""
+
+    warning: str = "This file contains the cluster's passwords and a private key. Delete it after installing it."
+    format: Literal[1] = 1
+    name: str
+    plan: Plan
+    ca: str
+    certificate: str
+    key: str
+    secrets: dict[SecretName, str]
+
+    def __repr__(self) -> str:
+        return f"Bundle({self.name!r})"
+
+    @property
+    def member(self) -> Member:
+        member = self.plan.member(self.name)
+        assert member is not None
+        return member
+
+
+def encode(value: Struct) -> str:
+    return msgspec.json.format(msgspec.json.encode(value)).decode() + "\n"
+
+
+def read(path: str) -> Bundle:
+    """Read and check a bundle. The path `-` means standard input. Raises SetupError."""
+    try:
+        if path == "-":
+            content = sys.stdin.buffer.read(_MAX_BYTES)
+        else:
+            with open(path, "rb") as stream:
+                content = stream.read(_MAX_BYTES)
+    except OSError as error:
+        raise SetupError(f"The bundle {path} cannot be read: {error.strerror}") from None
+    source = "Standard input" if path == "-" else path
+    remedy = "Copy the file NAME.bundle from the setup directory again"
+    try:
+        bundle = msgspec.json.decode(content, type=Bundle)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        raise SetupError(f"{source} is not a bundle of this version of patronictl. {remedy}") from None
+    check(bundle.plan)
+    complete = bundle.plan.member(bundle.name) and all(map(bundle.secrets.get, generated_secrets(bundle.plan)))
+    if not complete or not certificates.belongs_together(bundle.certificate, bundle.key, bundle.ca):
+        raise SetupError(f"{source} is damaged. {remedy}")
+    begin, end = certificates.validity(bundle.certificate)
+    if not begin <= datetime.now(UTC) <= end:
+        raise SetupError(
+            f"The bundle's certificate is valid only from {begin:%Y-%m-%d} to {end:%Y-%m-%d}. Correct this machine's "
+            "clock, or get a new bundle with: patronictl setup renew"
+        )
+    return bundle

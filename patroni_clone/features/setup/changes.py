@@ -1,0 +1,113 @@
+"""Collects the files that a command will write, so that all checks come first and `--dry-run` can list them."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import click
+
+from ...system.files import replacing
+from .plan import SetupError
+
+Owner = tuple[int, int]
+"""A user ID and a group ID. -1 leaves either unchanged."""
+UNCHANGED: Owner = (-1, -1)
+
+
+def read_text(path: Path) -> str | None:
+    """Return the content of a file, or None if it does not exist. Raises SetupError."""
+    try:
+        return path.read_text(encoding="utf-8")
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise SetupError(f"{path} cannot be read: {error.strerror}") from None
+    except UnicodeError:
+        raise SetupError(f"{path} is not a text file in UTF-8") from None
+
+
+def entries(directory: Path) -> list[str]:
+    """Return the names in a directory, which need not exist. Raises SetupError."""
+    try:
+        return sorted(set(os.listdir(directory)) - {"lost+found"})
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise SetupError(f"The directory {directory} cannot be used: {error.strerror}") from None
+
+
+@dataclass(frozen=True)
+class _Change:
+    verb: str
+    path: Path
+    mode: int = 0
+    owner: Owner = UNCHANGED
+    content: str | None = field(default=None, repr=False)
+    """None for a directory."""
+
+
+class Changes:
+    """The pending changes, in order. A file that already has the wanted content is left alone."""
+
+    def __init__(self) -> None:
+        self._pending: list[_Change] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._pending)
+
+    def directory(self, path: Path, mode: int, owner: Owner = UNCHANGED, *, adopt: bool = False) -> None:
+        """Create a directory and its parents. With `adopt`, an existing one gets the mode and the owner too."""
+        if not os.path.isdir(path):
+            if not os.path.isdir(path.parent) and all(change.path != path.parent for change in self._pending):
+                self.directory(path.parent, 0o755)
+            self._pending.append(_Change("create", path, mode, owner))
+        elif adopt:
+            self._pending.append(_Change("protect", path, mode, owner))
+
+    def file(self, path: Path, content: str, mode: int = 0o600, owner: Owner = UNCHANGED) -> None:
+        present = read_text(path)
+        if present != content:
+            self._pending.append(_Change("create" if present is None else "update", path, mode, owner, content))
+
+    def secret(self, path: Path, content: str, owner: Owner = UNCHANGED) -> str:
+        """Create a file of mode 0600 unless it exists, and return the content that it will have."""
+        present = read_text(path)
+        if present is None:
+            self.file(path, content, 0o600, owner)
+        return content if present is None else present
+
+    def remove(self, path: Path) -> None:
+        if os.path.lexists(path):
+            self._pending.append(_Change("remove", path))
+
+    def apply(self, *, dry_run: bool) -> None:
+        """Make the changes, or with `dry_run` only list them. Raises SetupError."""
+        created = {change.path for change in self._pending if change.verb == "create"}
+        for parent in sorted({change.path.parent for change in self._pending} - created):
+            if not os.access(parent, os.W_OK | os.X_OK):
+                raise SetupError(f"This OS user cannot write to {parent}. Run the command as root")
+        for change in self._pending:
+            if dry_run:
+                click.echo(f"Would {change.verb} {change.path}" + (f" (mode {change.mode:04o})" if change.mode else ""))
+                continue
+            try:
+                _make(change)
+            except OSError as error:
+                raise SetupError(
+                    f"Cannot {change.verb} {change.path}: {error.strerror}. Correct that, and repeat the command"
+                ) from None
+
+
+def _make(change: _Change) -> None:
+    if change.verb == "remove":
+        change.path.unlink()
+    elif change.content is None:
+        change.path.mkdir(0o700, exist_ok=True)
+        os.chown(change.path, *change.owner)
+        change.path.chmod(change.mode)
+    else:
+        with replacing(os.path.realpath(change.path), mode=change.mode) as stream:
+            os.fchown(stream.fileno(), *change.owner)
+            stream.write(change.content.encode())

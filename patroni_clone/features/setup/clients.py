@@ -1,0 +1,90 @@
+"""What applications need: a connection string, a password file and a configuration of HAProxy."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import click
+
+from ...postgresql.configuration.conninfo import public_conninfo
+from .configuration import SUPERUSER
+from .plan import Plan
+
+_HAPROXY = """\
+# HAProxy for the cluster {cluster}. Port 5000 leads to the primary, and port 5001 to the standbys.
+# Copy ca.pem from the setup directory to {ca}. The health checks verify the members with it.
+
+global
+    maxconn 1000
+    user haproxy
+    group haproxy
+    log stdout format short daemon
+
+defaults
+    mode tcp
+    log global
+    option dontlog-normal
+    retries 2
+    timeout connect 4s
+    timeout check 5s
+    timeout queue 10s
+    timeout client 30m
+    timeout server 30m
+
+# The statistics page has no password, so only this machine may open it.
+listen stats
+    bind 127.0.0.1:7000
+    mode http
+    stats enable
+    stats uri /
+
+# shutdown-sessions disconnects the clients of a former primary.
+listen leader
+    bind *:5000
+    option httpchk
+    http-check send meth OPTIONS uri /primary
+    http-check expect status 200
+{servers}
+
+# To exclude lagging standbys, use uri /replica?lag=100MB. To include the primary, use uri /read-only.
+listen replicas
+    bind *:5001
+    balance leastconn
+    option httpchk
+    http-check send meth OPTIONS uri /replica
+    http-check expect status 200
+{servers}
+"""
+
+
+def haproxy(plan: Plan) -> str:
+    ca = f"/etc/haproxy/{plan.cluster}-ca.pem"
+    servers = [
+        "default-server inter 1s fall 2 rise 1 on-marked-down shutdown-sessions",
+        f"default-server check-ssl verify required ca-file {ca}",
+        *(f"server {m.name} {m.ip}:{plan.ports.postgresql} check port {plan.ports.rest}" for m in plan.members),
+    ]
+    return _HAPROXY.format(cluster=plan.cluster, ca=ca, servers="\n".join(f"    {line}" for line in servers))
+
+
+def password_file(secret: str) -> str:
+    """Return a libpq password file for the superuser. `secret` is the content of the file with the password."""
+    password = secret.partition("\n")[0].replace("\\", "\\\\").replace(":", "\\:")
+    return f"*:*:*:{SUPERUSER}:{password}\n"
+
+
+def show_connection(plan: Plan, ca: Path, passfile: Path) -> None:
+    """Print a command that connects to whichever member is the primary."""
+    parameters = {
+        "host": ",".join(member.host for member in plan.members),
+        "port": plan.ports.postgresql,
+        "dbname": "postgres",
+        "user": SUPERUSER,
+        "passfile": str(passfile),
+        "sslmode": "verify-full",
+        "sslrootcert": str(ca),
+        "target_session_attrs": "read-write",
+        "connect_timeout": 3,
+    }
+    click.echo(f"\n    psql {shlex.quote(public_conninfo(parameters))}")

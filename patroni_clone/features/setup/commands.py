@@ -1,0 +1,151 @@
+"""The subcommands and options of `patronictl setup`. Each imports its implementation when it runs."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ...domain.failover_time import CHOICES, FOR_NEW_CLUSTERS
+
+_PORT = click.IntRange(1024, 65535)
+
+option_directory = click.option(
+    "--directory",
+    default="patroni-setup",
+    metavar="PATH",
+    callback=lambda _context, _option, path: Path(os.path.abspath(path)),
+    help="The setup directory, which holds the CA, the passwords and the bundles (default: ./patroni-setup)",
+)
+option_days = click.option(
+    "--days", type=click.IntRange(1, 3000), default=730, help="Validity of new certificates in days (default: 730)"
+)
+option_bin_dir = click.option(
+    "--bin-dir", metavar="PATH", help="Directory of PostgreSQL's programs, if it is unusual. It may contain {version}"
+)
+option_dry_run = click.option("--dry-run", is_flag=True, help="Run the checks and list the files, but write nothing")
+
+
+def _require_cryptography() -> None:
+    if importlib.util.find_spec("cryptography") is None:
+        raise click.ClickException("The Python package cryptography is missing. Install it: pip install cryptography")
+
+
+@click.command("create", help="Write a bundle for each member of a new cluster")
+@click.argument("cluster_name", required=False)
+@click.argument("members", nargs=-1, metavar="NAME=ADDRESS...")
+@click.option(
+    "--dcs",
+    type=click.Choice(("raft", "etcd", "new-etcd")),
+    help="raft runs inside the daemons (default), etcd uses an existing etcd, new-etcd runs one on the members",
+)
+@click.option(
+    "--failover-time",
+    type=click.Choice([*map(str, CHOICES)]),
+    help=f"Seconds without writes after the primary's machine has failed (default: {FOR_NEW_CLUSTERS})",
+)
+@click.option(
+    "--clients",
+    multiple=True,
+    metavar="NETWORK",
+    help="Where applications connect from: a network, all, or samenet (default). Can be repeated",
+)
+@click.option(
+    "--alt-name",
+    multiple=True,
+    metavar="HOST",
+    help="A further name or address for all certificates, such as the load balancer's. Can be repeated",
+)
+@click.option("--port", type=_PORT, default=5432, help="Port of PostgreSQL (default: 5432)")
+@click.option("--rest-port", type=_PORT, default=8008, help="Port of the REST API (default: 8008)")
+@click.option("--raft-port", type=_PORT, default=2222, help="Port of raft (default: 2222)")
+@click.option("--etcd-port", type=_PORT, default=2379, help="Client port of the new etcd (default: 2379)")
+@click.option("--etcd-peer-port", type=_PORT, default=2380, help="Peer port of the new etcd (default: 2380)")
+@click.option("--etcd-url", multiple=True, metavar="URL", help="A server of the existing etcd. Can be repeated")
+@click.option("--etcd-cacert", metavar="FILE", help="The CA of the existing etcd")
+@click.option("--etcd-cert", metavar="FILE", help="The client certificate for the existing etcd")
+@click.option("--etcd-key", metavar="FILE", help="The key of that certificate")
+@click.option("--etcd-username", help="The user of the existing etcd")
+@click.option("--etcd-password-file", metavar="FILE", help="A file with that user's password")
+@option_days
+@option_directory
+@option_bin_dir
+@click.option("--other-machine", is_flag=True, help="This machine will not be a member, so do not check it")
+@click.option("--force", is_flag=True, help="Replace the plan of an earlier run. Keys and passwords are kept")
+@option_dry_run
+def create(directory: Path, **given: Any) -> None:
+    _require_cryptography()
+    from . import directory as setup_directory
+    from . import options
+
+    if "=" in (given["cluster_name"] or ""):
+        raise click.UsageError("The name of the cluster must come before the members")
+    if not given["members"]:
+        if not sys.stdin.isatty():
+            raise click.UsageError("Name the cluster and its members: batman db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3")
+        given = options.ask(given)
+    flags = {name: given[name] for name in ("days", "bin_dir", "other_machine", "force", "dry_run")}
+    setup_directory.create(directory, options.to_plan(given), options.etcd_files(given), **flags)
+
+
+@click.command("install", help="Install a bundle (- for stdin), and start or reload the member")
+@click.argument("bundle")
+@click.option(
+    "--config-dir", default="/etc/patroni", metavar="PATH", help="Where the configuration goes (default: /etc/patroni)"
+)
+@click.option("--data-dir", metavar="PATH", help="Where all data go (default: /var/lib/postgresql/CLUSTER)")
+@option_bin_dir
+@click.option("--no-start", is_flag=True, help="Do not use systemd. A running daemon is still reloaded")
+@click.option(
+    "--timeout", type=click.IntRange(1, 86400), default=120, help="Seconds to wait for the member (default: 120)"
+)
+@option_dry_run
+def install(bundle: str, no_start: bool, **options: Any) -> None:
+    _require_cryptography()
+    from .bundle import read
+    from .install import install as run
+
+    run(read(bundle), start=not no_start, **options)
+
+
+@click.command("add-member", help="Add a member, and write new bundles")
+@click.argument("member", metavar="NAME=ADDRESS")
+@option_days
+@option_directory
+@option_dry_run
+def add_member(directory: Path, member: str, **options: Any) -> None:
+    _require_cryptography()
+    from .directory import add_member as run
+    from .plan import parse_member
+
+    run(directory, parse_member(member), **options)
+
+
+@click.command("remove-member", help="Remove a member, and write new bundles")
+@click.argument("name")
+@option_days
+@option_directory
+@option_dry_run
+def remove_member(directory: Path, name: str, **options: Any) -> None:
+    _require_cryptography()
+    from .directory import remove_member as run
+
+    run(directory, name, **options)
+
+
+@click.command("renew", help="Write bundles with new certificates")
+@option_days
+@option_directory
+@option_dry_run
+def renew(directory: Path, **options: Any) -> None:
+    _require_cryptography()
+    from .directory import renew as run
+
+    run(directory, **options)
+
+
+COMMANDS = {str(command.name): command for command in (create, install, add_member, remove_member, renew)}

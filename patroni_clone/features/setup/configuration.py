@@ -1,0 +1,228 @@
+"""The configuration of one member's daemon and etcd server, derived from the plan."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Any
+
+import yaml
+from msgspec import Struct
+
+from ...domain.failover_time import CHOICES
+from ...domain.values import join_host_port
+from .plan import Member, Plan
+
+SUPERUSER = "postgres"
+ETCD_UNIT = "etcd-patroni.service"
+_ROLES = {"superuser": SUPERUSER, "replication": "replicator", "rewind": "rewind_user"}
+_ETCD_FILES = {"password_file": "etcd", "cacert": "etcd-ca.pem", "cert": "etcd-client.pem", "key": "etcd-client.key"}
+_HEADER = """\
+# Written by patronictl setup. You may edit this file; installing a later bundle keeps your settings.
+# bootstrap.dcs applies only when the cluster is created. Change those settings with: patronictl edit-config
+"""
+
+
+class Layout(Struct, frozen=True):
+    """The places on one machine. `bin_dir` may contain `{version}`."""
+
+    config_dir: str
+    data_dir: str
+    bin_dir: str
+    socket_dir: str
+    os_user: str
+
+    @property
+    def config_file(self) -> Path:
+        return Path(self.config_dir, "patroni.yml")
+
+    @property
+    def ca(self) -> Path:
+        return Path(self.config_dir, "tls", "ca.pem")
+
+    @property
+    def certificate(self) -> Path:
+        return Path(self.config_dir, "tls", "member.pem")
+
+    @property
+    def key(self) -> Path:
+        return Path(self.config_dir, "tls", "member.key")
+
+    @property
+    def etcd_file(self) -> Path:
+        return Path(self.config_dir, "etcd.conf")  # Not *.yml, which the unit patroni@.service would offer.
+
+    def secret(self, name: str) -> Path:
+        return Path(self.config_dir, "secrets", name)
+
+
+def as_yaml(config: Mapping[str, Any]) -> str:
+    return _HEADER + yaml.safe_dump(dict(config), sort_keys=False, width=1000)
+
+
+def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str]) -> dict[str, Any]:
+    """Return the content of patroni.yml. `secrets` names the files in `secrets/`."""
+    config: dict[str, Any] = {
+        "scope": plan.cluster,
+        "name": member.name,
+        "journal_dir": layout.data_dir,
+        "restapi": {
+            "listen": join_host_port(member.ip, plan.ports.rest),
+            "connect_address": join_host_port(member.host, plan.ports.rest),
+            "certfile": str(layout.certificate),
+            "keyfile": str(layout.key),
+            "authentication": {"username": "admin", "password_file": str(layout.secret("restapi"))},
+        },
+        "ctl": {"cacert": str(layout.ca)},
+        **_dcs(plan, member, layout, secrets),
+        "postgresql": _postgresql(plan, member, layout),
+    }
+    if member.founder:
+        config["bootstrap"] = {
+            "dcs": {**CHOICES[plan.failover_time], "postgresql": {"use_pg_rewind": True}},
+            "initdb": [{"encoding": "UTF8"}, "data-checksums"],
+        }
+    return config
+
+
+def _dcs(plan: Plan, member: Member, layout: Layout, secrets: Collection[str]) -> dict[str, Any]:
+    if plan.dcs == "etcd":
+        return {"etcd3": existing_etcd(plan, layout.secret(""), secrets)}
+    if plan.dcs == "new-etcd":
+        hosts = [join_host_port(server.host, plan.ports.etcd) for server in plan.etcd_servers]
+        files = {"cacert": str(layout.ca), "cert": str(layout.certificate), "key": str(layout.key)}
+        return {"etcd3": {"hosts": hosts, "protocol": "https", **files}}
+    raft = {
+        "self_addr": plan.voter(member),
+        "partner_addrs": [plan.voter(other) for other in plan.members if other.name != member.name],
+        "data_dir": f"{layout.data_dir}/raft",
+        "password_file": str(layout.secret("raft")),
+    }
+    return {"raft": raft}
+
+
+def existing_etcd(plan: Plan, directory: Path, secrets: Collection[str]) -> dict[str, Any]:
+    """Return the section `etcd3` for an existing etcd whose files are in `directory`."""
+    return {
+        "hosts": [url.partition("://")[2] for url in plan.etcd_urls],
+        "protocol": plan.etcd_urls[0].partition(":")[0],
+        **({"username": plan.etcd_username} if plan.etcd_username else {}),
+        **{key: str(directory / name) for key, name in _ETCD_FILES.items() if name in secrets},
+    }
+
+
+def _postgresql(plan: Plan, member: Member, layout: Layout) -> dict[str, Any]:
+    """The daemon uses the Unix socket, so that an expired certificate cannot lock it out of its own server."""
+    tls = {"sslmode": "verify-full", "sslrootcert": str(layout.ca)}
+    return {
+        "listen": f"127.0.0.1,{join_host_port(member.ip, plan.ports.postgresql)}",
+        "connect_address": join_host_port(member.host, plan.ports.postgresql),
+        "data_dir": f"{layout.data_dir}/{{version}}/data",
+        "bin_dir": layout.bin_dir,
+        "pgpass": f"{layout.data_dir}/pgpass",
+        "use_unix_socket": True,
+        "use_unix_socket_repl": True,
+        "authentication": {
+            purpose: {"username": role, "password_file": str(layout.secret(purpose)), **tls}
+            for purpose, role in _ROLES.items()
+        },
+        "parameters": {
+            "unix_socket_directories": layout.socket_dir,
+            "password_encryption": "scram-sha-256",
+            "ssl": "on",
+            "ssl_cert_file": str(layout.certificate),
+            "ssl_key_file": str(layout.key),
+        },
+        "pg_hba": _pg_hba(plan, layout),
+    }
+
+
+def _pg_hba(plan: Plan, layout: Layout) -> list[str]:
+    replicator = _ROLES["replication"]
+    members = [f"{member.ip}/{128 if ':' in member.ip else 32}" for member in plan.members]
+    rules = [
+        "local all all",
+        f"local replication {replicator}",
+        *(f"hostssl replication {replicator} {address}" for address in members),
+        *(f"hostssl all all {address}" for address in dict.fromkeys((*members, *plan.clients))),
+    ]
+    peer = [f"local all {SUPERUSER} peer"] if layout.os_user == SUPERUSER else []
+    return [*peer, *(f"{rule} scram-sha-256" for rule in rules)]
+
+
+def etcd(plan: Plan, member: Member, layout: Layout) -> str:
+    """Return the configuration file of an etcd server. Clients and peers need a certificate from the cluster's CA."""
+
+    def url(host: str, port: int) -> str:
+        return f"https://{join_host_port(host, port)}"
+
+    tls = {
+        "cert-file": str(layout.certificate),
+        "key-file": str(layout.key),
+        "trusted-ca-file": str(layout.ca),
+        "client-cert-auth": True,
+    }
+    peers = (f"{server.name}={url(server.host, plan.ports.etcd_peer)}" for server in plan.etcd_servers)
+    config = {
+        "name": member.name,
+        "data-dir": f"{layout.data_dir}/etcd",
+        "listen-client-urls": url(member.ip, plan.ports.etcd),
+        "advertise-client-urls": url(member.host, plan.ports.etcd),
+        "listen-peer-urls": url(member.ip, plan.ports.etcd_peer),
+        "initial-advertise-peer-urls": url(member.host, plan.ports.etcd_peer),
+        "initial-cluster": ",".join(peers),
+        "initial-cluster-state": "new",
+        "initial-cluster-token": plan.cluster,
+        "auto-compaction-mode": "periodic",
+        "auto-compaction-retention": "1h",
+        "client-transport-security": tls,
+        "peer-transport-security": dict(tls),
+    }
+    return "# Written once by patronictl setup.\n" + yaml.safe_dump(config, sort_keys=False, width=1000)
+
+
+def etcd_unit(program: str, layout: Layout) -> str:
+    """Return the unit of the etcd server. It is not Type=notify, because etcd is ready only with a majority."""
+    return f"""\
+# Written once by patronictl setup.
+[Unit]
+Description=etcd for patroni.service
+After=network-online.target
+Wants=network-online.target
+Before=patroni.service
+RequiresMountsFor={layout.data_dir}
+
+[Service]
+User={layout.os_user}
+ExecStart={program} --config-file {layout.etcd_file}
+Restart=on-failure
+RestartSec=2
+LimitNOFILE=65536
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def merge(current: Any, before: Any, after: Any) -> Any:
+    """Return the operator's configuration `current` with the changes between two generated configurations.
+
+    A key that the operator has removed stays removed, and a list keeps the operator's entries. A new entry goes behind
+    its generated predecessor, because order matters in pg_hba.conf.
+    """
+    if before == after:
+        return current
+    if all(isinstance(value, Mapping) for value in (current, before, after)):
+        result = {key: value for key, value in current.items() if key in after or key not in before}
+        changed = (key for key in after if before.get(key) != after[key] and (key in current or key not in before))
+        return result | {key: merge(current.get(key), before.get(key), after[key]) for key in changed}
+    if all(isinstance(value, list) for value in (current, before, after)):
+        items = [item for item in current if item in after or item not in before]
+        position = 0
+        for item in after:
+            if item not in before and item not in items:
+                items.insert(position, item)
+            if item in items:
+                position = items.index(item) + 1
+        return items
+    return after

@@ -1,0 +1,267 @@
+"""The setup directory, and the commands that change it: `create`, `add-member`, `remove-member` and `renew`."""
+
+from __future__ import annotations
+
+import os
+import secrets as random
+import shlex
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import get_args
+
+import click
+import msgspec
+from msgspec.structs import asdict, replace
+
+from ...domain.python310 import UTC
+from . import certificates, clients, machine
+from .bundle import Bundle, SecretName, encode, generated_secrets
+from .changes import Changes, entries, read_text
+from .plan import Member, Plan, SetupError, check
+
+_PLAN, _CA, _CA_KEY = "plan.json", "ca.pem", "ca.key"
+_CA_RESERVE = timedelta(days=365)
+"""A renewal extends the CA this long before a new certificate would outlive it, so that clients can get the file."""
+
+
+def create(
+    directory: Path,
+    plan: Plan,
+    etcd_files: Mapping[SecretName, str],
+    *,
+    days: int,
+    bin_dir: str | None,
+    other_machine: bool,
+    force: bool,
+    dry_run: bool,
+) -> None:
+    """Write the bundles of a new cluster. A repetition keeps all keys and passwords."""
+    check(plan)
+    stored = _read_plan(directory)
+    if stored is None and entries(directory) and _CA_KEY not in entries(directory):
+        raise SetupError(f"{directory} is not empty. Name a new directory with --directory")
+    if stored is not None:
+        plan = _as_revision_of(stored, plan, directory, force=force)
+    if not other_machine:
+        plan = replace(plan, version=_check_first_machine(plan, bin_dir) if stored is None else plan.version)
+    if plan.dcs == "etcd" and not other_machine:
+        view = machine.read_existing_etcd(plan, etcd_files)
+        if stored is None and (view.initialize is not None or view.members):
+            raise SetupError(f"This etcd already has a cluster named {plan.cluster}. Choose another name")
+    if not _publish(directory, stored, plan, days, dry_run=dry_run, given=etcd_files):
+        return
+    _show_next_steps(directory, plan)
+    if any(url.startswith("http:") for url in plan.etcd_urls):
+        click.echo("\nWarning: the traffic to etcd will not be encrypted, because --etcd-url uses http.")
+    click.echo(f"\nA matching configuration of HAProxy is in {directory / 'haproxy.cfg'}.")
+    click.echo("When the members run, this connects to the primary:")
+    clients.show_connection(plan, directory / _CA, directory / "secrets" / "pgpass")
+
+
+def _check_first_machine(plan: Plan, bin_dir: str | None) -> int:
+    """Check this machine as `install` will, and return its version of PostgreSQL."""
+    member = next(filter(machine.is_here, plan.members), None)
+    if member is None:
+        raise SetupError(
+            f"This machine has none of the addresses {', '.join(m.ip for m in plan.members)}. Correct them, or use "
+            "--other-machine if it will not be a member"
+        )
+    version = machine.find_postgresql(bin_dir)[1]
+    machine.check_libraries(plan)
+    machine.check_ports(plan, member)
+    return version
+
+
+def _as_revision_of(stored: Plan, plan: Plan, directory: Path, *, force: bool) -> Plan:
+    """Return the plan of a repeated `create`, with what earlier commands have recorded."""
+    if stored.cluster != plan.cluster:
+        raise SetupError(f"{directory} belongs to the cluster {stored.cluster}. Name another one with --directory")
+    added = {member.name for member in stored.members if not member.founder}
+    plan = replace(
+        plan,
+        members=tuple(replace(member, founder=member.name not in added) for member in plan.members),
+        etcd_servers=tuple(server for server in plan.etcd_servers if server.name not in added),
+        former_voters=stored.former_voters,
+        version=stored.version,
+        serial=stored.serial,
+    )
+    different = [name.replace("_", " ") for name, value in asdict(plan).items() if value != getattr(stored, name)]
+    if different and not force:
+        raise SetupError(
+            f"{directory / _PLAN} has other values for: {', '.join(different)}. To replace them, add --force. "
+            "To change the members of a running cluster, use patronictl setup add-member or remove-member"
+        )
+    return plan
+
+
+def add_member(directory: Path, member: Member, *, days: int, dry_run: bool) -> None:
+    stored = _require_plan(directory)
+    known = stored.member(member.name)
+    if known is not None and known.host != member.host:
+        raise SetupError(f"The member {member.name} exists, at {known.host}. Choose another name, or remove it first")
+    plan = stored if known else replace(stored, members=(*stored.members, replace(member, founder=False)))
+    if _publish(directory, stored, plan, days, dry_run=dry_run):
+        _show_next_steps(directory, plan, f"Begin with the running members, so that they admit {member.name}.")
+        click.echo(f"\nAdd {member.host} to your connection strings, or install {directory / 'haproxy.cfg'} again.")
+
+
+def remove_member(directory: Path, name: str, *, days: int, dry_run: bool) -> None:
+    stored = _require_plan(directory)
+    member = stored.member(name)
+    if member is None:
+        raise SetupError(f"There is no member {name!r}. The members are {', '.join(m.name for m in stored.members)}")
+    if stored.runs_etcd(member):
+        raise SetupError(
+            f"{name} runs a server of the cluster's etcd, whose servers patronictl setup does not change. "
+            "Use etcdctl member remove, and edit patroni.yml on the other machines"
+        )
+    plan = replace(stored, members=tuple(other for other in stored.members if other is not member))
+    if plan.dcs == "raft" and len(plan.members) < 3:
+        raise SetupError(f"raft needs at least three members. Add another member before you remove {name}")
+    if _publish(directory, stored, plan, days, dry_run=dry_run):
+        _show_next_steps(directory, plan, f"Before that, run on {name}: systemctl disable --now patroni")
+        click.echo(f"\n{name} still knows the cluster's passwords. Delete {machine.CONFIG_DIR} on its machine.")
+
+
+def renew(directory: Path, *, days: int, dry_run: bool) -> None:
+    plan = _require_plan(directory)
+    if _publish(directory, plan, plan, days, dry_run=dry_run, renewal=True):
+        _show_next_steps(directory, plan, "The order does not matter, and nothing is restarted.")
+
+
+def _read_plan(directory: Path) -> Plan | None:
+    text = read_text(directory / _PLAN)
+    try:
+        return None if text is None else msgspec.json.decode(text, type=Plan)
+    except msgspec.DecodeError as error:
+        raise SetupError(f"{directory / _PLAN} is damaged: {error}. Restore it from a backup") from None
+
+
+def _require_plan(directory: Path) -> Plan:
+    plan = _read_plan(directory)
+    if plan is None:
+        raise SetupError(
+            f"{directory} is not a setup directory. Run this command where you ran patronictl setup create, or name "
+            "that directory with --directory"
+        )
+    return plan
+
+
+# ---------------------------------------------------------------- writing
+
+
+def _publish(
+    directory: Path,
+    stored: Plan | None,
+    plan: Plan,
+    days: int,
+    *,
+    dry_run: bool,
+    renewal: bool = False,
+    given: Mapping[SecretName, str] | None = None,
+) -> bool:
+    """Bring the directory in line with the plan. Return False in a dry run."""
+    check(plan)
+    changes = Changes()
+    changes.directory(directory, 0o700, adopt=stored is None)
+    ca, ca_key = _authority(changes, directory, plan, days, new=stored is None, renewal=renewal)
+    secrets = _secrets(changes, directory / "secrets", stored, plan, given)
+    changes.directory(directory / "members", 0o700)
+    pairs = {m.name: _certificate(changes, directory, plan, m, days, ca, ca_key, renewal=renewal) for m in plan.members}
+    if stored is not None and (changes or plan != stored):
+        voters = {*stored.former_voters, *map(stored.voter, stored.members)} - set(map(plan.voter, plan.members))
+        former = tuple(sorted(voters)) if plan.dcs == "raft" else ()
+        plan = replace(plan, serial=stored.serial + 1, former_voters=former)
+    changes.file(directory / _PLAN, encode(plan))
+    for name, (certificate, key) in pairs.items():
+        bundle = Bundle(name=name, plan=plan, ca=ca, certificate=certificate, key=key, secrets=secrets)
+        changes.file(directory / f"{name}.bundle", encode(bundle))
+    for member in stored.members if stored else ():
+        if member.name not in pairs:
+            changes.remove(directory / f"{member.name}.bundle")
+    changes.file(directory / "haproxy.cfg", clients.haproxy(plan), 0o644)
+    changes.apply(dry_run=dry_run)
+    if dry_run:
+        click.echo("This was a dry run. Nothing was written.")
+    return not dry_run
+
+
+def _require_file(path: Path) -> None:
+    """A new key or password in place of a lost one would not match what the members have."""
+    if not os.path.exists(path):
+        raise SetupError(f"{path} is missing. Put it back, because the members' files depend on it")
+
+
+def _authority(
+    changes: Changes, directory: Path, plan: Plan, days: int, *, new: bool, renewal: bool
+) -> tuple[str, str]:
+    """Return the certificate and the key of the CA."""
+    if not new:
+        _require_file(directory / _CA_KEY)
+    key, ca = changes.secret(directory / _CA_KEY, certificates.new_key()), read_text(directory / _CA)
+    if not certificates.is_key(key) or (ca is not None and not certificates.belongs_together(ca, key, ca)):
+        raise SetupError(f"{directory / _CA_KEY} or {_CA} is damaged. Restore both from a backup")
+    if ca is not None and renewal:
+        end = certificates.validity(ca)[1]
+        if end < datetime.now(UTC) + timedelta(days=days) + _CA_RESERVE:
+            restart = " and restart the etcd servers one at a time" if plan.dcs == "new-etcd" else ""
+            click.echo(
+                f"The CA certificate expires on {end:%Y-%m-%d}, so it is extended too. Before that day, give the new "
+                f"{directory / _CA} to your applications and to HAProxy{restart}.\n"
+            )
+            ca = None
+    ca = ca or certificates.issue_ca(plan.cluster, key)
+    changes.file(directory / _CA, ca, 0o644)
+    return ca, key
+
+
+def _secrets(
+    changes: Changes, directory: Path, stored: Plan | None, plan: Plan, given: Mapping[SecretName, str] | None
+) -> dict[SecretName, str]:
+    """Return the content of all secret files. `given` has those of an existing etcd, if the command takes them."""
+    changes.directory(directory, 0o700)
+    for name in generated_secrets(stored) if stored else ():
+        _require_file(directory / name)
+    found = {name: changes.secret(directory / name, random.token_hex(24) + "\n") for name in generated_secrets(plan)}
+    changes.file(directory / "pgpass", clients.password_file(found["superuser"]))
+    for name in get_args(SecretName) if plan.dcs == "etcd" else ():
+        if name.startswith("etcd"):
+            content = read_text(directory / name)
+            if given is not None and content not in (None, given.get(name)):
+                raise SetupError(
+                    f"{directory / name} does not match the --etcd options. To replace it, delete it first"
+                )
+            if content := content or (given or {}).get(name):
+                found[name] = changes.secret(directory / name, content)
+    return found
+
+
+def _certificate(
+    changes: Changes, directory: Path, plan: Plan, member: Member, days: int, ca: str, ca_key: str, *, renewal: bool
+) -> tuple[str, str]:
+    """Return a member's certificate and key. A renewal keeps the key, so that servers never see half of a new pair."""
+    key_file, file = (directory / "members" / f"{member.name}.{suffix}" for suffix in ("key", "pem"))
+    certificate = read_text(file)
+    if certificate is not None:
+        _require_file(key_file)
+    key = changes.secret(key_file, certificates.new_key())
+    if not certificates.is_key(key):
+        raise SetupError(f"{key_file} is damaged. Restore it from {machine.CONFIG_DIR}/tls/member.key of {member.name}")
+    hosts = (member.host, member.ip, "localhost", "127.0.0.1", *plan.alt_names)
+    usable = certificate is not None and certificates.belongs_together(certificate, key, ca)
+    if certificate is None or renewal or not usable or not certificates.has_names(certificate, hosts):
+        certificate = certificates.issue(plan.cluster, member.name, key, hosts, days, ca=ca, ca_key=ca_key)
+    changes.file(file, certificate, 0o644)
+    return certificate, key
+
+
+def _show_next_steps(directory: Path, plan: Plan, order: str = "") -> None:
+    click.echo(f"The bundles of {plan.cluster} are in {directory}. Install each on its machine, as root:\n")
+    for member in plan.members:
+        bundle = shlex.quote(str(directory / f"{member.name}.bundle"))
+        remote = f"ssh root@{member.host} patronictl setup install - <{bundle}"
+        click.echo(f"    patronictl setup install {bundle}" if machine.is_here(member) else f"    {remote}")
+    click.echo(f"\n{order}\n" if order else "")
+    click.echo("A bundle contains passwords and a private key. Transfer it encrypted, and delete your copies.")
+    click.echo("Keep the directory private and back it up. Only it has the CA's key, which later changes need.")

@@ -1,0 +1,259 @@
+"""`patronictl setup install`: turns a bundle into a running member, or updates the member."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+from msgspec import Struct
+
+from ...config.sources import ConfigError, parse_document
+from . import certificates, clients, configuration, machine, service
+from .bundle import Bundle, encode
+from .changes import UNCHANGED, Changes, entries, read_text
+from .configuration import ETCD_UNIT, Layout
+from .plan import Plan, SetupError
+
+_SYSTEM_SOCKETS = "/var/run/postgresql"
+_HOMES = ("/var/lib/postgresql", "/var/lib/pgsql")
+_UNITS = Path("/etc/systemd/system")
+_PLAIN_PATH = re.compile(r"[\w/.+@-]+", re.ASCII)
+_MAX_SOCKET_DIR = 92  # A socket path has at most 107 bytes, and ends in /.s.PGSQL.65535.
+
+
+class Record(Struct, frozen=True):
+    """What was installed on this machine. It contains no secret."""
+
+    name: str
+    ca: str
+    """The identity of the CA, which tells clusters of the same name apart."""
+    plan: Plan
+    layout: Layout
+    secrets: tuple[str, ...]
+
+    def config(self) -> dict[str, Any]:
+        """Return the configuration as it is generated, without the operator's changes."""
+        member = self.plan.member(self.name)
+        assert member is not None
+        return configuration.daemon(self.plan, member, self.layout, self.secrets)
+
+
+def install(
+    bundle: Bundle,
+    *,
+    config_dir: str,
+    data_dir: str | None,
+    bin_dir: str | None,
+    start: bool,
+    timeout: float,
+    dry_run: bool,
+) -> None:
+    plan, member, user = bundle.plan, bundle.member, machine.os_user()
+    record_file = _directory(config_dir, "--config-dir") / machine.RECORD
+    before = _read_record(record_file)
+    machine.check_addresses(plan, member)
+    layout = before.layout if before else _new_layout(plan, record_file.parent, data_dir, bin_dir, user)
+    record = Record(bundle.name, certificates.ca_identity(bundle.ca), plan, layout, tuple(bundle.secrets))
+    if before is None:
+        _check_new(bundle, layout, user)
+    else:
+        _check_update(before, record, data_dir, bin_dir)
+    running = bool(service.daemon_pids(layout.config_file))
+    if start and not running:
+        service.check_unit(layout)
+    changes = _changes(bundle, before, record, user, start=start and not running)
+    changes.apply(dry_run=dry_run)
+    if dry_run:
+        action = "reload the daemon" if running else f"enable and start {service.UNIT}" if start else "start nothing"
+        click.echo(f"Would {action}.\nThis was a dry run. Nothing was written.")
+        return
+    click.echo(f"{member.name} of the cluster {plan.cluster} is installed in {layout.config_dir}.")
+    if running:
+        service.reload(plan, member, layout, timeout)
+    elif start:
+        _start(bundle, layout, user, timeout, new=before is None)
+    else:
+        _show_manual_start(bundle, layout, user, new=before is None)
+    if plan.former_voters and (running or start):
+        service.remove_former_voters(plan, record.config(), timeout)
+    click.echo("\nOn this machine, this connects to the primary:")
+    clients.show_connection(plan, layout.ca, layout.secret("pgpass"))
+
+
+def _read_record(path: Path) -> Record | None:
+    text = read_text(path)
+    try:
+        record = None if text is None else msgspec.json.decode(text, type=Record)
+        if record is None or record.plan.member(record.name):
+            return record
+    except msgspec.DecodeError:
+        pass
+    raise SetupError(f"{path} is damaged. Restore it from a backup")
+
+
+def _directory(text: str, option: str) -> Path:
+    """Return an absolute path that needs no quoting in a unit file, a list of PostgreSQL or a glob pattern."""
+    path = os.path.abspath(text)
+    if not _PLAIN_PATH.fullmatch(path):
+        raise SetupError(f"{option}: {path!r} may contain only letters, digits and the characters / . _ - + @")
+    return Path(path)
+
+
+def _new_layout(
+    plan: Plan, config_dir: Path, data_dir: str | None, bin_dir: str | None, user: pwd.struct_passwd
+) -> Layout:
+    programs, version = machine.find_postgresql(bin_dir)
+    if version < plan.version:
+        raise SetupError(
+            f"The first machine has PostgreSQL {plan.version}, but this one has {version}. Install the same version"
+        )
+    if version > plan.version > 0:
+        click.echo(
+            f"Warning: this machine has PostgreSQL {version}, and the first one had {plan.version}. A new cluster gets "
+            "the newest version of the member that creates it, and all other members need that version."
+        )
+    default = next(filter(os.path.isdir, _HOMES), _HOMES[0])
+    data = str(_directory(data_dir or f"{default}/{plan.cluster}", "--data-dir"))
+    sockets = _SYSTEM_SOCKETS if os.geteuid() == 0 and os.path.isdir(_SYSTEM_SOCKETS) else data
+    if len(sockets) > _MAX_SOCKET_DIR:
+        raise SetupError(f"--data-dir: {data} is too long for a Unix socket. Use at most {_MAX_SOCKET_DIR} characters")
+    return Layout(str(config_dir), data, programs, sockets, user.pw_name)
+
+
+def _check_new(bundle: Bundle, layout: Layout, user: pwd.struct_passwd) -> None:
+    """Check a machine on which no bundle was installed yet."""
+    files = (layout.config_file, layout.ca, layout.certificate, layout.key, layout.etcd_file)
+    for path in (*files, *map(layout.secret, (*bundle.secrets, "pgpass"))):
+        if os.path.lexists(path):
+            raise SetupError(
+                f"{path} exists, and patronictl setup has not written it. If nothing uses it any more, move it away"
+            )
+    data_dir = Path(layout.data_dir)
+    if entries(data_dir):
+        raise SetupError(f"{data_dir} is not empty. Move its content away, or name another place with --data-dir")
+    machine.check_access(Path(layout.config_dir), user)
+    machine.check_access(data_dir.parent, user)
+    machine.check_libraries(bundle.plan)
+    machine.check_ports(bundle.plan, bundle.member)
+    if bundle.plan.dcs == "etcd":
+        machine.read_existing_etcd(bundle.plan, bundle.secrets)
+
+
+def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: str | None) -> None:
+    """Refuse a bundle that a running member could not take with a reload."""
+    old, new, layout = before.plan, after.plan, before.layout
+    if (before.ca, before.name) != (after.ca, after.name):
+        raise SetupError(
+            f"This machine is already {before.name} of the cluster {old.cluster}. The bundle is for {after.name}"
+            + (f" of another cluster, {new.cluster}" if before.ca != after.ca else "")
+            + f". To start over, stop the service, and move {layout.config_dir} and {layout.data_dir} away"
+        )
+    if new.serial < old.serial:
+        raise SetupError("A newer bundle is already installed. Copy the current one from the setup directory")
+    fixed: dict[str, list[object]] = {
+        "address": [
+            member and (member.host, member.ip) for member in (old.member(before.name), new.member(after.name))
+        ],
+        "ports": [old.ports, new.ports],
+        "DCS": [(plan.dcs, plan.etcd_servers) for plan in (old, new)],
+        "--data-dir": [layout.data_dir, os.path.abspath(data_dir or layout.data_dir)],
+        "--bin-dir": [layout.bin_dir, os.path.abspath(bin_dir or layout.bin_dir)],
+    }
+    if changed := [what for what, (was, wanted) in fixed.items() if was != wanted]:
+        raise SetupError(
+            f"This cannot be changed on an installed member: {', '.join(changed)}. If the cluster has no data yet, "
+            f"stop the service, move {layout.config_dir} and {layout.data_dir} away, and repeat the command"
+        )
+    if old.failover_time != new.failover_time:
+        click.echo(f"Warning: if the cluster exists, also run: patronictl failover-time --set {new.failover_time}")
+
+
+def _changes(bundle: Bundle, before: Record | None, record: Record, user: pwd.struct_passwd, *, start: bool) -> Changes:
+    """Return the files to write. An interrupted installation can be repeated, because of where the record comes."""
+    layout, changes, root = record.layout, Changes(), os.geteuid() == 0
+    own, shared = ((user.pw_uid, user.pw_gid), (0, user.pw_gid)) if root else (UNCHANGED, UNCHANGED)
+    record_file = Path(layout.config_dir, machine.RECORD)
+    for directory in (record_file.parent, layout.ca.parent, layout.secret("")):
+        changes.directory(directory, 0o750, shared)
+    changes.directory(Path(layout.data_dir), 0o700, own, adopt=before is None)
+    if before is None:
+        changes.file(record_file, encode(record), 0o640, shared)
+    if not certificates.belongs_together(bundle.certificate, changes.secret(layout.key, bundle.key, own), bundle.ca):
+        raise SetupError(f"{layout.key} is not the key of the bundle's certificate. To replace it, move it away")
+    changes.file(layout.ca, bundle.ca, 0o644, shared)
+    changes.file(layout.certificate, bundle.certificate, 0o644, shared)
+    secrets = {name: changes.secret(layout.secret(name), content, own) for name, content in bundle.secrets.items()}
+    for name in (name for name, content in bundle.secrets.items() if secrets[name] != content):
+        click.echo(f"Warning: {layout.secret(name)} differs from the bundle's, and is kept.")
+    changes.file(layout.secret("pgpass"), clients.password_file(secrets["superuser"]), 0o600, own)
+    _write_config(changes, before, record, shared)
+    if bundle.plan.runs_etcd(bundle.member):
+        if not os.path.exists(layout.etcd_file):
+            changes.file(layout.etcd_file, configuration.etcd(bundle.plan, bundle.member, layout), 0o640, shared)
+        if start and not os.path.exists(_UNITS / ETCD_UNIT):
+            changes.file(_UNITS / ETCD_UNIT, configuration.etcd_unit(_find_etcd(), layout), 0o644)
+    if start and not layout.data_dir.startswith(tuple(f"{home}/" for home in _HOMES)):
+        drop_in = _UNITS / f"{service.UNIT}.d" / "setup.conf"  # An unmounted volume would look like an empty member.
+        changes.directory(drop_in.parent, 0o755)
+        changes.file(drop_in, f"[Unit]\nRequiresMountsFor={layout.data_dir}\n", 0o644)
+    if before is not None:
+        changes.file(record_file, encode(record), 0o640, shared)
+    return changes
+
+
+def _write_config(changes: Changes, before: Record | None, record: Record, owner: tuple[int, int]) -> None:
+    """Write patroni.yml, and keep what the operator has changed in it."""
+    path, generated = record.layout.config_file, record.config()
+    text = read_text(path)
+    if before is not None and text is not None:
+        try:
+            current = parse_document(text.encode(), str(path)).data
+        except ConfigError as error:
+            raise SetupError(f"{error} Correct the file, and repeat the command") from None
+        generated = configuration.merge(current, before.config(), generated)
+        if generated == current:
+            return
+        if text != configuration.as_yaml(before.config()):
+            backup = path.with_name(f"{path.name}.before-{record.plan.serial}")
+            changes.secret(backup, text)
+            click.echo(f"Your settings in {path} are kept, but not your comments. {backup.name} has the previous text.")
+    changes.file(path, configuration.as_yaml(generated), 0o640, owner)
+
+
+def _find_etcd() -> str:
+    program = shutil.which("etcd")
+    if program is None:
+        raise SetupError("etcd is not installed. Install it (apt install etcd-server), and repeat the command")
+    return program
+
+
+def _start(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, timeout: float, *, new: bool) -> None:
+    plan, member = bundle.plan, bundle.member
+    service.systemctl("daemon-reload")
+    if plan.runs_etcd(member):
+        service.systemctl("enable", "--now", ETCD_UNIT)
+        if not service.wait_for(lambda: service.is_listening(member.ip, plan.ports.etcd), timeout):
+            raise SetupError(f"etcd has not started. See its log: journalctl -u {ETCD_UNIT}")
+        click.echo(f"Enabled and started {ETCD_UNIT}.")
+    service.validate(layout, user, *(() if new else ("--ignore-listen-port",)))
+    with suppress(SetupError):  # It fails for a unit that has never run.
+        service.systemctl("reset-failed", service.UNIT)
+    service.systemctl("enable", "--now", "--no-block", service.UNIT)
+    click.echo(f"Enabled and started {service.UNIT}.")
+    service.await_member(plan, member, layout, timeout)
+
+
+def _show_manual_start(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, *, new: bool) -> None:
+    etcd = bundle.plan.runs_etcd(bundle.member)  # The checks of this machine would find no etcd yet.
+    service.validate(layout, user, *(("--other-machine",) if etcd else () if new else ("--ignore-listen-port",)))
+    click.echo(f"Nothing was started. Run as {user.pw_name}:\n")
+    if etcd:
+        click.echo(f"    etcd --config-file {layout.etcd_file}")
+    click.echo(f"    patroni {layout.config_file}")

@@ -1,0 +1,168 @@
+"""The checks of this machine, which run before anything is written."""
+
+from __future__ import annotations
+
+import errno
+import glob
+import importlib.util
+import os
+import pwd
+import re
+import socket
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+
+from ...config import ConfigError, versions
+from ...config.passwords import resolved
+from ...dcs import DcsConfigError, DcsError, create_dcs
+from ...domain.cluster import Cluster
+from ...domain.timing import Timing
+from ...system import programs
+from .bundle import SecretName
+from .configuration import existing_etcd
+from .plan import Member, Plan, SetupError, addresses_of
+
+CONFIG_DIR = "/etc/patroni"
+RECORD = "setup.json"
+"""The file in the configuration directory that records what was installed."""
+_DEBIAN_UNIT = "/etc/systemd/system/multi-user.target.wants/postgresql.service"
+_STOP_DEBIAN = "systemctl disable --now postgresql"
+_ETCD_TIMING = Timing(retry_timeout=5)
+
+
+def _bind_error(ip: str, port: int) -> OSError | None:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind((ip, port))
+    except OSError as error:
+        return error
+    return None
+
+
+def is_here(member: Member) -> bool:
+    """Return True if this machine has the member's address."""
+    return _bind_error(member.ip, 0) is None
+
+
+def check_addresses(plan: Plan, member: Member) -> None:
+    """Check that this is the member's machine, and that it resolves all names as the first machine did."""
+    if not is_here(member):
+        here = next((other for other in plan.members if is_here(other)), None)
+        remedy = (
+            f"This is {here.name}: install {here.name}.bundle"
+            if here
+            else "If the address is wrong, repeat patronictl setup create with the right one and --force"
+        )
+        raise SetupError(
+            f"The bundle is for {member.name} at {member.ip}, which is not this machine's address. {remedy}"
+        )
+    for other in plan.members:
+        found = addresses_of(other.host)
+        if found[:1] != [other.ip]:
+            raise SetupError(
+                f"{other.host} must resolve to {other.ip}, but on this machine it resolves to "
+                f"{', '.join(found) or 'nothing'}. Correct /etc/hosts or DNS"
+            )
+
+
+def check_ports(plan: Plan, member: Member) -> None:
+    """Check that the member's ports are free, and that Debian's own server will not take one at the next boot."""
+    wanted = [(option, member.ip, port) for option, port in plan.ports_in_use(member).items()]
+    for option, ip, port in (*wanted, ("--port", "127.0.0.1", plan.ports.postgresql)):
+        error = _bind_error(ip, port)
+        if error is None:
+            continue
+        problem = "is in use" if error.errno == errno.EADDRINUSE else f"cannot be used ({error.strerror})"
+        remedy = f"Stop the program that uses it, or choose another port with patronictl setup create {option}"
+        if option == "--port":
+            remedy += f". The server that Debian's package creates is stopped with: {_STOP_DEBIAN}"
+        raise SetupError(f"Port {port} of {ip} {problem}. {remedy}")
+    if os.path.isdir("/run/systemd/system") and os.path.lexists(_DEBIAN_UNIT):
+        for directory in map(Path, sorted(glob.glob("/etc/postgresql/*/*"))):
+            if _has_line(directory / "start.conf", "auto") and _has_line(
+                directory / "postgresql.conf", rf"port *= *{plan.ports.postgresql}"
+            ):
+                raise SetupError(
+                    f"The server of {directory} would take port {plan.ports.postgresql} at the next boot. "
+                    f"Disable it with: {_STOP_DEBIAN}"
+                )
+
+
+def _has_line(path: Path, pattern: str) -> bool:
+    try:
+        return re.search(rf"^\s*{pattern}\b", path.read_text(errors="replace"), re.MULTILINE) is not None
+    except OSError:
+        return False
+
+
+def find_postgresql(bin_dir: str | None) -> tuple[str, int]:
+    """Return `postgresql.bin_dir`, with `{version}` where the layout allows it, and the newest major version in it."""
+    candidates = [os.path.abspath(bin_dir)] if bin_dir else [p.replace("*", versions.MARK) for p in programs.PLACES]
+    if not bin_dir:
+        on_path = (d for d in os.get_exec_path() if os.path.isabs(d) and os.path.isfile(os.path.join(d, "postgres")))
+        candidates += [*on_path, *programs.installed()]
+    for candidate in candidates:
+        version = versions.newest_installed({"bin_dir": candidate})
+        if not version:
+            continue
+        directory = candidate.replace(versions.MARK, version)
+        missing = [name for name in programs.NEEDED if not os.access(os.path.join(directory, name), os.X_OK)]
+        if missing:
+            raise SetupError(f"{directory} lacks {', '.join(missing)}. Install all of PostgreSQL {version}")
+        if not version.isdigit():
+            raise SetupError(f"{directory} has PostgreSQL {version}, which lacks SCRAM. Install version 10 or later")
+        return candidate, int(version)
+    raise SetupError(
+        f"PostgreSQL is not installed in {' or '.join(candidates)}. Install it (apt install postgresql), or name the "
+        "directory of its programs with --bin-dir"
+    )
+
+
+def check_libraries(plan: Plan) -> None:
+    module, extra = ("pysyncobj", "raft") if plan.dcs == "raft" else ("hpack", "etcd3")
+    if importlib.util.find_spec(module) is None:
+        raise SetupError(f"The Python package {module} is missing. Install it: pip install 'patroni-clone[{extra}]'")
+
+
+def os_user() -> pwd.struct_passwd:
+    """Return the OS user of the daemon, which is postgres for root and otherwise the current user."""
+    try:
+        return pwd.getpwnam("postgres") if os.geteuid() == 0 else pwd.getpwuid(os.geteuid())
+    except KeyError:
+        raise SetupError("The OS user postgres does not exist. Install PostgreSQL, whose package creates it") from None
+
+
+def check_access(directory: Path, user: pwd.struct_passwd) -> None:
+    """Check that the OS user can pass through the existing directories of a path."""
+    groups = os.getgrouplist(user.pw_name, user.pw_gid)
+    for place in filter(os.path.isdir, (directory, *directory.parents)):
+        found = place.stat()
+        bit = 0o100 if found.st_uid == user.pw_uid else 0o010 if found.st_gid in groups else 0o001
+        if not found.st_mode & bit:
+            raise SetupError(
+                f"The OS user {user.pw_name} cannot enter {place}. Allow that, or choose another directory"
+            )
+
+
+def read_existing_etcd(plan: Plan, secrets: Mapping[SecretName, str]) -> Cluster:
+    """Read the cluster's keys from an existing etcd, which proves the address, the certificates and the login."""
+    with tempfile.TemporaryDirectory() as private:
+        for name, content in secrets.items():
+            if name.startswith("etcd"):
+                Path(private, name).touch(0o600)
+                Path(private, name).write_text(content, encoding="utf-8")
+        try:
+            config = resolved({"scope": plan.cluster, "etcd3": existing_etcd(plan, Path(private), secrets)})[0]
+            dcs = create_dcs(config, _ETCD_TIMING, ctl=True)
+            try:
+                dcs.start()
+                return dcs.get_cluster()
+            finally:
+                dcs.close()
+        except (ConfigError, DcsConfigError, DcsError) as error:
+            raise SetupError(
+                f"The etcd at {', '.join(plan.etcd_urls)} cannot be used: {str(error).replace(f'{private}/', '')}. "
+                "Check the firewall, and the --etcd options of patronictl setup create"
+            ) from None

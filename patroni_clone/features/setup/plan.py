@@ -1,0 +1,233 @@
+"""The description of a cluster that all its members share, and the checks of what the operator has typed."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections import Counter
+from collections.abc import Iterable
+from typing import Literal
+
+import click
+from msgspec import Struct
+
+from ...dcs.etcd_common.endpoints import Endpoint
+from ...domain.failover_time import CHOICES
+from ...domain.values import join_host_port, slot_name
+from ...system.addresses import resolve
+
+DcsKind = Literal["raft", "etcd", "new-etcd"]
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+_HOST = re.compile(r"(?=.{1,253}\Z)(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z](?:[a-z0-9-]{0,61}[a-z0-9])?")
+
+
+class SetupError(click.ClickException):
+    """The command cannot go on. The message names the problem and the remedy."""
+
+
+class Member(Struct, frozen=True):
+    """One machine. `host` is an IP address or a host name, and `ip` is what it resolved to."""
+
+    name: str
+    host: str
+    ip: str
+    founder: bool = True
+    """Only a founder may create the cluster. A member that was added later can only join it."""
+
+
+class Ports(Struct, frozen=True):
+    """The ports, which are the same on all machines."""
+
+    postgresql: int = 5432
+    rest: int = 8008
+    raft: int = 2222
+    etcd: int = 2379
+    etcd_peer: int = 2380
+
+
+class Plan(Struct, frozen=True):
+    """What the operator has decided. It contains no secret."""
+
+    cluster: str
+    members: tuple[Member, ...]
+    dcs: DcsKind = "raft"
+    failover_time: int = 10
+    clients: tuple[str, ...] = ("samenet",)
+    """The addresses from which applications may connect, as pg_hba.conf writes them."""
+    alt_names: tuple[str, ...] = ()
+    """Further names in every certificate, such as that of a load balancer."""
+    ports: Ports = Ports()
+    etcd_urls: tuple[str, ...] = ()
+    """The servers of an existing etcd."""
+    etcd_username: str = ""
+    etcd_servers: tuple[Member, ...] = ()
+    """The machines that run the new etcd."""
+    former_voters: tuple[str, ...] = ()
+    """The raft addresses of removed members."""
+    version: int = 0
+    """The major version of PostgreSQL on the first machine, or 0 if it is unknown."""
+    serial: int = 1
+    """Increases with every change, so that an outdated bundle can be refused."""
+
+    def member(self, name: str) -> Member | None:
+        return next((member for member in self.members if member.name == name), None)
+
+    def voter(self, member: Member) -> str:
+        """Return a member's raft address."""
+        return join_host_port(member.host, self.ports.raft)
+
+    def runs_etcd(self, member: Member) -> bool:
+        return any((server.name, server.ip) == (member.name, member.ip) for server in self.etcd_servers)
+
+    def ports_in_use(self, member: Member) -> dict[str, int]:
+        """Return the ports on which a member listens, by the option that sets each."""
+        ports = {"--port": self.ports.postgresql, "--rest-port": self.ports.rest}
+        if self.dcs == "raft":
+            ports["--raft-port"] = self.ports.raft
+        if self.runs_etcd(member):
+            ports |= {"--etcd-port": self.ports.etcd, "--etcd-peer-port": self.ports.etcd_peer}
+        return ports
+
+
+def parse_member(text: str) -> Member:
+    """Parse `NAME=ADDRESS`, and resolve the address if it is a host name. Raises SetupError."""
+    name, separator, address = text.partition("=")
+    if not separator:
+        raise SetupError(f"{text!r} is not NAME=ADDRESS. Write, for example, db1=10.0.0.1")
+    check_name(name, "member name")
+    host = parse_host(address, f"The address of {name}")
+    member = Member(name, host, _resolve(host, name))
+    _check_reachable(member)
+    return member
+
+
+def parse_host(text: str, what: str) -> str:
+    """Return an IP address or a host name in its usual spelling. Raises SetupError."""
+    host = text.strip().lower()
+    if is_ip(host.strip("[]")):
+        return str(ipaddress.ip_address(host.strip("[]")))
+    if not _HOST.fullmatch(host):
+        hint = " Leave the port out; --port sets it for all members." if re.search(r":\d+\Z", host) else ""
+        raise SetupError(f"{what}, {text!r}, is neither an IP address nor a host name.{hint}")
+    return host
+
+
+def parse_clients(text: str) -> str:
+    """Return a network as pg_hba.conf writes it. Raises SetupError."""
+    if text in ("samenet", "all"):
+        return text
+    try:
+        if "%" not in text:
+            return str(ipaddress.ip_network(text, strict=False))
+    except ValueError:
+        pass
+    raise SetupError(f"--clients: {text!r} is not a network. Write, for example, 10.0.1.0/24, samenet or all")
+
+
+def parse_etcd_url(text: str) -> str:
+    """Return the URL of an etcd server. Raises SetupError, which does not quote a password."""
+    if "@" in text:
+        raise SetupError("--etcd-url must not contain a login. Use --etcd-username and --etcd-password-file")
+    try:
+        if "://" not in text:
+            raise ValueError("it must begin with https:// or http://")
+        endpoint = Endpoint.parse(text)
+    except ValueError as error:
+        raise SetupError(f"--etcd-url {text!r}: {error}") from None
+    return str(Endpoint(parse_host(endpoint.host, "The host of --etcd-url"), endpoint.port, endpoint.tls))
+
+
+def is_ip(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return "%" not in host
+
+
+def addresses_of(host: str) -> list[str]:
+    """Return the addresses of a host, with IPv4 first. The list is empty if the name cannot be resolved."""
+    try:
+        return sorted({str(info[4][0]) for info in resolve(host)}, key=lambda ip: (":" in ip, ip))
+    except (OSError, UnicodeError):
+        return []
+
+
+def _resolve(host: str, name: str) -> str:
+    found = [host] if is_ip(host) else addresses_of(host)
+    if not found:
+        raise SetupError(f"The address of {name}, {host}, cannot be resolved. Correct it, or give an IP address")
+    return found[0]
+
+
+def _check_reachable(member: Member) -> None:
+    ip = ipaddress.ip_address(member.ip)
+    if (
+        ip.is_loopback
+        or ip.is_unspecified
+        or ip.is_multicast
+        or ip.is_reserved
+        or (ip.version == 6 and ip.is_link_local)
+    ):
+        if member.host == member.ip:
+            raise SetupError(f"The other machines cannot reach {member.name} at {ip}. Give its address in your network")
+        raise SetupError(
+            f"{member.host} resolves to {ip} here, where the other machines cannot reach {member.name}. "
+            "Correct /etc/hosts, or give an IP address"
+        )
+
+
+def check_name(name: str, what: str) -> str:
+    """Return a name that is safe in paths, DCS keys and configuration files. Raises SetupError."""
+    if not _NAME.fullmatch(name):
+        raise SetupError(
+            f"{name!r} is not a usable {what}. Use up to 63 letters, digits, '_', '-' and '.', and begin with a "
+            "letter or a digit"
+        )
+    return name
+
+
+def check(plan: Plan) -> None:
+    """Check a whole plan, including one that was read from a file. Raises SetupError."""
+    check_name(plan.cluster, "cluster name")
+    for member in (*plan.members, *plan.etcd_servers):
+        check_name(member.name, "member name")
+        if parse_host(member.host, f"The address of {member.name}") != member.host or not is_ip(member.ip):
+            raise SetupError(f"The address of {member.name} is damaged")
+        _check_reachable(member)
+    for network in plan.clients:
+        parse_clients(network)
+    for name in plan.alt_names:
+        parse_host(name, "--alt-name")
+    if plan.failover_time not in CHOICES:
+        raise SetupError(f"--failover-time must be one of {', '.join(map(str, CHOICES))}")
+    if same := _duplicate(slot_name(member.name) for member in plan.members):
+        names = " and ".join(member.name for member in plan.members if slot_name(member.name) == same)
+        raise SetupError(f"The members {names} would share one replication slot. Give them different names")
+    if same := _duplicate(member.ip for member in plan.members):
+        raise SetupError(f"Two members have the address {same}. Each member needs its own")
+    _check_dcs(plan)
+    for member in plan.members:
+        ports = plan.ports_in_use(member)
+        if same := _duplicate(map(str, ports.values())):
+            options = " and ".join(option for option, port in ports.items() if str(port) == same)
+            raise SetupError(f"{options} are both {same}. Choose different ports")
+
+
+def _check_dcs(plan: Plan) -> None:
+    if plan.dcs != "etcd" and len(plan.members) < 3:
+        raise SetupError(
+            f"The DCS {plan.dcs} needs at least three members, because it works only while a majority of them runs. "
+            "For two members, use an existing etcd: --dcs etcd"
+        )
+    if len(plan.members) < 2:
+        raise SetupError("A cluster needs at least two members")
+    if plan.dcs == "etcd" and not plan.etcd_urls:
+        raise SetupError("--dcs etcd needs the servers of the existing etcd: --etcd-url https://HOST:2379")
+    if len({parse_etcd_url(url).partition(":")[0] for url in plan.etcd_urls}) > 1:
+        raise SetupError("--etcd-url: use either https or http for all servers")
+
+
+def _duplicate(values: Iterable[str]) -> str:
+    return next((value for value, count in Counter(values).items() if count > 1), "")

@@ -1,0 +1,179 @@
+"""Starts or reloads the installed member, and waits for the result."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ...cli import daemons
+from ...cli.doctor import tls
+from ...config.passwords import resolved
+from ...domain.timing import Deadline, Timing
+from ...domain.values import join_host_port
+from ...system.httpclient import ApiClient, ApiUnreachable
+from .configuration import Layout
+from .plan import Member, Plan, SetupError
+
+UNIT = "patroni.service"
+_NO_START = "To write the files only, add --no-start"
+_LOG = "See its log: journalctl -u patroni"
+
+
+def systemctl(*arguments: str) -> str:
+    """Run systemctl, and return its output. Raises SetupError."""
+    done = subprocess.run(["systemctl", *arguments], capture_output=True, text=True, errors="replace", check=False)
+    if done.returncode:
+        raise SetupError(f"systemctl {' '.join(arguments)} failed: {done.stderr.strip()}")
+    return done.stdout.strip()
+
+
+def check_unit(layout: Layout) -> None:
+    """Check that systemd can run the daemon with this configuration file."""
+    if not os.path.isdir("/run/systemd/system") or shutil.which("systemctl") is None:
+        raise SetupError(f"This machine does not run systemd. {_NO_START}")
+    if os.geteuid() != 0:
+        raise SetupError(f"Only root can start the service. {_NO_START}")
+    if systemctl("show", "--value", "--property=LoadState", UNIT) != "loaded":
+        raise SetupError(f"{UNIT} is missing or masked. Install the package patroni-clone. {_NO_START}")
+    if str(layout.config_file) not in systemctl("cat", UNIT):
+        raise SetupError(f"{UNIT} does not use {layout.config_file}. Correct its ExecStart. {_NO_START}")
+
+
+def daemon_pids(config_file: Path) -> list[int]:
+    """Return the process IDs of the daemons that run with this configuration file."""
+    return [pid for pid, path in daemons.processes() if path == str(config_file)]
+
+
+def validate(layout: Layout, user: pwd.struct_passwd, *options: str) -> None:
+    """Run `patroni --validate-config` as the daemon's OS user, who must be able to run it and to read all files."""
+    command = [sys.executable, "-m", "patroni_clone", "--validate-config", *options, str(layout.config_file)]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PATRONI_")}
+    groups = os.getgrouplist(user.pw_name, user.pw_gid)
+    identity: dict[str, Any] = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": groups}
+    try:
+        code = subprocess.call(
+            command, cwd="/", env={**environment, "HOME": user.pw_dir}, **(identity if os.geteuid() == 0 else {})
+        )
+    except OSError as error:
+        raise SetupError(f"The OS user {user.pw_name} cannot run {sys.executable}: {error.strerror}") from None
+    if code:
+        raise SetupError(f"{layout.config_file} is not valid. Correct what is listed above, and repeat the command")
+
+
+def wait_for(condition: Callable[[], bool], seconds: float) -> bool:
+    deadline = Deadline(seconds)
+    while not condition():
+        if deadline.passed:
+            return False
+        time.sleep(0.25)
+    return True
+
+
+def is_listening(host: str, port: int) -> bool:
+    try:
+        socket.create_connection((host, port), 1).close()
+    except OSError:
+        return False
+    return True
+
+
+def reload(plan: Plan, member: Member, layout: Layout, seconds: float) -> None:
+    """Reload the daemon, and wait until the REST API and PostgreSQL present the installed certificate.
+
+    A signal works even if the previous certificate has expired, and while the daemon is still waiting for the DCS.
+    """
+    for pid in daemon_pids(layout.config_file):
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGHUP)
+    expiry = tls.file_expiry_time(str(layout.certificate))
+
+    def is_current(port: int) -> bool:
+        try:
+            return tls.server_expiry_time(member.ip, port, postgresql=port == plan.ports.postgresql) == expiry
+        except ConnectionRefusedError:
+            return True  # It reads the file when it starts.
+        except (OSError, ValueError):
+            return False
+
+    if not wait_for(lambda: is_current(plan.ports.rest) and is_current(plan.ports.postgresql), seconds):
+        raise SetupError(f"The daemon was told to reload, but {layout.certificate} is not in use. {_LOG}")
+    click.echo(f"Reloaded the daemon. Its certificate is valid until {expiry:%Y-%m-%d}.")
+
+
+def missing_for_majority(plan: Plan, member: Member) -> list[str]:
+    """Return the machines whose DCS server is down if the others are no majority, and otherwise nothing."""
+    servers, port = (plan.members, plan.ports.raft) if plan.dcs == "raft" else (plan.etcd_servers, plan.ports.etcd)
+    down = [server.name for server in servers if server.ip != member.ip and not is_listening(server.ip, port)]
+    return down if 2 * len(down) >= len(servers) else []
+
+
+def await_member(plan: Plan, member: Member, layout: Layout, seconds: float) -> None:
+    """Wait until the started member is the primary or streams, unless it needs the other machines first."""
+    _wait_for_unit(lambda: plan.dcs != "raft" or is_listening(member.ip, plan.ports.raft), seconds)
+    if missing := missing_for_majority(plan, member):
+        click.echo(f"{member.name} is waiting for a majority. Install the bundles of {', '.join(missing)} next.")
+        return
+    click.echo("Waiting for PostgreSQL ...")
+    api = ApiClient({"ctl": {"cacert": str(layout.ca)}})
+
+    def get(path: str) -> Any:
+        try:
+            return api.request("GET", f"https://{join_host_port(member.ip, plan.ports.rest)}/{path}").json()
+        except ApiUnreachable:
+            return None
+
+    def role() -> str:
+        status = get("patroni") or {}
+        if status.get("replication_state") == "streaming":
+            return "a streaming standby"
+        leads = status.get("role") == "primary" and not status.get("cluster_unlocked")
+        return "the primary" if leads and status.get("state") == "running" else ""
+
+    if _wait_for_unit(lambda: bool(role()), seconds):
+        click.echo(f"{member.name} is {role() or 'running'}.")
+    elif (get("patroni") or {}).get("state") == "creating replica" and not get("remarks"):
+        click.echo(f"{member.name} is still copying the data. Follow it with: patronictl list")
+    else:
+        remarks = "".join(f"\n{remark}" for remark in get("remarks") or ())
+        raise SetupError(f"{member.name} is not ready after {seconds:g} seconds, and keeps trying. {_LOG}{remarks}")
+
+
+def _wait_for_unit(condition: Callable[[], bool], seconds: float) -> bool:
+    """Like `wait_for`, but raise SetupError as soon as the service has failed."""
+
+    def holds() -> bool:
+        if condition():
+            return True
+        if systemctl("show", "--value", "--property=SubState", UNIT) in ("failed", "auto-restart"):
+            raise SetupError(f"{UNIT} has failed. {_LOG}")
+        return False
+
+    return wait_for(holds, seconds)
+
+
+def remove_former_voters(plan: Plan, config: Mapping[str, Any], seconds: float) -> None:
+    """Remove the voters of removed members, which would otherwise still count for the majority."""
+    from ...dcs.raft.node import RaftNode
+    from ...dcs.raft.settings import RaftSettings
+
+    settings = RaftSettings.parse(resolved({"raft": config["raft"]})[0]["raft"], observer=True)
+    node = RaftNode(settings, Timing(), lambda *_: None)
+    former = RaftSettings.parse({"partner_addrs": plan.former_voters}).partner_addrs
+    for address in sorted(set(former) & set(node.ask_members() or ())):
+        if not node.is_free(address):
+            raise SetupError(f"The removed member at {address} is still running. Stop it, and repeat the command")
+        if not node.remove_voter(address, Deadline(seconds)):
+            raise SetupError(f"The voter {address} could not be removed. Repeat the command when a majority runs")
+        click.echo(f"Removed the raft voter {address}.")

@@ -1,0 +1,243 @@
+"""`patronictl setup` on machines with a real systemd, with the commands of start.md and setup.md."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support.book import TOP, shell_blocks
+from tests.support.systemd import PACKAGE, Machine, Machines, on_all
+
+pytestmark = pytest.mark.timeout(900)
+
+_SSH = re.compile(r"ssh root@(\S+) (.*) <(\S+)")
+_SUPERUSER = (
+    "host=10.0.0.1,10.0.0.2,10.0.0.3 user=postgres dbname=postgres passfile=/etc/patroni/secrets/pgpass "
+    "sslmode=verify-full sslrootcert=/etc/patroni/tls/ca.pem target_session_attrs=read-write"
+)
+
+
+class Site:
+    """Machines that follow the manual. They have no SSH server, so this class carries a bundle to its command."""
+
+    def __init__(self, machines: Machines, *names: str) -> None:
+        self.machines = machines
+        self.all = machines.boot(*names)
+        self.db1 = self.all[0]
+        self.commands: Counter[str] = Counter()
+        self.output = ""
+
+    def follow(self, page: str, section: str, only: list[Machine] | None = None) -> None:
+        for how, text in shell_blocks(page, section):
+            place = how.partition(",")[0]
+            chosen = only or [machine for machine in self.all if place in ("all", machine.name)]
+            if "install" in how:
+                on_all(chosen, f"cd /tmp; cp {PACKAGE} .; {text}")
+            elif shows := re.search(r"until it shows (\d+) (\w+)", how):
+                chosen[0].wait_for(f"[ $({text.strip()} | grep -c {shows[2]}) = {shows[1]} ]")
+            elif "until it works" in how:
+                chosen[0].wait_for(text)
+            else:
+                for machine in chosen:
+                    for command in text.splitlines() if "ssh " in text else [text]:
+                        self._run(machine, command)
+
+    def _run(self, machine: Machine, command: str) -> None:
+        stdin = ""
+        if remote := _SSH.fullmatch(command):
+            stdin, command = machine.run(f"cat {remote[3]}"), remote[2]
+            machine = next(other for other in self.all if other.address == remote[1])
+        self.commands[machine.name] += 1
+        self.output = machine.run(command, stdin=stdin)
+        print(f"{machine.name}# {command.strip()}\n{self.output}\n")
+
+    def await_streaming(self, count: int) -> None:
+        self.db1.wait_for(f"[ $(patronictl list | grep -c streaming) = {count} ]")
+
+    def assert_healthy(self) -> None:
+        """`doctor` ends with 0 if it has no warning. The DCS may show the previous state for a cycle."""
+        self.db1.wait_for("patronictl doctor", 60)
+        assert not any("Traceback" in machine.journal() for machine in self.all)
+
+    def sql(self, statement: str) -> str:
+        return self.db1.run(f"psql -XAt '{_SUPERUSER}'", stdin=statement)
+
+    def servers(self) -> list[str]:
+        return on_all(self.all[:3], "head -n 1 /var/lib/postgresql/batman/*/data/postmaster.pid")
+
+    def serial(self, port: int, options: str = "") -> list[str]:
+        client = f"openssl s_client {options} -connect $address:{port} </dev/null 2>/dev/null"
+        return on_all(self.all[:3], f"{client} | openssl x509 -noout -serial")
+
+    @contextmanager
+    def writing(self) -> Iterator[None]:
+        """Run two writers, of which one connects for each row. pgbench ends at its first error."""
+        self.sql("CREATE TABLE IF NOT EXISTS written (at timestamptz)")
+        self.db1.write("/root/row.sql", "INSERT INTO written VALUES (now())")
+        servers = self.servers()
+        for unit, option in (("keeps", ""), ("connects", "-C")):
+            self.db1.run(f"systemd-run -u {unit} pgbench -n {option} -R 5 -T 900 -f /root/row.sql '{_SUPERUSER}'")
+        self._await_rows()
+        yield
+        self._await_rows()
+        if self.db1.attempt("systemctl is-active keeps; systemctl is-active connects").returncode:
+            logs = [m.journal("-u patroni -u keeps -u connects | grep -v 'no action' | tail -n 60") for m in self.all]
+            pytest.fail("\n---\n".join(["A writer had an error.", *logs]))
+        self.db1.run("systemctl stop keeps connects")
+        assert self.servers() == servers
+
+    def _await_rows(self) -> None:
+        wanted = int(self.sql("SELECT count(*) FROM written")) + 20
+        count = f"$(psql -XAtc 'SELECT count(*) FROM written' '{_SUPERUSER}')"
+        self.db1.wait_for(f"[ {count} -ge {wanted} ] || ! systemctl is-active keeps")
+
+
+class TestRaft:
+    """The tests build on each other, as the sections of the manual do."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def site(cls) -> Iterator[Site]:
+        with Machines() as machines:
+            yield Site(machines, "db1", "db2", "db3")
+
+    def test_three_commands_per_machine_give_an_encrypted_cluster(self, site: Site) -> None:
+        site.follow("start.md", "1. Install the packages")
+        began = time.monotonic()
+        site.follow("start.md", "2. Create the bundles")
+        site.follow("start.md", "3. Install the bundles")
+        assert site.commands == {"db1": 3, "db2": 2, "db3": 2}
+        assert site.all[2].run(site.output.splitlines()[-1] + " -XAtc 'SELECT pg_is_in_recovery()'") == "f"
+        site.await_streaming(2)
+        print(f"From setup create to two streaming standbys: {time.monotonic() - began:.0f} s")
+        site.follow("start.md", "4. Check the cluster")
+        assert site.sql("SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl") == "2"
+        for machine in site.all:
+            plain = machine.attempt(f"psql -c '' \"{_SUPERUSER} host=$address sslmode=disable\"")
+            assert "no pg_hba.conf entry" in plain.stdout
+            assert machine.attempt("curl -s http://$address:8008/patroni").returncode
+            assert machine.run("systemctl is-enabled patroni") == "enabled"
+            modes = machine.run("stat -c '%a %U' /etc/patroni/secrets/* /etc/patroni/tls/member.key")
+            assert set(modes.splitlines()) == {"600 postgres"}
+        assert "ttl: 30" not in site.db1.run("patronictl show-config")
+
+    def test_an_application_connects_directly_and_through_haproxy(self, site: Site) -> None:
+        for section in ("Connect an application", "Use HAProxy", "Try a switchover"):
+            site.follow("start.md", section)
+        site.follow("start.md", "Use HAProxy")
+        assert site.db1.run("ps -o user= -C haproxy | sort -u").split() == ["haproxy", "root"]
+        assert site.all[1].attempt("curl -s http://10.0.0.1:7000/").returncode
+        site.await_streaming(2)
+
+    def test_renewal_under_a_writer(self, site: Site) -> None:
+        before = site.serial(8008)
+        with site.writing():
+            site.follow("setup.md", "Renew the certificates")
+        assert site.serial(8008) == site.serial(5432, "-starttls postgres")
+        assert not set(before) & set(site.serial(8008))
+        site.assert_healthy()
+
+    def test_adding_and_removing_a_member_under_a_writer(self, site: Site) -> None:
+        new = site.machines.boot("db4")
+        site.all += new
+        site.follow("start.md", "1. Install the packages", new)
+        with site.writing():
+            site.follow("setup.md", "Add a member")
+            site.await_streaming(3)
+            site.assert_healthy()
+            site.follow("setup.md", "Remove a member")
+        site.db1.run("patronictl edit-config --force -s member_slots_ttl=0")  # Otherwise db4's slot remains a while.
+        site.await_streaming(2)
+        site.assert_healthy()
+
+    def test_a_machine_with_an_empty_disk_takes_the_same_bundle(self, site: Site) -> None:
+        machine = site.all[1]
+        machine.run("systemctl disable --now patroni; rm -r /etc/patroni /var/lib/postgresql/batman")
+        output = machine.run("patronictl setup install -", stdin=site.db1.run("cat patroni-setup/db2.bundle"))
+        assert "db2 is a streaming standby" in output
+        site.await_streaming(2)
+
+    def test_renewal_after_the_certificates_have_expired(self, site: Site) -> None:
+        expire = (
+            "cd patroni-setup; openssl req -new -subj /CN=old -key members/{}.key | "
+            "openssl x509 -req -days -1 -CA ca.pem -CAkey ca.key -set_serial 1 2>/dev/null"
+        )
+        for machine in site.all[:3]:
+            expired = site.db1.run(expire.format(machine.name))
+            machine.run("cat >/etc/patroni/tls/member.pem; systemctl reload patroni", stdin=expired)
+        site.db1.wait_for(f"psql -c '' '{_SUPERUSER}' 2>&1 | grep -c 'certificate verify failed'")
+        site.follow("setup.md", "Renew the certificates")
+        site.await_streaming(2)
+        site.assert_healthy()
+
+    def test_a_power_failure_of_the_primary(self, site: Site) -> None:
+        """Two voters are a majority only if the fourth was removed. The former primary is rewound over TLS."""
+        rows = json.loads(site.db1.run("patronictl list -f json"))
+        leader = next(row["Member"] for row in rows if row["Role"] == "Leader")
+        lost = next(machine for machine in site.all if machine.name == leader)
+        other = next(machine for machine in site.all if machine is not lost)
+        lost.unplug()
+        other.wait_for(f"psql -c 'CREATE TABLE after_failover ()' '{_SUPERUSER} connect_timeout=2'")
+        lost.boot()
+        site.await_streaming(2)
+
+
+def test_a_new_etcd() -> None:
+    with Machines() as machines:
+        site = Site(machines, "db1", "db2", "db3")
+        site.follow("start.md", "1. Install the packages")
+        site.follow("setup.md", "Choose the DCS")
+        site.follow("start.md", "3. Install the bundles")
+        site.await_streaming(2)
+        site.assert_healthy()
+        curl = "curl -sf --cacert /etc/patroni/tls/ca.pem https://10.0.0.2:2379/health"
+        assert site.db1.attempt(curl).returncode
+        site.db1.run(f"{curl} --cert /etc/patroni/tls/member.pem --key /etc/patroni/tls/member.key")
+        before = site.serial(2379)
+        with site.writing():
+            site.follow("setup.md", "Renew the certificates")
+        assert site.serial(2379) == site.serial(8008) != before
+        site.all[1].shut_down()
+        site.all[1].boot()
+        site.await_streaming(2)
+
+
+def test_an_existing_etcd_with_tls_and_a_password() -> None:
+    with Machines() as machines:
+        site = Site(machines, "db1", "db2", "etcd")
+        db1, db2, etcd = site.all
+        site.follow("start.md", "1. Install the packages", [db1, db2])
+        _start_etcd(etcd)
+        [(_, create)] = shell_blocks("setup.md", "An existing etcd")
+        db1.run("cp /share/ca.pem etcd-ca.pem; echo wrong >etcd-password")
+        refused = db1.attempt(create)
+        assert (refused.returncode, "cannot be used" in refused.stdout) == (1, True), refused.stdout
+        db1.run(f"! test -e patroni-setup; echo robin >etcd-password; {create}")
+        db1.run("patronictl setup install patroni-setup/db1.bundle")
+        db2.run("patronictl setup install - --data-dir /srv/batman", stdin=db1.run("cat patroni-setup/db2.bundle"))
+        assert "/srv/batman" in db2.run("systemctl show -p RequiresMountsFor patroni")
+        site.await_streaming(1)
+        again = db1.attempt(f"{create.strip()} --directory second --port 5433 --rest-port 8009")
+        assert "already has a cluster named batman" in again.stdout
+
+
+def _start_etcd(machine: Machine) -> None:
+    """Set up an etcd with the certificates and the role that security.md describes."""
+    certificates = "".join(text for _, text in shell_blocks("security.md", "Create certificates"))
+    role = re.findall(r"^    (etcdctl .*)", (TOP / "docs" / "security.md").read_text(), re.MULTILINE)
+    machine.run("apt-get install -y etcd-server etcd-client; systemctl disable --now etcd")
+    machine.run(f"cd /root; {certificates} install -m 644 ca.pem /share/")
+    machine.run(
+        "systemd-run -u own-etcd etcd --data-dir /root/etcd --cert-file /root/etcd.pem --key-file /root/etcd.key "
+        "--listen-client-urls https://$address:2379 --advertise-client-urls https://$address:2379"
+    )
+    setup = "export ETCDCTL_CACERT=/root/ca.pem ETCDCTL_ENDPOINTS=https://$address:2379\n"
+    machine.wait_for(f"{setup}etcdctl endpoint health")
+    commands = [re.sub(r"user add batman$", "user add batman:robin", command) for command in role]
+    machine.run(setup + "\n".join([*commands, "etcdctl user add root:root", "etcdctl auth enable"]))

@@ -1,0 +1,285 @@
+"""The commands that write the setup directory. The addresses are those for documentation, and nothing connects to
+them."""
+
+from __future__ import annotations
+
+import json
+import re
+import stat
+import subprocess
+import sys
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pexpect
+import pytest
+from click.testing import CliRunner, Result
+from msgspec.structs import replace
+
+from patroni_clone.ctl import ctl
+from patroni_clone.features.setup import bundle, certificates
+from patroni_clone.features.setup.plan import SetupError
+from tests.support.book import TOP
+
+MEMBERS = ("db1=192.0.2.11", "db2=192.0.2.12", "db3=192.0.2.13")
+CREATE = ("create", "--other-machine", "batman", *MEMBERS)
+DIRECTORY = Path("patroni-setup")
+
+
+@pytest.fixture(autouse=True)
+def _in_an_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def run(*arguments: str, code: int = 0) -> Result:
+    done = CliRunner().invoke(ctl, ["setup", *arguments], catch_exceptions=False)
+    assert done.exit_code == code, done.output
+    return done
+
+
+def files() -> dict[str, bytes]:
+    return {str(path.relative_to(DIRECTORY)): path.read_bytes() for path in DIRECTORY.rglob("*") if path.is_file()}
+
+
+def secrets() -> dict[str, bytes]:
+    return {name: content for name, content in files().items() if name.endswith(".key") or "secrets/" in name}
+
+
+def read(name: str) -> bundle.Bundle:
+    return bundle.read(str(DIRECTORY / f"{name}.bundle"))
+
+
+def test_secrets_are_private_random_and_not_printed() -> None:
+    output = run(*CREATE).output
+    assert stat.S_IMODE(DIRECTORY.stat().st_mode) == 0o700
+    for name in (*secrets(), "db1.bundle"):
+        assert stat.S_IMODE((DIRECTORY / name).stat().st_mode) == 0o600
+    passwords = {password.strip() for password in read("db1").secrets.values()}
+    assert len(passwords) == 5
+    assert not any(password in output + repr(read("db1")) + files()["plan.json"].decode() for password in passwords)
+    assert "A bundle contains passwords" in output
+    assert output.splitlines()[-1].startswith("    psql 'host=192.0.2.11,192.0.2.12,192.0.2.13 port=5432 ")
+
+
+def test_a_bundle_has_only_its_own_key() -> None:
+    run(*CREATE)
+    keys = {name: content.splitlines()[2] for name, content in files().items() if name.endswith(".key")}
+    assert [name for name, line in keys.items() if line in files()["db2.bundle"]] == ["members/db2.key"]
+    assert "ca.key" in keys
+
+
+def test_openssl_accepts_the_certificates_in_strict_mode() -> None:
+    run(*CREATE, "--alt-name", "db.example.com")
+    verify = ["openssl", "verify", "-x509_strict", "-CAfile", DIRECTORY / "ca.pem"]
+    for options, code in (
+        (("-purpose", "sslserver", "-verify_ip", "192.0.2.11"), 0),
+        (("-purpose", "sslclient", "-verify_hostname", "db.example.com"), 0),
+        (("-verify_ip", "192.0.2.12"), 2),
+    ):
+        done = subprocess.run([*verify, *options, DIRECTORY / "members/db1.pem"], capture_output=True, check=False)
+        assert done.returncode == code, done.stderr
+
+
+def test_a_repetition_changes_nothing() -> None:
+    run(*CREATE)
+    before = files()
+    run(*CREATE)
+    run("add-member", MEMBERS[0])
+    assert files() == before
+
+
+def test_a_dry_run_writes_nothing() -> None:
+    assert "Would create" in run(*CREATE, "--dry-run").output
+    assert not DIRECTORY.exists()
+    run(*CREATE, "db4=192.0.2.14")
+    before = files()
+    for command in (("renew",), ("add-member", "db5=192.0.2.15"), ("remove-member", "db4")):
+        assert "Would update" in run(*command, "--dry-run").output
+    assert files() == before
+
+
+def test_other_values_need_force_and_keep_the_secrets() -> None:
+    run(*CREATE)
+    before, corrected = secrets(), (*CREATE[:-1], "db3=192.0.2.33")
+    assert "other values for: members" in run(*corrected, code=1).output
+    run(*corrected, "--force")
+    assert secrets() == before
+    assert certificates.has_names(read("db3").certificate, ["192.0.2.33", "localhost", "127.0.0.1"])
+    assert (read("db1").plan.serial, read("db1").plan.former_voters) == (2, ("192.0.2.13:2222",))
+
+
+def test_adding_and_removing_a_member() -> None:
+    run(*CREATE)
+    certificate = read("db1").certificate
+    run("add-member", "db4=192.0.2.14")
+    assert (read("db1").certificate, read("db4").member.founder) == (certificate, False)
+    assert b"server db4 192.0.2.14:5432 check port 8008" in files()["haproxy.cfg"]
+    assert "other values for: members" in run(*CREATE, code=1).output
+    run("remove-member", "db2")
+    assert "db2.bundle" not in files()
+    assert read("db1").plan.former_voters == ("192.0.2.12:2222",)
+    run("add-member", MEMBERS[1])
+    assert read("db1").plan.former_voters == ()
+
+
+def test_a_renewal_keeps_the_keys_and_the_ca() -> None:
+    run(*CREATE, "--days", "3")
+    before, ca = secrets(), read("db1").ca
+    run("renew")
+    assert (secrets(), read("db1").ca) == (before, ca)
+    assert certificates.validity(read("db1").certificate)[1] > datetime.now(UTC) + timedelta(days=700)
+
+
+def test_a_renewal_extends_a_ca_that_would_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "CA_DAYS", 400)
+        run(*CREATE)
+    old = read("db1")
+    assert "is extended too" in run("renew").output
+    new = read("db1")
+    assert certificates.validity(new.ca)[1] > certificates.validity(new.certificate)[1]
+    assert certificates.belongs_together(new.certificate, new.key, old.ca)
+    assert certificates.belongs_together(old.certificate, old.key, new.ca)
+    assert certificates.ca_identity(old.ca) == certificates.ca_identity(new.ca)
+
+
+@pytest.mark.parametrize("name", ["ca.key", "secrets/raft", "members/db2.key"])
+def test_a_lost_secret_is_not_replaced(name: str) -> None:
+    run(*CREATE)
+    (DIRECTORY / name).unlink()
+    before = files()
+    for command in (CREATE, ("renew",), ("add-member", "db4=192.0.2.14")):
+        assert f"{name} is missing" in run(*command, code=1).output
+    assert files() == before
+
+
+@pytest.mark.parametrize("name", ["ca.key", "ca.pem", "plan.json", "members/db2.key"])
+def test_a_damaged_file_is_named(name: str) -> None:
+    run(*CREATE)
+    (DIRECTORY / name).write_text("x")
+    assert re.search(rf"{name}.* is damaged", run("renew", code=1).output)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ((), "Name the cluster and its members"),
+        (MEMBERS, "must come before the members"),
+        (("../x", *MEMBERS), "not a usable cluster name"),
+        (("b", *MEMBERS, "db4"), "is not NAME=ADDRESS"),
+        (("b", *MEMBERS, "a\nb=192.0.2.14"), "not a usable member name"),
+        (("b", *MEMBERS, "db4=192.0.2.256"), "neither an IP address nor a host name"),
+        (("b", *MEMBERS, "db4=10.1"), "neither an IP address nor a host name"),
+        (("b", *MEMBERS, "db4="), "neither an IP address nor a host name"),
+        (("b", *MEMBERS, "db4=\udcff"), "neither an IP address nor a host name"),
+        (("b", *MEMBERS, "db4=192.0.2.14:5432"), "Leave the port out"),
+        (("b", *MEMBERS, "db4=127.0.0.1"), "cannot reach db4"),
+        (("b", *MEMBERS, "db4=0.0.0.0"), "cannot reach db4"),
+        (("b", *MEMBERS, "db4=localhost"), "Correct /etc/hosts"),
+        (("b", *MEMBERS, "db4=192.0.2.11"), "Two members have the address"),
+        (("b", *MEMBERS, "DB1=192.0.2.14"), "db1 and DB1 would share one replication slot"),
+        (("b", *MEMBERS[:2]), "at least three members"),
+        (("b", *MEMBERS, "--rest-port", "5432"), "--port and --rest-port are both 5432"),
+        (("b", *MEMBERS, "--failover-time", "7"), "is not one of"),
+        (("b", *MEMBERS, "--clients", "all trust"), "'trust' is not a network"),
+        (("b", *MEMBERS, "--alt-name", "a_b"), "neither an IP address nor a host name"),
+        (("b", *MEMBERS, "--dcs", "etcd"), "needs the servers of the existing etcd"),
+        (("b", *MEMBERS, "--etcd-cacert", "x"), "needs --dcs etcd"),
+        (("b", *MEMBERS, "--etcd-url", "192.0.2.5"), "must begin with https://"),
+        (("b", *MEMBERS, "--etcd-url", "https://u:hunter2@192.0.2.5"), "must not contain a login"),
+        (("b", *MEMBERS, "--etcd-url", "https://192.0.2.5,http://192.0.2.6"), "either https or http"),
+        (("b", *MEMBERS, "--etcd-url", "https://192.0.2.5", "--etcd-username", "u"), "--etcd-password-file"),
+        (("b", *MEMBERS, "--etcd-url", "https://192.0.2.5", "--etcd-cacert", "x"), "The file x is missing"),
+        (("b", *MEMBERS, "--directory", f"{__file__}/x"), "Not a directory"),
+    ],
+    ids=lambda value: value.replace(" ", "-") if isinstance(value, str) else "",
+)
+def test_bad_input_is_refused_before_anything_is_written(arguments: tuple[str, ...], message: str) -> None:
+    done = CliRunner().invoke(ctl, ["setup", "create", "--other-machine", *arguments], catch_exceptions=False)
+    assert done.exit_code in (1, 2)
+    assert message in done.output
+    assert "hunter2" not in done.output
+    assert list(Path().iterdir()) == []
+
+
+def test_other_refusals() -> None:
+    assert "is not a setup directory" in run("renew", code=1).output
+    Path("notes").write_text("mine")
+    assert "is not empty" in run(*CREATE, "--directory", ".", code=1).output
+    run(*CREATE)
+    run(*CREATE, "--dcs", "new-etcd", "--directory", "etcd")
+    for arguments, message in (
+        (("create", "--other-machine", "robin", *MEMBERS, "--force"), "belongs to the cluster batman"),
+        (("add-member", "db1=192.0.2.99"), "exists, at 192.0.2.11"),
+        (("add-member", "db4=192.0.2.11"), "Two members have the address"),
+        (("remove-member", "db9"), "There is no member 'db9'"),
+        (("remove-member", "db1"), "Add another member before"),
+        (("remove-member", "db1", "--directory", "etcd"), "runs a server of the cluster's etcd"),
+    ):
+        assert message in run(*arguments, code=1).output
+
+
+def test_a_bad_bundle_is_refused() -> None:
+    run(*CREATE)
+    good = read("db1")
+    expired = certificates.issue("batman", "db1", good.key, ["db1"], 0, ca=good.ca, ca_key=files()["ca.key"].decode())
+    for content, message in (
+        (bundle.encode(good)[:900], "is not a bundle"),
+        (bundle.encode(good).replace('"raft": "', '"../raft": "'), "is not a bundle"),
+        (bundle.encode(good).replace('"batman"', '"../batman"'), "not a usable cluster name"),
+        (bundle.encode(replace(good, key=read("db2").key)), "is damaged"),
+        (bundle.encode(replace(good, name="db9")), "is damaged"),
+        (bundle.encode(replace(good, secrets={})), "is damaged"),
+        (bundle.encode(replace(good, certificate=expired)), "is valid only from"),
+    ):
+        Path("bad").write_text(content)
+        with pytest.raises(SetupError, match=message):
+            bundle.read("bad")
+    assert "cannot be read" in run("install", "missing", code=1).output
+
+
+def test_a_terminal_is_asked_until_the_answers_are_usable() -> None:
+    arguments = ["-m", "patroni_clone.ctl", "setup", "create", "--other-machine"]
+    terminal = pexpect.spawn("env", [f"PYTHONPATH={TOP}", sys.executable, *arguments], encoding="utf-8", timeout=120)
+    Path("password").write_text("robin\n")
+    for question, answer in (
+        ("Name of the cluster", "bat man"),
+        ("not a usable cluster name", "batman"),
+        ("Member 1", "db1=10.0.0"),
+        ("neither an IP address", MEMBERS[0]),
+        ("Member 2", MEMBERS[1]),
+        ("Member 3", ""),
+        ("DCS", "etcd"),
+        ("URLs", "https://192.0.2.5"),
+        ("etcd's CA", ""),
+        ("client certificate", ""),
+        ("User of etcd", "batman"),
+        ("user's password", "password"),
+        ("Failover time", "5"),
+        ("Networks", "192.0.2.0/24, 2001:db8::/32"),
+    ):
+        terminal.expect_exact(question)
+        terminal.sendline(answer)
+    terminal.expect(pexpect.EOF)
+    assert terminal.wait() == 0, terminal.before
+    plan = json.loads(files()["plan.json"])
+    assert (plan["etcd_urls"], plan["failover_time"]) == (["https://192.0.2.5:2379"], 5)
+    assert (plan["clients"], read("db2").secrets["etcd"]) == (["192.0.2.0/24", "2001:db8::/32"], "robin\n")
+
+
+def test_the_shipped_haproxy_sample_has_the_generated_settings() -> None:
+    def settings(text: str) -> list[str]:
+        return [line for line in text.splitlines() if line and not re.match(r"#|    server |.* check-ssl ", line)]
+
+    run(*CREATE)
+    shipped = settings((TOP / "extras" / "haproxy.cfg").read_text())
+    assert settings(files()["haproxy.cfg"].decode()) == shipped
+    assert {"    user haproxy", "    bind 127.0.0.1:7000"} <= set(shipped)
+
+
+def test_other_commands_do_not_load_the_feature() -> None:
+    program = (
+        "import sys\nfrom patroni_clone.ctl import ctl\nfor words in (['--help'], ['list', '--help']):\n"
+        "    ctl(words, standalone_mode=False)\nsys.exit('patroni_clone.features.setup' in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", program], cwd=TOP, capture_output=True, check=True)
