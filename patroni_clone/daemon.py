@@ -295,6 +295,7 @@ class _Daemon:
         from .features.upgrade.postgresql import remove_expired
         from .postgresql import Postgresql
         from .postgresql.server.commands import SCRIPTS, missing_program
+        from .startup_guard import runs_as_primary
 
         SCRIPTS.update(self._scripts)
         settings = self._settings_after_upgrade(view)
@@ -309,6 +310,8 @@ class _Daemon:
             place_of=self._config.place_of_parameter,
             features=(remove_expired,),
         )
+        if runs_as_primary(settings):
+            self._dcs.inherit_lock()
         previous = view.member(self._config.effective["name"])
         if previous is not None and previous.conn_url != settings.conn_url:
             self._server.published_url = previous.conn_url
@@ -323,7 +326,7 @@ class _Daemon:
         self._peers = Peers(config.effective)
         self._api_url = advertised_url(config.effective["restapi"])
         place, scope = recording_place(config.effective), str(config.effective["scope"])
-        self._recorder = Recorder(*place, lambda: self._server.runtime.disk_silent(), scope)
+        self._recorder = Recorder(*place, lambda: self._server.runtime.disk_silent(), scope, self._dcs.report_decision)
         program = os.path.basename(settings.program("postgres"))
         self._guard = Guard(settings.data_dir, program, self._guardian_killed)
         self._watchdog = Watchdog(config.effective["watchdog"], config.timing, self._guard)
@@ -553,7 +556,9 @@ class _Daemon:
     # ---------------------------------------------------------------- called from other threads
 
     def _store_changed(self, key: str, kind: ChangeKind) -> None:
-        if self._serving:
+        if kind == "evicted":
+            self._on_stop_signal(signal.SIGTERM, None)
+        elif self._serving:
             self._loop.store_changed(key, kind)
 
     def _server_exited(self) -> None:

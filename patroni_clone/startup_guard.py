@@ -72,16 +72,12 @@ class StartupGuard:
 
     @contextmanager
     def _consenting(self, settings: PgSettings) -> Iterator[None]:
-        def leads() -> bool:
-            running = postmaster.find(settings.data_dir, os.path.basename(settings.program("postgres")))
-            return running is not None and not controldata.recovery_marker(settings.data_dir)
-
         failsafe_mode = Dynamic(self._config.dynamic).failsafe_mode
 
         def promise(ping: FailsafePing) -> str | None:
             if not failsafe_mode:
                 return "failsafe mode is disabled"
-            return self._promises.promise(ping, self._config.timing.ttl, leads)
+            return self._promises.promise(ping, self._config.timing.ttl, lambda: runs_as_primary(settings))
 
         api = None
         try:
@@ -135,6 +131,12 @@ class StartupGuard:
             server.follow(None, Role.REPLICA)
         else:
             logger.error("PostgreSQL could not be stopped, and may still take writes: trying again")
+
+
+def runs_as_primary(settings: PgSettings) -> bool:
+    """Return True if a postmaster runs in the data directory, and is not a standby. No connection is needed."""
+    running = postmaster.find(settings.data_dir, os.path.basename(settings.program("postgres")))
+    return running is not None and not controldata.recovery_marker(settings.data_dir)
 
 
 def _disarm(server: Postgresql) -> None:

@@ -100,3 +100,29 @@ need_etcd_of() { # need_etcd_of SUITE...
         rm -rf "$new"
     done
 }
+
+# The programs of Kubernetes, as links in bin/. They come from PATH or, with micromamba, from conda-forge. Tests that
+# need a missing one are skipped.
+need_kubernetes() {
+    local program found prefix=$cache/kubernetes
+    local -a programs=(kube-apiserver kube-controller-manager kubectl kubelet helm)
+    local -a packages=('kubernetes-server=1.34' 'kubernetes-client=1.34' 'kubernetes-node=1.34' kubernetes-helm)
+    if [ ! -e "$prefix/complete" ] && ! command -v kube-apiserver >/dev/null && command -v micromamba >/dev/null; then
+        say "fetching Kubernetes"
+        (
+            flock 9
+            [ ! -e "$prefix/complete" ] || exit 0
+            rm -rf "$prefix"
+            micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "${packages[@]}" &&
+                chmod -R a+rX "$prefix" && touch "$prefix/complete"
+        ) 9>"$prefix.lock" >"$prefix.log" 2>&1 </dev/null || say "could not fetch Kubernetes (log: $prefix.log)"
+    fi
+    mkdir -p "$cache/bin"
+    for program in "${programs[@]}"; do
+        if found=$(PATH=$prefix/bin:$PATH command -v "$program"); then
+            [ "$found" -ef "$cache/bin/$program" ] || ln -sfn "$found" "$cache/bin/$program"
+        fi
+    done
+    [ -x "$cache/bin/kube-apiserver" ] ||
+        say "without the tests on Kubernetes: they need kube-apiserver, or micromamba to fetch it, on PATH"
+}

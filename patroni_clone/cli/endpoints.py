@@ -21,6 +21,8 @@ def unreachable_message(config: Mapping[str, Any], error: Exception) -> str:
     )
     places = _format_addresses(given) if given else "its default address"
     reason = str(error).rstrip(".")
+    if name == "kubernetes":  # The reason contains the address.
+        return f"{reason}. Check that the Kubernetes API server can be reached from here, for example with kubectl"
     if "must carry gRPC" in reason:  # This reason already includes the advice.
         return f"{reason}. Section {name!r} of the configuration, or -d, names {places}"
     end = "" if reason.endswith(("?", "!")) else "."

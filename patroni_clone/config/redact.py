@@ -16,7 +16,7 @@ HIDDEN = "***"
 INVALID_CHARACTER = re.compile("[\0\ud800-\udfff]")
 """A NUL character, or a surrogate, which stands for a byte that is not valid UTF-8."""
 _SECRET_NAME = re.compile(r"(?:password|passwd|passphrase|token|secret)$", re.IGNORECASE)
-_SECRET_SECTIONS = ("zookeeper.auth_data", "kubernetes")
+_SECRET_SECTIONS = ("zookeeper.auth_data",)
 _LOGINS = ("restapi.auth", "ctl.auth")
 _HEADERS = ("restapi.http_extra_headers", "restapi.https_extra_headers")
 _URL = re.compile(r"(://[^/\s:@]*):[^/\s]*@")

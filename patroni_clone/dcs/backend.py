@@ -18,9 +18,9 @@ from .errors import DcsConfigError
 
 logger = logging.getLogger(__name__)
 
-ChangeKind = Literal["created", "changed", "moved", "deleted", "leaving"]
+ChangeKind = Literal["created", "changed", "moved", "deleted", "leaving", "evicted"]
 """`moved` means that only the WAL positions in a member key have changed. `leaving` means that the new value announces
-that its member is about to stop."""
+that its member is about to stop. `evicted` means that this member has no place in the DCS any more, and must exit."""
 OnChange = Callable[[str, ChangeKind], None]
 """Called on a thread of the back end when another client has changed a key. The key is relative to the base path."""
 

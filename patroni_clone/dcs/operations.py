@@ -11,8 +11,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain import cluster as keys
@@ -35,10 +36,22 @@ from .backend import Backend, DcsSettings, Grant, OnChange
 from .errors import DcsError, TooLarge
 from .ports import ClusterKeys, DcsConnection, InitializeKey, LeaderLock, RenewalTiming, StatusPublisher
 
+if TYPE_CHECKING:
+    from ..rules.steps import Decision
+
 logger = logging.getLogger(__name__)
 
 _SHORTEST_TIMEOUT = 0.5
 """Seconds. Even a call that starts after the deadline gets enough time for one request."""
+
+
+class Diagnosis(Struct, frozen=True):
+    """The result of a check that only one kind of DCS has. `member` is None if it concerns the whole cluster."""
+
+    severity: Literal["ok", "hint", "warning", "error"]
+    text: str
+    remedy: str = ""
+    member: str | None = None
 
 
 class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys, ABC):
@@ -95,6 +108,20 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
     @property
     def largest_value(self) -> int:
         return self.backend.largest_value
+
+    # ---------------------------------------------------------------- for the kinds of DCS that need them
+
+    def inherit_lock(self) -> None:
+        """Take note that the server was already the primary when the daemon started.
+
+        A leader lock with this member's name is then its own, even if the DCS cannot tell which process wrote it."""
+
+    def report_decision(self, decision: Decision) -> None:
+        """Show an entry of the decision log to the operators of the DCS. This must not block."""
+
+    def diagnose(self, cluster: Cluster) -> Iterable[Diagnosis]:
+        """Return further results for `patronictl doctor`, given the view that was just read. Raises DcsError."""
+        return ()
 
     # ---------------------------------------------------------------- timeouts
 

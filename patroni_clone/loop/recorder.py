@@ -129,13 +129,14 @@ class Recorder:
         name: str,
         silent: Callable[[], bool] = lambda: False,
         scope: str = "",
+        on_entry: Callable[[s.Decision], None] = lambda decision: None,
     ) -> None:
         """The file names begin with `name`, and perhaps with `scope`; see `_choose_prefix`.
 
         Nothing is written while `silent` returns True, because a thread that waits for a hanging disk would keep the
-        daemon from exiting.
+        daemon from exiting. `on_entry` receives each entry of the decision log, and must not block.
         """
-        self._silent, self._member = silent, name
+        self._silent, self._member, self._on_entry = silent, name, on_entry
         self._claim: Claim | None = None
         if scope:
             name = self._choose_prefix(Path(directory), name, re.sub(r"[^\w.-]", "_", scope))
@@ -193,6 +194,7 @@ class Recorder:
         else:
             self._resting = None
             if self._is_new(cycle):
+                self._on_entry(cycle)
                 self._enqueue(_Entry(obs.wall, obs.name, obs.cluster.leader_name, cycle))
                 return
         if obs.now - self._recent[0][0].now >= SAVE_SECONDS:
@@ -220,6 +222,7 @@ class Recorder:
         """Record an action or a refusal outside the cycles. It appears only in the decision log, because the rules did
         not produce it and could not replay it."""
         if self._is_new(decision):
+            self._on_entry(decision)
             entry = _Entry(datetime.now(UTC), self._member, self._leader, decision)
             with suppress(queue.Full):
                 self._waiting.put_nowait(([], entry))

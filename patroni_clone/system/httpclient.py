@@ -146,7 +146,7 @@ class ApiClient:
             )
             response = _read(answer)
         except (HTTPError, HTTPException, OSError, ValueError) as error:
-            raise ApiUnreachable(_describe(error)) from error
+            raise ApiUnreachable(describe_error(error)) from error
         certificate_wanted = response.status == 403 and response.text == CERTIFICATE_WANTED
         if certificate_wanted and self._needs_server_certificate("optional"):
             config = {"ctl": self._ctl, "restapi": {**self._restapi, "verify_client": "required"}}
@@ -275,7 +275,7 @@ def _read(answer: BaseHTTPResponse) -> Response:
     return Response(answer.status, content.decode("utf-8", "replace"), headers)
 
 
-def _describe(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Return a short message for the original error, without the details that urllib3 wraps around it."""
     while isinstance(error, HTTPError):
         cause = next((each for each in (*error.args, error.__cause__) if isinstance(each, Exception)), None)

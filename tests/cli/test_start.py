@@ -53,12 +53,12 @@ def test_a_configuration_that_no_member_uses_is_told_beside_the_table(batman: Cl
 
 def test_a_store_that_is_not_supported_is_named(tmp_path: Path) -> None:
     config = tmp_path / "p.yml"
-    config.write_text("scope: batman\nkubernetes: {labels: {a: b}}\n")
+    config.write_text("scope: batman\nexhibitor: {hosts: [a]}\n")
     done = run(config, "list")
     assert done.exit_code == 1
     assert "Error: Can not find suitable configuration of distributed configuration store\n" in done.output
     assert f"\nAvailable implementations: {SHOWN_IMPLEMENTATIONS}\n" in done.output
-    assert "The configuration names kubernetes: use one of the others" in done.output
+    assert "The configuration names exhibitor: use one of the others" in done.output
 
 
 # ---------------------------------------------------------------- former commands

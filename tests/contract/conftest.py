@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -46,6 +47,12 @@ def _etcd3(directory: Path) -> Store:
     return EtcdStore(directory, shared=True)
 
 
+def _kubernetes(directory: Path, *, use_endpoints: bool = False) -> Store:
+    from tests.support.kubernetes import KubernetesStore
+
+    return KubernetesStore(directory, use_endpoints=use_endpoints)
+
+
 def _raft(directory: Path) -> Store:
     from tests.support.raft import RaftStore
 
@@ -62,6 +69,8 @@ STORES: dict[str, Callable[[Path], Any]] = {
     "consul": _consul,
     "etcd": _etcd,
     "etcd3": _etcd3,
+    "kubernetes-configmaps": _kubernetes,
+    "kubernetes-endpoints": partial(_kubernetes, use_endpoints=True),
     "raft": _raft,
     "zookeeper": _zookeeper,
 }

@@ -20,6 +20,7 @@ from patroni_clone.domain.timing import Timing
 from patroni_clone.domain.upgrading import Upgrade
 from tests.contract.conftest import Store
 from tests.support.etcd import wait_until
+from tests.support.kubernetes import KubernetesStore
 
 T = TypeVar("T")
 
@@ -204,6 +205,8 @@ def test_an_abandoned_lock_expires_and_never_early(store: Store) -> None:
     owner.close()
     changes.wait("leader", "deleted")
     assert successor(observer) - renewed >= BRIEF.ttl - 0.05
+    if isinstance(store, KubernetesStore):  # There a member key lasts as long as its pod.
+        store.namespace().delete_pod("n1")
     wait_until(lambda: observer.get_cluster().member("n1") is None, 60, "the member key's expiry")
 
 
@@ -357,6 +360,8 @@ def test_a_big_configuration_arrives_whole(store: Store) -> None:
 
 
 def test_garbage_is_reported_and_nothing_else_suffers(store: Store) -> None:
+    if isinstance(store, KubernetesStore):
+        pytest.skip("Kubernetes has no arbitrary keys; test_kubernetes.py writes invalid annotations instead")
     dcs, reader = store.client("n1"), store.client("n2", on_change=Changes())
     assert dcs.touch_member({"state": "running"})
     for key in ("config", "failover", "sync", "history", "status", "failsafe", "members/odd", "members/a/b", "unknown"):
@@ -533,6 +538,8 @@ def test_clusters_do_not_see_each_other_and_are_removed_alone(store: Store) -> N
         assert dcs.attempt_to_acquire_leader()
     assert here.delete_cluster()
     assert here.get_cluster().initialize is None
+    if isinstance(store, KubernetesStore):  # As with Patroni, the pods and their annotations stay.
+        store.namespace().delete_pod("n1")
     assert here.get_cluster().members == ()
     assert there.get_cluster().initialize == "1234567890123"
     assert leads(there, "n1")
@@ -570,8 +577,9 @@ def test_a_value_that_the_store_does_not_take_is_refused_at_once_and_harms_nothi
         dcs.set_config_value({"note": "x" * 1_100_000})
     assert not dcs.touch_member({"note": "x" * 1_100_000})
     assert dcs.touch_member({"state": "running"})  # a failed write is no sign of an outage
-    assert dcs.set_config_value({"note": "x" * 300_000})
+    large = 250_000 if isinstance(store, KubernetesStore) else 300_000
+    assert dcs.set_config_value({"note": "x" * large})
     assert dcs.update_leader(dcs.get_cluster().leader)
     view = dcs.get_cluster()
     assert view.config is not None
-    assert len(view.config.data["note"]) == 300_000
+    assert len(view.config.data["note"]) == large

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,15 +23,17 @@ class Authority:
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test authority")])
         self.cafile = self._write("ca", self._sign(self._name, self._key, authority=True), self._key)[0]
 
-    def issue(self, name: str, password: str | None = None) -> tuple[str, str]:
-        """Certificate and key files for localhost."""
+    def issue(self, name: str, password: str | None = None, names: Sequence[str] = ()) -> tuple[str, str]:
+        """Certificate and key files for localhost and the further host `names`."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        return self._write(name, self._sign(subject, key), key, password)
+        return self._write(name, self._sign(subject, key, hosts=names), key, password)
 
-    def _sign(self, subject: x509.Name, key: Any, *, authority: bool = False) -> x509.Certificate:
+    def _sign(
+        self, subject: x509.Name, key: Any, *, authority: bool = False, hosts: Sequence[str] = ()
+    ) -> x509.Certificate:
         now = datetime.datetime.now(datetime.UTC)
-        names = [x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
+        names = [*map(x509.DNSName, ("localhost", *hosts)), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
         return (
             x509.CertificateBuilder()
             .subject_name(subject)

@@ -18,7 +18,7 @@ from ...domain.values import join_host_port, split_host_port
 from ..feature import CliFeature
 from ..members import dynamic, pending_upgrade
 from ..session import Store
-from .results import CheckResult, error, hint, ok, warning
+from .results import CheckResult, Severity, error, hint, ok, warning
 
 NO_DELAYS: Mapping[str, int] = {}
 _READS = 3
@@ -30,7 +30,7 @@ def store(target: Store) -> Iterator[CheckResult]:
     seconds = []
     for _ in range(_READS):
         began = time.monotonic()
-        target.read()
+        cluster = target.read()
         seconds.append(time.monotonic() - began)
     config = target.session.config
     name, best = section_of(config), min(seconds)
@@ -38,6 +38,9 @@ def store(target: Store) -> Iterator[CheckResult]:
     remedy = "Check the disks and the network of the store: each HA loop waits for it"
     yield warning("store", text, remedy) if best > _SLOW_SECONDS else ok("store", text)
     yield from endpoints(config, name)
+    with target.session.store_errors():
+        for found in target.dcs.diagnose(cluster):
+            yield CheckResult(Severity[found.severity.upper()], name, found.text, found.remedy, found.member)
 
 
 def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from ...domain.key import Key, Kind, Reload
 
-FOREIGN_SECTIONS = ("exhibitor", "kubernetes")
+FOREIGN_SECTIONS = ("exhibitor",)
 """Patroni's sections for the DCS types that patroni_clone does not support. They are ignored."""
 
 _Row = tuple[str, Kind, object, str] | tuple[str, Kind, object, str, Reload]
@@ -35,6 +35,8 @@ class Store(Struct, frozen=True):
     """The keys that locate the servers. The configuration must set one of them."""
     all_of: tuple[str, ...] = ()
     """The keys that the configuration must set, if only to an empty list."""
+    open: bool = False
+    """Unknown keys in the section are no mistake. Spilo copies every `KUBERNETES_*` variable into its section."""
 
     def has(self, key: str) -> bool:
         """Return True if the section has a key of this name."""
@@ -103,6 +105,26 @@ _ZOOKEEPER: tuple[_Row, ...] = (
     ("auth_data", "mapping", None, "scheme: credential sent at connect", "restart"),
     ("exhibitor", "mapping", None, "old place of the section exhibitor", "restart"),
 )
+_KUBERNETES: tuple[_Row, ...] = (
+    ("namespace", "text", "default", "namespace of the pods and of the cluster's objects", "restart"),
+    ("labels", "mapping", None, "labels of all pods and objects of the cluster, besides scope_label", "restart"),
+    ("scope_label", "text", "cluster-name", "name of the label whose value is the scope", "restart"),
+    ("role_label", "text", "role", "name of the pod label that shows the role", "restart"),
+    ("leader_label_value", "text", "primary", "value of role_label on the leader", "restart"),
+    ("standby_leader_label_value", "text", "primary", "value of role_label on a standby leader", "restart"),
+    ("follower_label_value", "text", "replica", "value of role_label on a running standby", "restart"),
+    ("tmp_role_label", "text", None, "name of a second role label, which has the default values", "restart"),
+    ("bootstrap_labels", "mapping", None, "pod labels that are set only during a bootstrap or clone", "restart"),
+    ("use_endpoints", "boolean", False, "store the cluster in Endpoints instead of ConfigMaps", "restart"),
+    ("pod_ip", "text", None, "address that the leader writes to the Endpoints; by default its pod's", "restart"),
+    ("pod_uid", "text", None, "the pod's metadata.uid, which distinguishes it from a replacement", "restart"),
+    ("ports", "list", None, "name, port and protocol of each port in the Endpoints; by default 5432", "restart"),
+    ("bypass_api_service", "boolean", False, "connect to the API servers instead of their Service", "restart"),
+    ("cacert", "text", None, "PEM file with the API server's CAs; by default the service account's", "restart"),
+    ("retriable_http_codes", "any", None, "accepted, not used: all status codes that may be transient are retried"),
+    ("context", "text", None, "kubeconfig context; by default kind-kind if it exists, or the current one", "restart"),
+    ("position_interval", "number", 0, "minimum time between two pod patches that change only WAL positions"),
+)
 KNOWN: Mapping[str, Store] = {
     store.name: store
     for store in (
@@ -111,9 +133,18 @@ KNOWN: Mapping[str, Store] = {
         Store("etcd3", "Etcd3", _ETCD, "etcd_common.endpoints:EtcdSettings", 2379, one_of=_ETCD_SERVERS),
         Store("raft", "Raft", _RAFT, "raft.settings:RaftSettings", all_of=("self_addr", "partner_addrs")),
         Store("zookeeper", "ZooKeeper", _ZOOKEEPER, "zookeeper.settings:ZooKeeperSettings", 2181, one_of=("hosts",)),
+        Store(
+            "kubernetes",
+            "Kubernetes",
+            _KUBERNETES,
+            "kubernetes.settings:KubernetesSettings",
+            all_of=("labels",),
+            open=True,
+        ),
     )
 }
-"""The supported DCS types in alphabetical order. If a configuration names several, the first is used."""
+"""The supported DCS types. If a configuration names several, the first is used. The order is alphabetical, except that
+Kubernetes is last, because earlier versions ignored its section beside another one."""
 STORES = tuple(KNOWN)
 WITH_CERTIFICATE = tuple(name for name, store in KNOWN.items() if store.has("cert"))
 """The DCS types to which a member can present a client certificate (keys `cert`, `key` and `cacert`)."""
@@ -127,7 +158,7 @@ _OLD = ("discovery_srv", "srv_domain", "exhibitor")
 
 
 def _keys(store: str) -> tuple[Key, ...]:
-    section = Key(store, "mapping", None, f"the store is {store}", reload="restart")
+    section = Key(store, "mapping", None, f"the store is {store}", reload="restart", open=KNOWN[store].open)
     return section, *(_key(store, *row) for row in KNOWN[store].rows)
 
 
@@ -145,7 +176,7 @@ def _key(store: str, name: str, kind: Kind, default: object, text: str, reload: 
         choices=_CHOICES.get(name, ()),
         environment=True,
         open=kind == "mapping",
-        several=kind == "list",
+        several=kind == "list" and name != "ports",
         secret=name in ("password", "token", "key_password"),
         single_line=name == "token",
         old=name in _OLD,

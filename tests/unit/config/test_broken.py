@@ -172,7 +172,7 @@ CONTENT: list[tuple[dict[str, Any], str]] = [
             {"etcd3": None, store: {"a": "b"}},
             f"{store} {{...}} is no store of this program (m.yml, line 20, column 1; the",
         )
-        for store in ("kubernetes", "exhibitor")
+        for store in ("exhibitor",)
     ),
     ({"scope": "${CLUSTER}"}, "scope ${CLUSTER} holds a placeholder (m.yml, line 1, column 1; nothing replaces it in"),
     ({"scope": "#FIXME"}, "scope  is still #FIXME: fill it in"),

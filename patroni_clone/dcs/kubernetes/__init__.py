@@ -1,0 +1,15 @@
+"""The back end for Kubernetes, which keeps the keys in the annotations of ConfigMaps or Endpoints, and of pods.
+
+| modules | contents |
+|---|---|
+| `lock`, `codec`, `members`, `layout`, `resources` | the formats and the decisions, without I/O or a clock |
+| `settings`, `credentials`, `client` | the configuration, and requests to the API server |
+| `cache`, `watch` | the local copy of the objects, and the threads that keep it current |
+| `writer`, `leader`, `pod`, `events` | the writes |
+| `startup`, `rights`, `diagnosis` | the checks at startup and for `patronictl doctor` |
+| `backend` | the operations of a DCS |
+"""
+
+from .backend import Kubernetes
+
+__all__ = ["Kubernetes"]

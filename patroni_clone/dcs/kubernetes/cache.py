@@ -1,0 +1,223 @@
+"""The local copy of a cluster's objects and pods, and the keys that follow from it.
+
+Lists, watch events and the responses to this member's own requests all arrive here, in any order. An older version of
+an object never replaces a newer one, except that a list replaces everything that was known before it was requested.
+The versions may have gone back if the API server's etcd was restored from a backup.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
+from math import inf
+
+from msgspec import Struct
+
+from ...domain import cluster as keys
+from ...domain.cluster import RawKey
+from ..backend import ChangeKind, OnChange, kind_of
+from . import codec, members
+from .codec import Changes
+from .layout import PODS, Layout, Part
+from .lock import LockObserver, Record
+from .resources import Resource, ResourceList
+
+_News = list[tuple[str, ChangeKind]]
+
+
+class _Entry(Struct, frozen=True):
+    resource: Resource | None
+    """None if it was deleted."""
+    version: int
+    stored_at: float
+
+
+class _Collection:
+    """The objects or the pods."""
+
+    def __init__(self) -> None:
+        self.entries: dict[str, _Entry] = {}
+        self.listed_at = -inf
+        """When the last list was requested."""
+        self.listed_version = 0
+
+
+class Cache:
+    """Thread-safe. `lock` may be used only while `mutex` is held. Changes are reported without holding it."""
+
+    def __init__(self, layout: Layout, name: str, ttl: Callable[[], int], notify: OnChange) -> None:
+        """`name` is empty in `patronictl`. `ttl` returns the value for a record that has none."""
+        self.layout, self._name, self._ttl, self._notify = layout, name, ttl, notify
+        self.mutex = threading.Condition()
+        self.lock = LockObserver(name)
+        self._collections = {layout.kind: _Collection(), PODS: _Collection()}
+        self._keys: dict[str, RawKey] = {}
+        self._identities: dict[str, object] = {}
+        """What must stay the same for each key to keep its revision."""
+        self._reported_leader: str | None = None
+        self._writes: list[tuple[str, Changes, Collection[str]]] = []
+        self._closed = False
+
+    # ---------------------------------------------------------------- reading
+
+    def get(self, kind: str, name: str) -> Resource | None:
+        with self.mutex:
+            entry = self._collections[kind].entries.get(name)
+            return entry.resource if entry else None
+
+    def object(self, part: Part) -> Resource | None:
+        return self.get(self.layout.kind, self.layout.name(part))
+
+    def all(self, kind: str) -> list[Resource]:
+        with self.mutex:
+            return [entry.resource for entry in self._collections[kind].entries.values() if entry.resource]
+
+    def key(self, key: str) -> RawKey | None:
+        with self.mutex:
+            return self._keys.get(key)
+
+    def holder(self) -> str | None:
+        """Return the name of the leader, or None if the lock is free or has expired."""
+        with self.mutex:
+            return self.lock.holder(time.monotonic(), self._ttl())
+
+    def view(self) -> Mapping[str, RawKey] | None:
+        """Return all keys, or None if the lock has expired and no list has confirmed that yet."""
+        with self.mutex:
+            holder, record = self.holder(), self.lock.record
+            if holder is not None and record is not None:
+                return {**self._keys, keys.LEADER: RawKey(holder, session=record.acquire_time)}
+            unconfirmed = self.listed_at(self.layout.kind) < self.lock.expires_at(self._ttl()) < inf
+            return None if unconfirmed else dict(self._keys)
+
+    def listed_at(self, kind: str) -> float:
+        return self._collections[kind].listed_at
+
+    @property
+    def confirmed_at(self) -> float:
+        """When a renewal or a list last showed that the copy of the leader object is current."""
+        with self.mutex:
+            return max(self.lock.seen_at, self.listed_at(self.layout.kind))
+
+    # ---------------------------------------------------------------- updating
+
+    def store(self, kind: str, resource: Resource, *, deleted: bool = False) -> None:
+        """Apply a watch event or a response, unless a newer version is known."""
+        with self._changing() as news:
+            collection = self._collections[kind]
+            known = collection.entries.get(resource.name)
+            if resource.version > (known.version if known else collection.listed_version):
+                self._set(kind, resource.name, None if deleted else resource, resource.version, news)
+
+    def store_read(self, kind: str, name: str, resource: Resource | None, asked_at: float) -> None:
+        """Apply the result of a request for one object, which is None if it does not exist."""
+        with self._changing() as news:
+            known = self._collections[kind].entries.get(name)
+            version = resource.version if resource else known.version if known else 0
+            if known is None or known.stored_at < asked_at or version > known.version:
+                self._set(kind, name, resource, version, news)
+
+    def store_list(self, kind: str, found: ResourceList, asked_at: float) -> None:
+        with self._changing() as news:
+            collection, version = self._collections[kind], int(found.metadata.resource_version)
+            if asked_at < collection.listed_at:
+                return
+            items = {resource.name: resource for resource in found.items or ()}
+            for name in {*collection.entries, *items}:
+                known = collection.entries.get(name)
+                if known is not None and known.stored_at >= asked_at and known.version > version:
+                    continue
+                self._set(kind, name, items.get(name), version, news)
+                if name not in items:
+                    del collection.entries[name]
+            if collection.listed_at == -inf:
+                news.clear()
+            collection.listed_at, collection.listed_version = asked_at, version
+
+    @contextmanager
+    def writing(self, name: str, changes: Changes, written: Collection[str]) -> Iterator[None]:
+        """Do not report the keys `written` if they arrive with these annotations during the block."""
+        write = name, changes, written
+        with self.mutex:
+            self._writes.append(write)
+        try:
+            yield
+        finally:
+            with self.mutex:
+                self._writes.remove(write)
+
+    @contextmanager
+    def _changing(self) -> Iterator[_News]:
+        news: _News = []
+        with self.mutex:
+            yield news
+        for key, kind in news:
+            self._notify(key, kind)
+
+    def _set(self, kind: str, name: str, resource: Resource | None, version: int, news: _News) -> None:
+        entries = self._collections[kind].entries
+        before = entries[name].resource if name in entries else None
+        entries[name] = _Entry(resource, version, time.monotonic())
+        present = resource.annotations if resource else {}
+        if kind == PODS:
+            found = self._update_member(name, before, resource)
+        else:
+            part = self.layout.part(name)
+            found = [change for key in codec.PART_OF for change in self._update_key(key, part, resource)]
+            if part == "leader":
+                self.lock.observe(Record.read(present), time.monotonic(), self._ttl())
+                found += self._leader_change()
+                self.mutex.notify_all()
+        own = {
+            key
+            for target, changes, written in self._writes
+            if target == name and all(present.get(each) == value for each, value in changes.items())
+            for key in written
+        }
+        news += [change for change in found if change[0] not in own]
+
+    def _update_key(self, key: str, part: Part | None, resource: Resource | None) -> _News:
+        """Update a key. Its revision is the version of the object in which this process first saw its value."""
+        if codec.PART_OF[key] != part:
+            return []
+        before, value = self._keys.get(key), codec.read(key, resource.annotations) if resource else None
+        if resource is None or value is None:
+            self._keys.pop(key, None)
+            return [(key, "deleted")] if before else []
+        # The leader writes the same value to `/sync` again in order to void an earlier write.
+        identity = value, resource.metadata.uid, key == keys.SYNC and resource.annotations.get(codec.SERIAL)
+        if before is None or self._identities[key] != identity:
+            self._keys[key], self._identities[key] = RawKey(value, resource.version), identity
+        return [] if before and before.value == value else [(key, "changed" if before else "created")]
+
+    def _update_member(self, name: str, before: Resource | None, pod: Resource | None) -> _News:
+        key = keys.MEMBERS + name
+        old, new = (each.annotations.get(members.STATUS) if each else None for each in (before, pod))
+        value = members.member_key(new, own=name == self._name)
+        if pod is None or value is None:
+            self._keys.pop(key, None)
+        else:
+            self._keys[key] = RawKey(members.with_pod_problem(value, pod) if not self._name else value)
+        return [] if old == new else [(key, kind_of(old, new))]
+
+    def _leader_change(self) -> _News:
+        before, self._reported_leader = self._reported_leader, self.holder()
+        return [] if before == self._reported_leader else [(keys.LEADER, kind_of(before, self._reported_leader))]
+
+    # ---------------------------------------------------------------- the expiry of the lock
+
+    def report_expiry(self) -> None:
+        """Report the leader key as deleted at the moment at which the lock expires. Runs until `close` is called."""
+        while not self._closed:
+            with self._changing() as news:
+                news += self._leader_change()
+                if not news and not self._closed:
+                    left = self.lock.expires_at(self._ttl()) - time.monotonic()
+                    self.mutex.wait(max(0.0, min(left, 3600.0)) if self._reported_leader else None)
+
+    def close(self) -> None:
+        with self.mutex:
+            self._closed = True
+            self.mutex.notify_all()

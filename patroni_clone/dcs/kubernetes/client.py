@@ -1,0 +1,256 @@
+"""Requests to the API server, each with a deadline.
+
+An attempt that is slow stays open while the next one runs on a new connection, and the first decisive response counts.
+So a slow server still has the whole timeout, and a dead connection costs only a third of it.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import queue
+import socket
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from http.client import HTTPException
+from math import inf
+from typing import Any, TypeVar
+from urllib.parse import urlencode, urlsplit
+
+import msgspec
+from msgspec import Struct
+from urllib3 import BaseHTTPResponse, HTTPConnectionPool, HTTPSConnectionPool, disable_warnings
+from urllib3.connection import HTTPConnection
+from urllib3.exceptions import HTTPError, InsecureRequestWarning
+
+from ... import __version__
+from ...domain.cluster import parse_json
+from ...domain.values import parse_real
+from ...system.backoff import Backoff
+from ...system.httpclient import describe_error
+from ...system.log_once import LogOnce
+from ...system.threads import try_start_thread
+from ..budget import Budget
+from ..errors import DcsError
+from .credentials import Access
+
+logger = logging.getLogger(__name__)
+T = TypeVar("T")
+
+DENIED = (401, 403)
+_SERVICE_NAME = "kubernetes.default.svc"  # The certificate of every API server has this name.
+_NETWORK_ERRORS = (HTTPError, HTTPException, OSError, ValueError)
+_IDLE_CONNECTIONS = 4
+_KEEPALIVE = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
+    (socket.IPPROTO_TCP, getattr(socket, name), value)
+    for name, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 3), ("TCP_KEEPCNT", 3))
+    if hasattr(socket, name)
+]
+
+
+class Denied(DcsError):
+    """The API server has rejected the credentials, or they lack a right. This says nothing about the leader lock."""
+
+
+class Request(Struct, frozen=True):
+    method: str
+    path: str
+    body: Mapping[str, Any] | None = None
+    query: Mapping[str, str] = {}
+    metadata_only: str = ""
+    """`PartialObjectMetadata` or `PartialObjectMetadataList`, to receive nothing else."""
+
+
+class Reply(Struct, frozen=True):
+    status: int
+    content: bytes
+    retry_after: float = 0.0
+
+    @property
+    def ok(self) -> bool:
+        return 200 <= self.status < 300
+
+    @property
+    def message(self) -> str:
+        """The status code, and the server's explanation if there is one."""
+        document = parse_json(self.content.decode(errors="replace"))
+        text = document.get("message") if isinstance(document, dict) else None
+        return f"HTTP {self.status}: {str(text)[:500]}" if text else f"HTTP {self.status}"
+
+    def decode(self, kind: type[T]) -> T:
+        """Parse the body. Raises DcsError."""
+        try:
+            return msgspec.json.decode(self.content, type=kind)
+        except msgspec.DecodeError as error:
+            raise DcsError(f"the response does not come from a Kubernetes API server: {error}") from None
+
+
+class Client:
+    """Thread-safe. With `interactive`, a denied request is not repeated and the server's warnings are not shown."""
+
+    def __init__(self, access: Access, *, interactive: bool = False) -> None:
+        self._access, self._interactive = access, interactive
+        self._lock = threading.Lock()
+        self._servers: list[str] = [access.server]
+        self._pool = self._new_pool(access.server)
+        self._streams: set[socket.socket] = set()
+        self._warnings = LogOnce(logger, debug_repeats=False)
+        self._closed = False
+        self.on_failure: Callable[[], None] = lambda: None
+        """Called when a server does not respond."""
+        if not access.context.check_hostname:
+            disable_warnings(InsecureRequestWarning)
+
+    def use_servers(self, servers: Sequence[str]) -> None:
+        """Prefer these URLs of API servers to the configured one, which remains the last resort."""
+        with self._lock:
+            current = self._servers[0]
+            self._servers = [*sorted(servers, key=lambda url: url != current), self._access.server]
+            if self._servers[0] != current:
+                self._pool = self._new_pool(self._servers[0])
+
+    def close(self) -> None:
+        """Close the connections, which also ends the watches."""
+        with self._lock:
+            self._closed, streams = True, list(self._streams)
+        for stream in streams:
+            with suppress(OSError):
+                socket.socket.shutdown(stream, socket.SHUT_RDWR)  # The TLS layer belongs to the thread that reads.
+        self._pool.close()
+
+    def request(self, request: Request, budget: Budget, expected: Collection[int] = ()) -> Reply:
+        """Return the first response that is a success or has an `expected` status. Raises DcsError.
+
+        Any other status may be transient, for example while a token is replaced or a proxy restarts."""
+        outcomes: queue.SimpleQueue[Reply | str] = queue.SimpleQueue()
+        backoff, pool, running = Backoff(0.05, 1.0), self._pool, 0
+        next_at = -inf
+        last: Reply | str = "timed out"
+        while not budget.passed and not self._closed:
+            if time.monotonic() >= next_at:
+                if running:
+                    budget.unsure = True
+                    self._abandon(pool)
+                pool, running = self._pool, running + 1
+                next_at = inf if budget.quick else time.monotonic() + budget.for_one_try()
+                arguments = pool, request, budget.remaining(), outcomes
+                if try_start_thread("kubernetes request", self._attempt, *arguments) is None:
+                    self._attempt(*arguments)
+            try:
+                last = outcomes.get(timeout=max(0.0, min(next_at, budget.at) - time.monotonic()))
+            except queue.Empty:
+                continue
+            running -= 1
+            if isinstance(last, Reply) and (last.ok or last.status in expected):
+                return last
+            budget.unsure = budget.unsure or isinstance(last, str) or last.status >= 500
+            if budget.quick or (self._interactive and isinstance(last, Reply) and last.status in DENIED):
+                break
+            asked = last.retry_after if isinstance(last, Reply) else 0.0
+            next_at = time.monotonic() + max(backoff.next_pause(), min(asked, budget.remaining() / 2))
+        budget.unsure = budget.unsure or running > 0
+        raise self._failure(request, last)
+
+    def watch(self, request: Request, silence: float) -> Iterator[bytes]:
+        """Yield an empty line when a watch is established, and then one line for each event.
+
+        Raises DcsError if it fails, or if nothing arrives for `silence` seconds."""
+        pool, stream = self._pool, None
+        try:
+            response = self._open(pool, request, silence)
+            try:
+                if response.status != 200:
+                    raise self._failure(request, Reply(response.status, response.read()))
+                stream = getattr(response.connection, "sock", None)
+                with self._lock:
+                    if self._closed or stream is None:
+                        raise ConnectionError
+                    self._streams.add(stream)
+                yield b""
+                rest = b""
+                for chunk in response.stream(65536):
+                    *lines, rest = (rest + chunk).split(b"\n")
+                    yield from filter(None, lines)
+            finally:
+                with self._lock:
+                    self._streams.discard(stream)
+                response.close()
+                response.release_conn()
+        except _NETWORK_ERRORS as error:
+            self._abandon(pool)
+            raise self._failure(request, describe_error(error)) from None
+
+    def _failure(self, request: Request, last: Reply | str) -> DcsError:
+        text = f"{request.method} {self._access.server}{request.path}: "
+        if isinstance(last, str):
+            return DcsError(text + last)
+        return (Denied if last.status in DENIED else DcsError)(text + last.message)
+
+    def _attempt(
+        self, pool: HTTPConnectionPool, request: Request, seconds: float, outcomes: queue.SimpleQueue[Reply | str]
+    ) -> None:
+        try:
+            response = self._open(pool, request, seconds)
+            retry_after = parse_real(response.headers.get("retry-after", 0)) or 0.0
+            outcomes.put(Reply(response.status, response.read(), retry_after))
+        except _NETWORK_ERRORS as error:
+            self._abandon(pool)
+            outcomes.put(describe_error(error))
+
+    def _open(self, pool: HTTPConnectionPool, request: Request, seconds: float) -> BaseHTTPResponse:
+        accept = "application/json"
+        if request.metadata_only:
+            accept = f"application/json;as={request.metadata_only};g=meta.k8s.io;v=v1,{accept}"
+        headers = {
+            "user-agent": f"Patroni/{__version__} patroni_clone",
+            "accept": accept,
+            "content-type": "application/merge-patch+json" if request.method == "PATCH" else "application/json",
+        }
+        if authorization := self._access.authorization.value():
+            headers["authorization"] = authorization
+        query = f"?{urlencode(request.query)}" if request.query else ""
+        response = pool.urlopen(
+            request.method,
+            urlsplit(self._access.server).path + request.path + query,
+            None if request.body is None else json.dumps(request.body).encode(),
+            headers,
+            timeout=max(seconds, 0.01),
+            retries=False,
+            redirect=False,
+            preload_content=False,
+        )
+        if response.status == 401:
+            self._access.authorization.rejected()
+        for warning in () if self._interactive else response.headers.getlist("warning"):
+            text = warning.partition(" - ")[2].strip('"')
+            self._warnings.log(logging.WARNING, "The Kubernetes API server warns: %s", text, topic=text[:40], key=0)
+        return response
+
+    def _abandon(self, pool: HTTPConnectionPool) -> None:
+        """Continue with new connections to the next server, because the idle connections may be dead too."""
+        with self._lock:
+            if pool is not self._pool or self._closed:
+                return
+            self._servers.append(self._servers.pop(0))
+            self._pool = self._new_pool(self._servers[0])  # The old pool closes when its last request has ended.
+        self.on_failure()
+
+    def _new_pool(self, server: str) -> HTTPConnectionPool:
+        url, context = urlsplit(server), self._access.context
+        options: dict[str, Any] = {
+            "maxsize": _IDLE_CONNECTIONS,
+            "socket_options": [*HTTPConnection.default_socket_options, *_KEEPALIVE],
+        }
+        if url.scheme == "http":
+            return HTTPConnectionPool(url.hostname or "", url.port, **options)
+        return HTTPSConnectionPool(
+            url.hostname or "",
+            url.port,
+            ssl_context=context,
+            cert_reqs=context.verify_mode,
+            assert_hostname=None if context.check_hostname else False,
+            server_hostname=self._access.server_name if server == self._access.server else _SERVICE_NAME,
+            **options,
+        )

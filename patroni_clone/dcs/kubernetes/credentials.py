@@ -1,0 +1,202 @@
+"""The address of the API server and the credentials for it, from a pod's service account or from a kubeconfig."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import ssl
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import yaml
+from msgspec import Struct
+
+from ...domain.values import join_host_port
+from ...system.httpclient import basic_credentials
+from ...system.tls import client_context
+from ..errors import DcsConfigError
+from .settings import KubernetesSettings
+
+SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+_DEFAULT_CONTEXT = "kind-kind"  # Patroni's default
+_TOKEN_SECONDS = 60.0
+_PLUGIN_SECONDS = 120.0  # A plugin may wait for a login in the browser.
+
+
+class Authorization:
+    """The value of the header of that name. It is read again each minute, because tokens are rotated. Thread-safe."""
+
+    def __init__(self, read: Callable[[], str | None], first: str | None = None) -> None:
+        self._read, self._lock = read, threading.Lock()
+        self._value, self._read_at = first or read(), time.monotonic()
+
+    def value(self) -> str | None:
+        """Return the header. While its source cannot be read, the previous value stays in use."""
+        with self._lock:
+            if time.monotonic() - self._read_at >= _TOKEN_SECONDS:
+                with suppress(DcsConfigError):
+                    self._value, self._read_at = self._read(), time.monotonic()
+            return self._value
+
+    def rejected(self) -> None:
+        """Read the source again before the next request."""
+        self._read_at = -inf
+
+
+class Access(Struct, frozen=True):
+    """Everything that is needed to send a request to the API server."""
+
+    server: str
+    """The URL, which may include a path."""
+    context: ssl.SSLContext
+    authorization: Authorization
+    server_name: str | None = None
+    """The name that the certificate must have, if it is not the host in the URL."""
+
+
+def find_access(settings: KubernetesSettings, environ: Mapping[str, str]) -> Access:
+    """Use the service account inside a pod, and a kubeconfig otherwise. Raises DcsConfigError."""
+    host, port = environ.get("KUBERNETES_SERVICE_HOST"), environ.get("KUBERNETES_SERVICE_PORT", "")
+    token = SERVICE_ACCOUNT / "token"
+    if host and port.isdecimal() and os.path.exists(token):
+        cafile = settings.cacert or str(SERVICE_ACCOUNT / "ca.crt")
+        try:
+            context = client_context(cafile)
+        except (OSError, ValueError) as error:
+            raise DcsConfigError(f"kubernetes.cacert: {cafile} cannot be used: {error}") from None
+        server = f"https://{join_host_port(host.strip('[]'), int(port))}"
+        return Access(server, context, Authorization(lambda: _read_token(token)))
+    names = (environ.get("KUBECONFIG") or "~/.kube/config").split(os.pathsep)
+    files = [Path(os.path.expanduser(name)) for name in names if os.path.exists(os.path.expanduser(name))]
+    if not files:
+        raise DcsConfigError(
+            f"kubernetes: there is neither a service account token in {SERVICE_ACCOUNT} nor a kubeconfig in "
+            f"{', '.join(names)}. In a pod, enable automountServiceAccountToken. Elsewhere, set KUBECONFIG"
+        )
+    try:
+        return _from_kubeconfig(files, settings.context)
+    except (OSError, ValueError) as error:
+        raise DcsConfigError(f"kubernetes: the kubeconfig {', '.join(names)} cannot be used: {error}") from None
+
+
+def _bearer(token: object) -> str:
+    text = str(token).strip()
+    if not (text and text.isascii() and text.isprintable()):  # The HTTP library would put it into an exception.
+        raise DcsConfigError("kubernetes: the token is empty or contains invalid characters. Replace it")
+    return f"Bearer {text}"
+
+
+def _read_token(file: Path) -> str:
+    try:
+        return _bearer(file.read_text(errors="replace"))
+    except OSError as error:
+        raise DcsConfigError(f"kubernetes: the token in {file} cannot be read: {error.strerror}") from None
+
+
+class _Entry(Struct, frozen=True):
+    """A cluster, user or context of a kubeconfig. Its relative paths begin in `directory`."""
+
+    values: Mapping[str, Any] = {}
+    directory: Path = Path()
+
+    def pem_file(self, key: str, scratch: str) -> str | None:
+        """Return the file that `key` names, or a file in `scratch` with the content of `<key>-data`."""
+        if data := self.values.get(f"{key}-data"):
+            Path(scratch, key).write_bytes(base64.b64decode(str(data)))
+            return os.path.join(scratch, key)
+        if not self.values.get(key):
+            return None
+        file = self.directory / str(self.values[key])
+        if not os.access(file, os.R_OK):
+            raise ValueError(f"its {key} {file} does not exist or is not readable")
+        return str(file)
+
+
+def _merge(files: list[Path]) -> tuple[dict[tuple[str, str], _Entry], str]:
+    """Return the entries by type and name, and the current context. As in kubectl, the first definition applies."""
+    entries: dict[tuple[str, str], _Entry] = {}
+    current = ""
+    for file in files:
+        try:
+            document = yaml.safe_load(file.read_bytes()) or {}
+            current = current or str(document.get("current-context") or "")
+            for kind in ("cluster", "user", "context"):
+                for item in document.get(f"{kind}s") or ():
+                    entries.setdefault((kind, str(item["name"])), _Entry(dict(item.get(kind) or {}), file.parent))
+        except (yaml.YAMLError, AttributeError, KeyError, TypeError):  # The parser's message may quote a secret.
+            raise ValueError(f"{file} is not a valid kubeconfig. Check it with: kubectl config view") from None
+    return entries, current
+
+
+def _from_kubeconfig(files: list[Path], wanted: str | None) -> Access:
+    """Raises OSError, ValueError or DcsConfigError."""
+    entries, current = _merge(files)
+    name = wanted or (_DEFAULT_CONTEXT if ("context", _DEFAULT_CONTEXT) in entries else current)
+    if ("context", name) not in entries:
+        known = ", ".join(each for kind, each in entries if kind == "context") or "it has none"
+        raise ValueError(f"it has no context {name!r}. Set kubernetes.context to one of its contexts ({known})")
+    chosen = entries["context", name].values
+    cluster, user = (entries.get((kind, str(chosen.get(kind))), _Entry()) for kind in ("cluster", "user"))
+    server = urlsplit(str(cluster.values.get("server", "")))
+    if server.scheme not in ("http", "https") or not server.hostname or server.port == 0 or server.username:
+        raise ValueError(f"the cluster of context {name!r} needs a server of the form https://HOST:PORT")
+    issued = _run_plugin(user) if user.values.get("exec") else {}
+    if issued.get("clientCertificateData"):
+        pair = ("client-certificate-data", "clientCertificateData"), ("client-key-data", "clientKeyData")
+        encoded = {key: base64.b64encode(str(issued.get(field)).encode()).decode() for key, field in pair}
+        user = _Entry(encoded, user.directory)
+    with tempfile.TemporaryDirectory() as scratch:  # OpenSSL reads keys only from files. The directory is private.
+        context = client_context(
+            cluster.pem_file("certificate-authority", scratch),
+            user.pem_file("client-certificate", scratch),
+            user.pem_file("client-key", scratch),
+            verify=cluster.values.get("insecure-skip-tls-verify") is not True,
+        )
+    authorization = Authorization(lambda: _header(user), _bearer(issued["token"]) if issued.get("token") else None)
+    return Access(server.geturl().rstrip("/"), context, authorization, cluster.values.get("tls-server-name"))
+
+
+def _header(user: _Entry) -> str | None:
+    values = user.values
+    if values.get("exec"):
+        return _bearer(_run_plugin(user).get("token") or "")
+    if values.get("tokenFile"):
+        return _read_token(user.directory / str(values["tokenFile"]))
+    if values.get("token"):
+        return _bearer(values["token"])
+    return basic_credentials(values["username"], values.get("password", "")) if values.get("username") else None
+
+
+def _run_plugin(user: _Entry) -> Mapping[str, Any]:
+    """Run a credential plugin, and return the `status` of its ExecCredential. Raises DcsConfigError."""
+    plugin = user.values["exec"]
+    try:
+        command = str(plugin["command"])
+        request = {"apiVersion": plugin.get("apiVersion"), "kind": "ExecCredential", "spec": {"interactive": False}}
+        variables = {str(item["name"]): str(item["value"]) for item in plugin.get("env") or ()}
+        output = subprocess.run(
+            [str(user.directory.absolute() / command) if os.sep in command else command]
+            + [str(argument) for argument in plugin.get("args") or ()],
+            env={**os.environ, **variables, "KUBERNETES_EXEC_INFO": json.dumps(request)},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            timeout=_PLUGIN_SECONDS,
+            check=True,
+        ).stdout
+        return dict(json.loads(output)["status"])
+    except OSError as error:
+        problem = f"cannot be started ({error.filename}: {error.strerror})"
+    except subprocess.SubprocessError:  # Its message would show the arguments, which may be secret.
+        problem = "has failed"
+    except (ValueError, KeyError, TypeError):
+        problem = "is not configured correctly, or has not returned an ExecCredential"
+    raise DcsConfigError(f"kubernetes: the credential plugin of the kubeconfig {problem}. Check that kubectl works")

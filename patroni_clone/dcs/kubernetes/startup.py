@@ -1,0 +1,161 @@
+"""The checks before a daemon joins. Each mistake that they find could otherwise create a second cluster."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+
+from ...domain import cluster as keys
+from ...domain.cluster import parse_member, primary_role
+from ...domain.timing import Timing
+from ...system.httpclient import ApiClient, ApiUnreachable, endpoint_url
+from ..budget import Budget
+from ..errors import DcsConfigError, DcsRefused
+from . import members, rights
+from .cache import Cache
+from .client import Client, Request
+from .layout import PODS, Layout
+from .lock import LockObserver, Record
+from .pod import OwnPod, find_pod
+from .resources import Resource
+from .settings import DNS_NAME, KubernetesSettings
+from .watch import Reader
+
+logger = logging.getLogger(__name__)
+
+_POLL_SECONDS = 0.5
+_PEER_SECONDS = 2.0
+_SAME_SETTINGS = "Give all members the same kubernetes.use_endpoints, kubernetes.labels and kubernetes.scope_label"
+
+
+class Startup:
+    """Its methods raise DcsError if the API server is unavailable, and DcsConfigError for a mistake."""
+
+    def __init__(
+        self, client: Client, cache: Cache, reader: Reader, settings: KubernetesSettings, timing: Callable[[], Timing]
+    ) -> None:
+        self._client, self._cache, self._reader, self._settings = client, cache, reader, settings
+        self._layout, self._timing = cache.layout, timing
+
+    def _budget(self) -> Budget:
+        return Budget(self._timing().retry_timeout)
+
+    def check_rights(self) -> None:
+        lacking = rights.missing(self._client, self._layout, rights.required(self._layout), self._budget())
+        if lacking:
+            raise DcsRefused(
+                f"kubernetes: this member lacks these rights in namespace {self._layout.namespace!r}: "
+                f"{rights.describe(lacking)}. Add them to the Role of its service account, or correct "
+                "kubernetes.namespace or kubernetes.use_endpoints"
+            )
+
+    def find_own_pod(self, name: str) -> Resource:
+        layout, settings = self._layout, self._settings
+        pod = find_pod(self._client, layout.url(PODS), name, self._budget()) if DNS_NAME.fullmatch(name) else None
+        if pod is None:
+            raise DcsConfigError(
+                f"name: there is no pod {name!r} in namespace {layout.namespace!r}. Set PATRONI_NAME to the pod's "
+                "metadata.name and PATRONI_KUBERNETES_NAMESPACE to its metadata.namespace"
+            )
+        if settings.pod_uid not in (None, pod.metadata.uid):
+            raise DcsConfigError(
+                f"kubernetes.pod_uid: the pod {name!r} has the uid {pod.metadata.uid}, so this daemon runs in another "
+                "pod or in one that has been replaced. Set PATRONI_NAME to the pod's own metadata.name"
+            )
+        if missing := layout.missing_labels(pod.metadata.labels):
+            raise DcsConfigError(
+                f"kubernetes.labels: the pod {name!r} lacks the labels {', '.join(missing)}, so it is not a member. "
+                "Add them to the pod's template, or correct scope, kubernetes.labels or kubernetes.scope_label"
+            )
+        if layout.use_endpoints and not (settings.pod_ip or pod.status.get("podIP")):
+            raise DcsRefused(
+                f"kubernetes.pod_ip: the pod {name!r} has no IP address yet. Set PATRONI_KUBERNETES_POD_IP to its "
+                "status.podIP"
+            )
+        return pod
+
+    def check_agreement(self, own: OwnPod, name: str) -> None:
+        """Refuse to join if other members of this scope use a leader lock that this member does not see.
+
+        Each daemon marks its pod before it reads the others, so of two that start at once at least one notices."""
+        own.patch({members.KIND: self._layout.kind}, {}, self._budget())
+        self._reader.load(self._budget())
+        problem = self._hidden_leader() or self._other_kind_in_use() or self._unknown_primary(name)
+        if problem is not None:
+            own.patch({members.KIND: None}, {}, self._budget())  # The mark must not keep correct members from starting.
+            raise DcsConfigError(f"kubernetes: {problem}. {_SAME_SETTINGS}")
+
+    def _read_leader(self, layout: Layout) -> Resource | None:
+        reply = self._client.request(Request("GET", layout.object_url("leader")), self._budget(), (403, 404))
+        return reply.decode(Resource) if reply.ok else None
+
+    def _record(self, layout: Layout) -> Record | None:
+        found = self._read_leader(layout)
+        return Record.read(found.annotations) if found else None
+
+    def _first_renewed(self, *layouts: Layout) -> Layout | None:
+        """Return the first of these leader objects that is renewed, or None as soon as the first one's lock is free."""
+        observer, ttl = LockObserver(""), self._timing().ttl
+        before = [self._record(layout) for layout in layouts]
+        observer.observe(before[0], time.monotonic(), ttl)
+        if observer.holder(time.monotonic(), ttl):
+            logger.info("Waiting to see whether the leader lock in %s is in use", layouts[0].object_url("leader"))
+        while observer.holder(time.monotonic(), ttl):
+            time.sleep(_POLL_SECONDS)
+            for layout, record in zip(layouts, before, strict=True):
+                if (now := self._record(layout)) is not None and now.leader and now != record:
+                    return layout
+        return None
+
+    def _hidden_leader(self) -> str | None:
+        ours, other = self._layout, self._layout.other_kind
+        if self._first_renewed(other, ours) == other:
+            value = str(other.use_endpoints).lower()
+            return f"the cluster's leader lock is in {other.kind}/{other.name('leader')} (use_endpoints: {value})"
+        found = self._read_leader(ours)
+        missing = ours.missing_labels(found.metadata.labels) if found else []
+        if missing and self._first_renewed(ours):
+            return f"the cluster's leader lock in {ours.kind}/{ours.name('leader')} lacks {', '.join(missing)}"
+        return None
+
+    def _other_kind_in_use(self) -> str | None:
+        """Look at the marks of the other pods, because a Role usually does not allow reading the other kind."""
+        other = self._layout.other_kind
+        names = sorted(pod.name for pod in self._cache.all(PODS) if pod.annotations.get(members.KIND) == other.kind)
+        if not names or self._first_renewed(self._layout):
+            return None
+        value = str(other.use_endpoints).lower()
+        return f"the cluster is stored in {other.kind} (use_endpoints: {value}) according to {', '.join(names)}"
+
+    def _unknown_primary(self, name: str) -> str | None:
+        """Ask the pods that claim to be the primary of a cluster that has no objects. Patroni marks no pod."""
+        view = self._reader.load(self._budget())
+        if keys.INITIALIZE in view or keys.LEADER in view:
+            return None
+        for key, raw in view.items():
+            member = parse_member(key.removeprefix(keys.MEMBERS), raw)[0]
+            claims = primary_role(member.role or "") or member.role == "standby_leader"
+            if key.startswith(keys.MEMBERS) and member.name != name and claims and _holds_lock(member.api_url):
+                time.sleep(_PEER_SECONDS)  # A leader recreates a deleted leader object at once.
+                if self._record(self._layout) is None:
+                    return f"{member.name} holds a leader lock that is not in the {self._layout.kind} of this scope"
+        return None
+
+    def create_config_service(self) -> None:
+        """Create the headless Service that keeps the endpoints controller from deleting `<scope>-config`."""
+        layout = self._layout
+        metadata = {"name": layout.name("config"), "labels": dict(layout.labels)}
+        request = Request("POST", layout.url("services"), {"metadata": metadata, "spec": {"clusterIP": "None"}})
+        reply = self._client.request(request, self._budget(), (403, 409, 422))
+        if reply.status == 422:
+            text = "The Service %s cannot be created (%s). Use a scope of at most 56 characters without a dot"
+            logger.warning(text, layout.name("config"), reply.message)
+
+
+def _holds_lock(api_url: str | None) -> bool:
+    """Return True if a member's health check says that it is the leader. The request carries no credentials."""
+    with suppress(ApiUnreachable), closing(ApiClient({"ctl": {"insecure": True}})) as client:
+        return client.request("GET", endpoint_url(api_url or "", "leader"), timeout=_PEER_SECONDS).status == 200
+    return False
