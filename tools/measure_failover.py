@@ -227,10 +227,10 @@ def power_loss(cluster: NetworkedCluster, run: Run, *, with_dcs_leader: bool) ->
 def lose_dcs_leader(cluster: NetworkedCluster, run: Run, primary: Member) -> None:
     """The machine of a standby loses its power. Failsafe mode cannot help, because that member does not answer."""
     victim = dcs_leader(cluster)
-    if victim is not primary:
-        power_off(cluster, victim)
-        time.sleep(run.seconds or run.dynamic["ttl"] + 3)
-        power_on(cluster, victim)
+    assert victim is not primary, "the DCS has just elected another leader; repeat the measurement"
+    power_off(cluster, victim)
+    time.sleep(run.seconds or run.dynamic["ttl"] + 3)
+    power_on(cluster, victim)
 
 
 def stop_dcs(cluster: NetworkedCluster, run: Run, primary: Member) -> None:
