@@ -125,7 +125,7 @@ def test_no_store_configured(tmp_path: Path) -> None:
     result = patroni(config(tmp_path, tagz={"nosync": True}))
     assert result.returncode == 1
     assert "CRITICAL: Can not find suitable configuration of distributed configuration store" in result.stderr
-    assert "Available implementations: consul, etcd, etcd3, raft, zookeeper\n" in result.stderr
+    assert "Available implementations: consul, etcd, etcd3, kubernetes, raft, zookeeper\n" in result.stderr
     assert re.search(
         r"WARNING: /.*, line \d+, column \d+: Unknown key tagz .* ignored. Did you mean tags\?", result.stderr
     )

@@ -12,7 +12,7 @@ from ...domain import cluster as keys
 from ...domain.cluster import Cluster, Leader, RawKey, Status
 from ...domain.values import compact_json
 from ...system.worker_pool import WorkerPool
-from ..backend import Backend, DcsSettings, Grant, OnChange
+from ..backend import Backend, ChangeKind, DcsSettings, Grant, OnChange
 from ..budget import Budget
 from ..errors import DcsError, DcsRefused, Vacant
 from ..operations import Dcs, Diagnosis
@@ -49,7 +49,7 @@ class KubernetesBackend(Backend):
         self.layout = layout = Layout.of(settings.scope, self.options)
         self.base = f"/{layout.namespace}/{layout.scope}/"
         self.client = Client(find_access(self.options, os.environ), interactive=settings.ctl)
-        self.cache = Cache(layout, "" if settings.ctl else self.name, lambda: self.timing.ttl, self._notify)
+        self.cache = Cache(layout, "" if settings.ctl else self.name, lambda: self.timing.ttl, self._changed)
         self._reader = Reader(self.client, self.cache, lambda: self.timing, whole_pods=settings.ctl)
         self._writer = Writer(self.client, self.cache, self._reader)
         self._leader = LeaderObject(self.cache, self._writer, lambda: self.timing.ttl)
@@ -96,6 +96,11 @@ class KubernetesBackend(Backend):
             startup.create_config_service()
         if self.options.bypass_api_service:
             self._reader.bypass_service()
+
+    def _changed(self, key: str, kind: ChangeKind) -> None:
+        if (key, kind) == (keys.MEMBERS + self.name, "deleted"):
+            self._update_labels()  # The patch shows whether this member's pod still exists.
+        self._notify(key, kind)
 
     def _refusal(self, error: Denied) -> DcsRefused:
         return DcsRefused(

@@ -125,7 +125,7 @@ class Client:
 
         Any other status may be transient, for example while a token is replaced or a proxy restarts."""
         outcomes: queue.SimpleQueue[Reply | str] = queue.SimpleQueue()
-        backoff, pool, running = Backoff(0.05, 1.0), self._pool, 0
+        backoff, pool, running, failures = Backoff(0.05, 1.0), self._pool, 0, 0
         next_at = -inf
         last: Reply | str = "timed out"
         while not budget.passed and not self._closed:
@@ -146,6 +146,10 @@ class Client:
             if isinstance(last, Reply) and (last.ok or last.status in expected):
                 return last
             budget.unsure = budget.unsure or isinstance(last, str) or last.status >= 500
+            failures += 1
+            if isinstance(last, str) and failures == 1:  # The server or a proxy may have closed the idle connection.
+                next_at = -inf
+                continue
             if budget.quick or (self._interactive and isinstance(last, Reply) and last.status in DENIED):
                 break
             asked = last.retry_after if isinstance(last, Reply) else 0.0

@@ -59,7 +59,7 @@ class OwnPod:
             labels = members.labels(self._roles, duty, data.get("state"))
             if self._is_current(pod, self._value, labels):
                 return True
-            return self.patch({members.STATUS: self._value}, labels, budget)
+            return self.patch({members.STATUS: self._value, members.KIND: self._cache.layout.kind}, labels, budget)
         finally:
             self._mutex.release()
 
@@ -74,7 +74,7 @@ class OwnPod:
             return True
         if not self._is_gone(budget):  # An admission webhook or a proxy can respond with any status.
             raise DcsError(f"PATCH of pod {self._name}: {reply.message}")
-        logger.critical("The pod %s has been deleted or replaced. This daemon stops PostgreSQL and exits", self._name)
+        logger.critical("The pod %s has been deleted or replaced. This daemon shuts down", self._name)
         self._deleted = True
         self._on_deleted()
         return False

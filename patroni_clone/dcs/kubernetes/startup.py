@@ -12,7 +12,7 @@ from ...domain.cluster import parse_member, primary_role
 from ...domain.timing import Timing
 from ...system.httpclient import ApiClient, ApiUnreachable, endpoint_url
 from ..budget import Budget
-from ..errors import DcsConfigError, DcsRefused
+from ..errors import DcsConfigError, DcsError, DcsRefused
 from . import members, rights
 from .cache import Cache
 from .client import Client, Request
@@ -80,12 +80,24 @@ class Startup:
         """Refuse to join if other members of this scope use a leader lock that this member does not see.
 
         Each daemon marks its pod before it reads the others, so of two that start at once at least one notices."""
-        own.patch({members.KIND: self._layout.kind}, {}, self._budget())
+        self._mark(own, self._layout.kind)
         self._reader.load(self._budget())
+        if (record := self._cache.lock.record) is not None and record.leader == name:
+            return  # This member is the leader, and a running primary cannot wait for the checks.
         problem = self._hidden_leader() or self._other_kind_in_use() or self._unknown_primary(name)
         if problem is not None:
-            own.patch({members.KIND: None}, {}, self._budget())  # The mark must not keep correct members from starting.
+            self._mark(own, None)  # The mark must not keep correct members from starting.
             raise DcsConfigError(f"kubernetes: {problem}. {_SAME_SETTINGS}")
+
+    def _mark(self, own: OwnPod, kind: str | None) -> None:
+        """Write the mark if possible. An admission webhook that is down must not keep the daemon from starting."""
+        try:
+            exists = own.patch({members.KIND: kind}, {}, Budget.for_quick_write(self._timing().retry_timeout))
+        except DcsError as error:
+            logger.warning("Could not annotate the pod: %s", error)
+            return
+        if not exists:
+            raise DcsConfigError("name: the pod was deleted while its daemon was starting")
 
     def _read_leader(self, layout: Layout) -> Resource | None:
         reply = self._client.request(Request("GET", layout.object_url("leader")), self._budget(), (403, 404))

@@ -54,11 +54,11 @@ class Writer:
         """Change an object, and return it. Return None if the plan refuses. Raises DcsError.
 
         A conflict is not a refusal, because another annotation may have changed, or an earlier attempt of this write
-        may have succeeded. The plan therefore decides again, and only its verdict on a fresh read is final."""
+        may have succeeded. The plan therefore decides again, and it can refuse only after a fresh read."""
         if not self._mutexes[part].acquire(timeout=budget.remaining()):
             raise DcsError(f"an earlier write to {self._layout.name(part)} has not finished")
         try:
-            fresh = False
+            fresh = sent = False
             while True:
                 with self._cache.mutex:
                     current = self._cache.object(part) or Resource()
@@ -66,7 +66,10 @@ class Writer:
                 if not isinstance(patch, bool):
                     if (written := self._send(part, current, patch, budget)) is not None:
                         return written
-                elif fresh:
+                    fresh, sent = False, True
+                    if (self._cache.object(part) or current).version > current.version:
+                        continue  # The watch has already delivered the change that caused the conflict.
+                elif fresh or (patch and sent):
                     return current if patch else None
                 self._reader.read(part, budget)
                 fresh = True
