@@ -361,7 +361,7 @@ def test_a_big_configuration_arrives_whole(store: Store) -> None:
 
 def test_garbage_is_reported_and_nothing_else_suffers(store: Store) -> None:
     if isinstance(store, KubernetesStore):
-        pytest.skip("Kubernetes has no arbitrary keys; test_kubernetes.py writes invalid annotations instead")
+        pytest.skip("Kubernetes has no arbitrary keys; its own tests write invalid annotations instead")
     dcs, reader = store.client("n1"), store.client("n2", on_change=Changes())
     assert dcs.touch_member({"state": "running"})
     for key in ("config", "failover", "sync", "history", "status", "failsafe", "members/odd", "members/a/b", "unknown"):

@@ -15,6 +15,8 @@ from math import inf
 from typing import Any
 from urllib.parse import urlsplit
 
+import urllib3
+
 from tests.support.kube_apiserver import ApiServer
 
 
@@ -137,6 +139,8 @@ class FaultProxy:
         if fault.hold:
             fault.ended.wait()
         upstream = handler.upstream = handler.upstream or http.client.HTTPSConnection(self._target, context=self._trust)
+        if upstream.sock is not None and urllib3.util.wait_for_read(upstream.sock, timeout=0):
+            upstream.close()  # The API server closes idle connections. The next request opens a new one.
         upstream.request(call.method, fault.rewrite(call.path), call.body, dict(handler.headers))
         response = upstream.getresponse()
         self.finished.append((call, response.status))

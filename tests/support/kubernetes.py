@@ -222,6 +222,8 @@ class KubernetesCluster(TestCluster):
             if change:
                 change(config)
 
+        # On a loaded machine, the API server can take several seconds to respond.
+        settings["dynamic"] = {"retry_timeout": 8, **settings.get("dynamic", {})}
         super().__init__(namespace.directory, scope=namespace.scope, change=on_kubernetes, plain=True, **settings)
         self.namespace, self.proxies = namespace, proxies
         for member in self.members:
