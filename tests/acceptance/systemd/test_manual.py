@@ -213,7 +213,7 @@ def test_a_store_that_has_lost_its_data(cluster: Mapping[str, Machine]) -> None:
     machine = cluster["db2"]
     machine.run("patronictl edit-config --force -s member_slots_ttl=1234")
     identifier = re.search(r"\((\d+)\)", until_whole(machine))
-    follow(cluster, blocks("operations/store.md", "The store's data is lost"))
+    follow(cluster, blocks("operations/store.md", "The DCS has lost its data"))
     assert identifier
     assert identifier[1] in until_whole(machine)
     assert "member_slots_ttl: 1234" in machine.run("patronictl show-config")
