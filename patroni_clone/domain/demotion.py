@@ -13,6 +13,9 @@ from .values import format_lsn
 
 DISCARD_KEY = "discard_commits"
 """The key of `standby_cluster` by which the operator allows a rewind that removes acknowledged commits."""
+YIELDS_KEY, YIELDS_TO_KEY = "yields", "yields_to"
+"""The keys of `standby_cluster` by which `patronictl swap-cluster` records that another cluster is promoted, and its
+name. Members ignore both."""
 PLANNED_HEADER = "x-patroni-planned-demotion"
 """The request header by which `patronictl demote-cluster` marks its change of the configuration."""
 

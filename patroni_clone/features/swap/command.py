@@ -1,0 +1,224 @@
+"""The phases of `patronictl swap-cluster`: check, demote, compare the WAL, promote, and wait for the replication."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from math import inf
+from typing import Any
+
+import click
+
+from ...cli.members import timestamp
+from ...cli.progress import notice_on_interrupt
+from ...cli.selection import confirm
+from ...cli.session import Session, StoreUnreachable
+from ...config.validation import validate_request
+from ...domain.cluster import ClusterConfig
+from ...domain.dynamic import Dynamic
+from ...rules import changes
+from ...system.backoff import Backoff
+from . import handshake, rules
+from .side import Side
+
+_FIRST_PAUSE_SECONDS, _PAUSE_SECONDS = 0.02, 0.2  # Clients are waiting.
+_REPORT_SECONDS = 2.0
+_REPEAT = "Repeat the command to finish the swap, or exchange the two files to go back"
+
+
+def run(
+    session: Session, name: str | None, *, other_file: str, timeout: float, dry_run: bool, force: bool, **remote: Any
+) -> None:
+    """Make this cluster the primary cluster, and the one in `other_file` its standby cluster."""
+    new = Side(session.own_store(name, None))  # This comes first, so that PATRONI_* variables apply only to it.
+    with closing(Session(other_file, None, session.insecure, features=session.features)) as other:
+        old = Side(other.own_store(None, None))
+        swap = _Swap(new, old, {key: value for key, value in remote.items() if value}, timeout)
+        try:
+            swap.run(dry_run=dry_run, force=force)
+        except handshake.Conflict:
+            raise click.ClickException(
+                "another swap is under way, or the configuration was changed meanwhile. Look at both clusters with "
+                "`patronictl list`, and repeat the command in the direction that you want"
+            ) from None
+
+
+def _report(text: str) -> None:
+    click.echo(f"{timestamp(fraction=False)} {text}")
+
+
+def _wait(obstacle: Callable[[], str | None], seconds: float = inf) -> str | None:
+    """Poll until there is no obstacle, and return None. Return the last obstacle if the time is over.
+
+    The wait does not end while a DCS is unreachable, because the state that cannot be read may have changed."""
+    began = reported = time.monotonic()
+    backoff, last = Backoff(_FIRST_PAUSE_SECONDS, _PAUSE_SECONDS), ""
+    while True:
+        try:
+            found = obstacle()
+            if found is None or time.monotonic() > began + seconds:
+                return found
+        except StoreUnreachable as error:
+            found = error.message
+        if time.monotonic() >= reported + _REPORT_SECONDS * (1 if found != last else 5):
+            reported, last = time.monotonic(), found
+            _report(f"waiting: {found}")
+        time.sleep(backoff.next_pause())
+
+
+class _Swap:
+    """One run of the command. `given` has the options for the section of the demoted cluster."""
+
+    def __init__(self, new: Side, old: Side, given: Mapping[str, Any], timeout: float) -> None:
+        self._new, self._old, self._given, self._timeout = new, old, given, timeout
+
+    def run(self, *, dry_run: bool, force: bool) -> None:
+        checked = self._old.read_config()
+        self._new.read_config()
+        new, old = self._new.look(), self._old.look()
+        begun, promoted = old.settings.standby_cluster is not None, new.settings.standby_cluster is None
+        section = {**({} if "host" in self._given else rules.addresses(new.cluster)), **self._given}
+        problems = list(rules.unrelated(new, old)) or [
+            *(() if begun else rules.obstacles(new, old)),
+            *self._option_problems(new, old, section),
+        ]
+        if problems:
+            raise click.ClickException("\n  ".join(("The clusters cannot be swapped. Nothing was changed.", *problems)))
+        for side, seen in ((self._old, old), (self._new, new)):
+            click.echo(side.store.table(seen.cluster))
+        if promoted:
+            click.echo(f"Cluster {new.name} is the primary cluster.")
+        elif begun:
+            click.echo(f"Neither cluster accepts writes. Cluster {new.name} will be promoted when it has all WAL.")
+        else:
+            source = f"host {section['host']}, port {section.get('port', 5432)}"
+            click.echo(f"Cluster {old.name} will follow {source}, and cluster {new.name} will be promoted.")
+        if dry_run:
+            click.echo("The checks have passed. Nothing was changed.")
+            return
+        question = f"Are you sure you want to make {new.name} the primary cluster, and {old.name} its standby cluster?"
+        confirm(question, "Aborted cluster swap", force or promoted)
+        with notice_on_interrupt(_REPEAT):
+            changed = self._create_slot()
+            if not begun:
+                self._demote(checked, section)
+            if not promoted:
+                self._promote_or_roll_back()
+            changed = self._finish() or changed
+        done = promoted and not changed and rules.follows(old, new)
+        _report("already done" if done else f"cluster {new.name} is the primary cluster, and {old.name} follows it")
+
+    def _option_problems(self, new: rules.Snapshot, old: rules.Snapshot, section: Mapping[str, Any]) -> list[str]:
+        patch, slot = {"standby_cluster": dict(section)}, self._given.get("primary_slot_name")
+        found = [finding.text for finding in validate_request({}, patch, patch=True, catalogue={}).refused]
+        found += [changes.own_source(old.cluster, {}, patch), (slot and rules.slot_obstacle(new, slot)) or ""]
+        return list(filter(None, found))
+
+    def _create_slot(self) -> bool:
+        """Add the permanent slot for the demoted cluster, if one is named. Return True if that was a change."""
+        name = self._given.get("primary_slot_name")
+        while name:
+            config = self._new.read_config()
+            data = rules.with_slot(Dynamic(config.data), name)
+            if data == config.data:
+                break
+            if self._new.write_config(data, config.revision):
+                _report(f"added the permanent slot {name} to cluster {self._new.name}")
+                return True
+        return False
+
+    def _demote(self, checked: ClusterConfig, section: handshake.Section) -> None:
+        if handshake.section_of(checked) is not None:
+            raise handshake.Conflict
+        handshake.stop_yielding(self._new)  # An earlier swap may have left the mark.
+        try:
+            handshake.demote(self._old, checked, self._new, section)
+        except StoreUnreachable as error:
+            raise click.ClickException(f"{error.message}\nThe demotion may have begun. {_REPEAT}") from error
+        _report(f"demoting cluster {self._old.name}: writes stop")
+
+    def _promote_or_roll_back(self) -> None:
+        problem = _wait(_Promotion(self._new, self._old).attempt, self._timeout)
+        if problem is None:
+            return
+        _report(f"rolling back after {self._timeout:g} seconds: {problem}")
+        _wait(_Promotion(self._old, self._new).attempt)
+        self._wait_for_primary(self._old)
+        if handshake.restore_upstream(self._new, {}):
+            _report(f"cluster {self._new.name} has its usual upstream again")
+        raise click.ClickException(
+            f"The swap was rolled back, and cluster {self._old.name} accepts writes again. It failed because "
+            f"{problem}. Repair the replication or raise --timeout, and repeat the command"
+        )
+
+    def _wait_for_primary(self, side: Side) -> None:
+        """Wait without a limit, because a promotion cannot be undone."""
+
+        def obstacle() -> str | None:
+            seen = side.look()
+            if seen.settings.standby_cluster is not None:
+                raise handshake.Conflict
+            paused = ", and the cluster is paused" if seen.settings.pause else ""
+            return None if seen.leader and not seen.leader.in_recovery else seen.describe() + paused
+
+        _wait(obstacle)
+        _report(f"cluster {side.name} accepts writes")
+
+    def _finish(self) -> bool:
+        """Wait until the demoted cluster streams from the new primary. Return True if its section had to change."""
+        primary, standby = self._new, self._old
+        self._wait_for_primary(primary)
+        changes_made: list[bool] = []
+
+        def obstacle() -> str | None:
+            changes_made.append(handshake.restore_upstream(standby, self._given))
+            seen = standby.look()
+            return None if rules.follows(seen, primary.look()) else f"{seen.describe()}, and does not follow yet"
+
+        if problem := _wait(obstacle, self._timeout):
+            raise click.ClickException(
+                f"Cluster {primary.name} is the primary cluster, but {problem}. Check pg_hba in {primary.name}, the "
+                f"firewall, and the log of the leader of {standby.name}. Repeat the command to check again"
+            )
+        return any(changes_made)
+
+
+class _Promotion:
+    """The attempts to promote `target` while `other` waits."""
+
+    def __init__(self, target: Side, other: Side) -> None:
+        self._target, self._other = target, other
+        self._claimed = False
+        self._end: rules.WalEnd | str = ""
+        self._obstacle: str | None = None
+
+    def attempt(self) -> str | None:
+        """Remove the target's section if it has all WAL. Otherwise return what is missing."""
+        if not self._claimed:
+            handshake.claim(self._target, self._other)
+            self._claimed = True
+            _report(f"waiting until cluster {self._target.name} has all WAL of cluster {self._other.name}")
+        self._obstacle = None
+        if not handshake.promote(self._target, self._other, self._has_all_wal):
+            return self._obstacle or "the configuration has just changed"
+        _report(f"promoting cluster {self._target.name}")
+        return None
+
+    def _has_all_wal(self) -> bool:
+        """Compare the WAL, and give the target an upstream server that has what it lacks."""
+        other, before = self._other.look(), self._end
+        self._end = rules.wal_end(other)
+        if isinstance(self._end, str) or self._end != before:
+            self._obstacle = self._end if isinstance(self._end, str) else f"the WAL of {other.name} is still growing"
+            return False
+        target, source = self._target.look(), other.cluster.leader_member
+        self._obstacle = rules.missing_wal(target, self._end)
+        leader = target.leader
+        stuck = leader is not None and not leader.streaming and not rules.has_received(leader, self._end)
+        if self._obstacle and stuck and source is not None and source.conn_kwargs.get("host"):
+            # A standby leader with several hosts connects only to a primary, and there is none.
+            host, port = source.conn_kwargs["host"], int(source.conn_kwargs.get("port", 5432))
+            if handshake.redirect(self._target, host, port):
+                _report(f"cluster {target.name} fetches the remaining WAL from {source.name}")
+        return self._obstacle is None

@@ -1,0 +1,209 @@
+"""The checks before a swap, and the comparison of the two clusters' WAL. Nothing here does I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from msgspec import Struct
+
+from ...domain.cluster import Cluster, Member
+from ...domain.demotion import YIELDS_TO_KEY
+from ...domain.dynamic import Dynamic, kind_of_slot
+from ...domain.model import PeerAnswer, Role
+from ...domain.values import format_lsn, slot_name
+
+_MAY_HAVE_WRITTEN = (Role.PRIMARY, Role.PROMOTED, Role.DEMOTED)
+
+
+class Snapshot(Struct, frozen=True):
+    """The keys of one cluster, and the answers of its members."""
+
+    name: str
+    cluster: Cluster
+    answers: Mapping[str, PeerAnswer]
+
+    @property
+    def settings(self) -> Dynamic:
+        return Dynamic(self.cluster.config.data if self.cluster.config else {})
+
+    @property
+    def leader(self) -> PeerAnswer | None:
+        """The leader's answer, or None if there is no leader or it has reported no WAL position."""
+        answer = self.answers.get(self.cluster.leader_name or "")
+        return answer if answer is not None and not answer.error else None
+
+    def describe(self) -> str:
+        """Return the state of the leader, for messages."""
+        name, leader = self.cluster.leader_name, self.leader
+        if name is None:
+            return f"cluster {self.name} has no leader"
+        if leader is None:
+            problem = self.answers[name].error if name in self.answers else "it has no member key"
+            return f"the leader {name} of cluster {self.name} reports no WAL position: {problem}"
+        role = "standby" if leader.in_recovery else "primary"
+        place = f"{format_lsn(leader.position)} on timeline {leader.timeline}"
+        return f"the leader {name} of cluster {self.name} is a {role} at {place}"
+
+
+class WalEnd(NamedTuple):
+    """The highest timeline of a cluster's members, and how far any of them has received and replayed it."""
+
+    timeline: int
+    position: int
+    replayed: int
+
+    def __str__(self) -> str:
+        return f"{format_lsn(self.position)} on timeline {self.timeline}"
+
+
+# ------------------------------------------------------------------------------------------------- before the swap
+
+
+def unrelated(new: Snapshot, old: Snapshot) -> Iterator[str]:
+    """Yield why the two are not a primary cluster and its standby cluster, at any stage of a swap."""
+    mine, theirs = new.settings.standby_cluster, old.settings.standby_cluster
+    if mine is None and theirs is None:
+        yield (
+            f"Neither cluster is a standby cluster: {new.describe()}, and {old.describe()}. If both accept writes, "
+            "stop the clients of one, and run `patronictl demote-cluster` there"
+        )
+    if not new.cluster.initialized or new.cluster.initialize != old.cluster.initialize:
+        yield (
+            f"The system identifiers differ: {new.cluster.initialize} in {new.name}, {old.cluster.initialize} in "
+            f"{old.name}. Check the files given with -c and --with"
+        )
+    if common := sorted(new.cluster.spelled.keys() & old.cluster.spelled.keys()):
+        yield (
+            f"Both clusters have a member named {', '.join(common)}. Give -c and --with the files of different "
+            "clusters, and give all members different names"
+        )
+    if mine is not None and theirs is not None and not _follow_each_other(new, old):
+        yield (
+            "Both clusters are standby clusters, but no swap between them has begun, so a third cluster may accept "
+            "writes. Give --with a file of the primary cluster"
+        )
+
+
+def _follow_each_other(new: Snapshot, old: Snapshot) -> bool:
+    pairs = [(one.settings.standby_cluster or {}, other) for one, other in ((new, old), (old, new))]
+    yielding = [section[YIELDS_TO_KEY] == other.name for section, other in pairs if YIELDS_TO_KEY in section]
+    return all(yielding) if yielding else all(_names_member(section, other) for section, other in pairs)
+
+
+def _names_member(section: Mapping[str, Any], other: Snapshot) -> bool:
+    hosts, ports = (str(section.get(key) or default).split(",") for key, default in (("host", ""), ("port", 5432)))
+    named = {(host.strip(), port.strip()) for host in hosts for port in ports}
+    return any((m.conn_kwargs.get("host"), str(m.conn_kwargs.get("port"))) in named for m in other.cluster.members)
+
+
+def obstacles(new: Snapshot, old: Snapshot) -> Iterator[str]:
+    """Yield why a swap that has not begun must not begin."""
+    for one in (new, old):
+        if one.leader is None:
+            yield f"A running leader is needed, but {one.describe()}. See `patronictl explain`"
+        if one.settings.pause:
+            yield f"Cluster {one.name} is paused. Run `patronictl resume` there"
+        if one.cluster.failover is not None:
+            yield f"Cluster {one.name} has a pending switchover or failover. Wait, or run `patronictl flush` there"
+    if (new.settings.standby_cluster or {}).get("recovery_min_apply_delay") not in (None, "", 0, "0"):
+        yield f"Cluster {new.name} delays its replay. Remove standby_cluster.recovery_min_apply_delay there"
+    if new.leader is None or old.leader is None:
+        return
+    lag, limit = old.leader.position - new.leader.replayed, old.settings.maximum_lag_on_failover
+    if old.leader.in_recovery or not new.leader.in_recovery:
+        yield f"A promotion or demotion has not finished: {old.describe()}, and {new.describe()}. Try again later"
+    elif not follows(new, old):
+        yield f"The leader {new.leader.name} does not stream on timeline {old.leader.timeline}. See its log"
+    elif lag > limit:
+        yield (
+            f"The leader {new.leader.name} has {lag} bytes of WAL to replay, more than maximum_lag_on_failover "
+            f"({limit}). Wait until it has caught up"
+        )
+
+
+def slot_obstacle(new: Snapshot, name: str) -> str | None:
+    """Return why the slot that the demoted cluster is to use cannot be a permanent physical slot in `new`."""
+    slot = new.settings.slots.get(slot_name(name))
+    if isinstance(slot, Mapping) and (kind_of_slot(slot) != "physical" or slot.get("cluster_type") == "standby"):
+        return f"Cluster {new.name} has a slot {name} that is logical or only for a standby cluster. Use another name"
+    if not new.settings.use_slots:
+        return f"Cluster {new.name} has postgresql.use_slots off. Turn it on, or omit --primary-slot-name"
+    return None
+
+
+def with_slot(settings: Dynamic, name: str) -> Mapping[str, Any]:
+    """Return the configuration with a permanent physical slot, which exists only in a primary cluster."""
+    if slot_name(name) in settings.slots:
+        return settings.data
+    key = next((key for key, value in settings.data.items() if value is settings.slots), "slots")  # It has old names.
+    return {**settings.data, key: {**settings.slots, slot_name(name): {"type": "physical", "cluster_type": "primary"}}}
+
+
+def addresses(cluster: Cluster) -> dict[str, Any]:
+    """Return `host` and `port` for a standby cluster that follows whichever of these members is the primary."""
+    known = [m.conn_kwargs for m in cluster.members if m.conn_kwargs.get("host")]
+    ports = [int(address.get("port", 5432)) for address in known]
+    port = ports[0] if len(set(ports)) == 1 else ",".join(map(str, ports))
+    return {"host": ",".join(str(address["host"]) for address in known), "port": port}
+
+
+# ------------------------------------------------------------------------------------------------- during the swap
+
+
+def wal_end(demoted: Snapshot) -> WalEnd | str:
+    """Return the end of a cluster's WAL if no member can write any more, or else what must happen first."""
+    if demoted.leader is None:
+        return demoted.describe()
+    ends = [WalEnd(demoted.leader.timeline, demoted.leader.position, demoted.leader.replayed)]
+    for member in demoted.cluster.members:
+        answer = demoted.answers.get(member.name) or PeerAnswer(member.name, "it was not asked")
+        if answer.error and member.role in _MAY_HAVE_WRITTEN:
+            return f"the former primary {member.name} has not restarted as a standby yet"
+        if not answer.error and not answer.in_recovery:
+            return f"{member.name} is still a primary"
+        if answer.replaying:
+            return f"{member.name} is still replaying its own WAL"
+        if not member.diverged:
+            ends.append(
+                _published(member) if answer.error else WalEnd(answer.timeline, answer.position, answer.replayed)
+            )
+    record = demoted.cluster.status.demotion  # This covers a former primary that has disappeared after its shutdown.
+    if record is not None and record.phase != "closed":
+        ends.append(WalEnd(record.timeline, record.position, 0))
+    newest = [end for end in ends if end.timeline == max(ends).timeline]
+    return WalEnd(newest[0].timeline, max(end.position for end in newest), max(end.replayed for end in newest))
+
+
+def _published(member: Member) -> WalEnd:
+    return WalEnd(member.timeline or 0, member.lsn or 0, 0)
+
+
+def has_received(answer: PeerAnswer, end: WalEnd) -> bool:
+    return not answer.error and answer.timeline == end.timeline and answer.position >= end.position
+
+
+def missing_wal(target: Snapshot, end: WalEnd) -> str | None:
+    """Return why the cluster cannot be promoted yet, or None if it has all WAL up to `end`.
+
+    If it has streaming candidates, one of them needs the WAL too, because the leader may fail during the promotion."""
+    leader = target.leader
+    if leader is None:
+        return target.describe()
+    if not leader.in_recovery:
+        return None  # Its demotion has not begun, so it has written all WAL itself.
+    if not has_received(leader, end):
+        return f"{target.describe()}, and needs {end}"
+    if leader.replayed < end.replayed:
+        return f"{leader.name} has {end.replayed - leader.replayed} bytes of WAL to replay"
+    others = [m.name for m in target.cluster.members if m.name != leader.name and not m.tags.nofailover]
+    streaming = [target.answers[name] for name in others if name in target.answers and target.answers[name].streaming]
+    if streaming and not any(has_received(answer, end) for answer in streaming):
+        return f"no standby of cluster {target.name} has received {end} yet"
+    return None
+
+
+def follows(standby: Snapshot, primary: Snapshot) -> bool:
+    """Return True if the standby cluster's leader streams on the timeline of the primary."""
+    one, other = standby.leader, primary.leader
+    return one is not None and other is not None and bool(one.streaming) and one.timeline == other.timeline

@@ -1,0 +1,49 @@
+"""The connection to one of the two clusters."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from ...cli.session import ApiError, Store
+from ...domain.cluster import ClusterConfig, Member
+from ...domain.model import PeerAnswer
+from ...system.peers import parse_answer
+from ...system.worker_pool import map_in_parallel
+from .rules import Snapshot
+
+_ANSWER_SECONDS = 3.0
+
+
+class Side:
+    """Implements `handshake.ConfigKey`. Every method raises StoreUnreachable if the DCS does not respond."""
+
+    def __init__(self, store: Store) -> None:
+        self.store, self.name = store, store.name
+
+    def read_config(self) -> ClusterConfig:
+        config = self.store.read().config
+        if config is None or not config.valid:
+            raise click.ClickException(
+                f"Cluster {self.name} has no valid dynamic configuration. Check its name, and that a leader is running"
+            )
+        return config
+
+    def write_config(self, data: Mapping[str, Any], revision: int) -> bool:
+        with self.store.session.store_errors():
+            return self.store.dcs.set_config_value(data, revision)
+
+    def look(self) -> Snapshot:
+        """Read the cluster's keys, and ask all its members for their WAL positions."""
+        cluster = self.store.read()
+        answers = map_in_parallel(self._ask, cluster.members)
+        return Snapshot(self.name, cluster, {answer.name: answer for answer in answers})
+
+    def _ask(self, member: Member) -> PeerAnswer:
+        try:
+            response = self.store.session.request(member, "GET", "/patroni", seconds=_ANSWER_SECONDS)
+        except ApiError as error:
+            return PeerAnswer(member.name, str(error))
+        return parse_answer(member.name, response.status, response.json())

@@ -1,0 +1,156 @@
+"""`swap-cluster`: all interleavings of two runs, the checks, and the comparison of WAL."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from patroni_clone.domain.cluster import ClusterConfig
+from patroni_clone.domain.dynamic import Dynamic
+from patroni_clone.features.swap import handshake, rules
+from patroni_clone.features.swap.rules import Snapshot, WalEnd
+from tests.support.rules import POSITION, cluster, member, peer, peers, switchover
+
+SECTION = {"host": "elsewhere"}
+Keys = tuple[ClusterConfig, ClusterConfig]
+
+
+class Suspended(Exception):
+    """The run has made its one operation."""
+
+
+class Key:
+    """A key in a model of a linearizable DCS. It replays the results of a run so far, and then allows one operation."""
+
+    def __init__(self, index: int, keys: list[ClusterConfig], past: Iterator[Any], made: list[Any]) -> None:
+        self.name, self._index, self._keys, self._past, self._made = f"cluster{index}", index, keys, past, made
+
+    def _operate(self, operation: Callable[[], Any]) -> Any:
+        for result in self._past:
+            return result
+        if self._made:
+            raise Suspended
+        self._made.append(operation())
+        return self._made[0]
+
+    def read_config(self) -> ClusterConfig:
+        return self._operate(lambda: self._keys[self._index])
+
+    def write_config(self, data: Mapping[str, Any], revision: int) -> bool:
+        def write() -> bool:
+            matches = self._keys[self._index].revision == revision
+            if matches:
+                self._keys[self._index] = ClusterConfig(data, revision + 1)
+            return matches
+
+        return self._operate(write)
+
+
+def one_run(target: Key, other: Key) -> None:
+    """The writes of the command, including a second attempt."""
+    checked = other.read_config()
+    if handshake.section_of(checked) is None:
+        handshake.stop_yielding(target)
+        handshake.demote(other, checked, target, SECTION)
+    handshake.claim(target, other)
+    _ = handshake.promote(target, other, lambda: True) or handshake.promote(target, other, lambda: True)
+
+
+def reachable(sections: Sequence[Mapping[str, Any] | None]) -> set[tuple[bool, ...]]:
+    """Return which clusters are primary clusters, for every state that two opposite runs can reach."""
+    start = tuple(ClusterConfig({"ttl": 30, **({"standby_cluster": s} if s else {})}, 1) for s in sections)
+    pending, seen, found = [(start, ((), ()))], set(), set()
+    while pending:
+        keys, pasts = pending.pop()
+        if (state := repr((keys, pasts))) in seen:
+            continue
+        seen.add(state)
+        found.add(tuple(handshake.section_of(config) is None for config in keys))
+        for run in (0, 1):
+            after, past, made = list(keys), iter(pasts[run]), []
+            with suppress(Suspended, handshake.Conflict):
+                one_run(Key(run, after, past, made), Key(1 - run, after, past, made))
+            if made:
+                pending.append((tuple(after), tuple((*p, *made) if i == run else p for i, p in enumerate(pasts))))
+    return found
+
+
+YIELDING = {**SECTION, "yields": True}
+
+
+@pytest.mark.parametrize("sections", [(SECTION, None), (YIELDING, None), (SECTION, YIELDING), (YIELDING, YIELDING)])
+def test_two_opposite_runs_never_promote_both_clusters(sections) -> None:
+    assert reachable(sections) == {(False, False), (True, False), (False, True)}
+
+
+def test_the_model_detects_a_promotion_that_ignores_the_other_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    def promote(target: Key, other: Key, _: object) -> bool:
+        return target.write_config({"ttl": 30}, target.read_config().revision)
+
+    monkeypatch.setattr(handshake, "promote", promote)
+    assert (True, True) in reachable((SECTION, YIELDING))
+
+
+def side(name: str, section: Mapping[str, Any] | None, *answers, role: str = "replica", **more: Any) -> Snapshot:
+    names, data = (f"{name}1", f"{name}2"), {"standby_cluster": section, **more.pop("dynamic", {})}
+    view = cluster(names[0], member(names[0]), member(names[1], role=role), config=ClusterConfig(data, 1), **more)
+    usual = [peer(n, in_recovery=bool(section) or n != names[0], streaming=True, replayed=POSITION) for n in names]
+    return Snapshot(name, view, peers(*usual, *answers))
+
+
+NEW, OLD = side("new", {"host": "old1"}), side("old", None)
+
+
+@pytest.mark.parametrize(
+    ("new", "old", "expected"),
+    [
+        (side("new", None), OLD, "Neither cluster is a standby cluster"),
+        (replace(NEW, cluster=replace(NEW.cluster, initialize="7" * 19)), OLD, "system identifiers differ"),
+        (side("old", SECTION), OLD, "a member named old1"),
+        (NEW, side("old", SECTION), "a third cluster"),
+        (NEW, side("old", {**YIELDING, "yields_to": "third"}), "a third cluster"),
+        (NEW, side("old", None, peer("old1", error="down")), "A running leader is needed"),
+        (NEW, side("old", None, dynamic={"pause": True}), "is paused"),
+        (NEW, side("old", None, failover=switchover()), "pending switchover"),
+        (side("new", SECTION, peer("new1", streaming=False)), OLD, "does not stream"),
+        (side("new", SECTION, peer("new1", streaming=True, timeline=2)), OLD, "does not stream"),
+        (side("new", SECTION, peer("new1", streaming=True, replayed=1)), OLD, "maximum_lag_on_failover"),
+        (side("new", {**SECTION, "recovery_min_apply_delay": "1h"}), OLD, "delays its replay"),
+    ],
+)
+def test_a_swap_is_refused(new: Snapshot, old: Snapshot, expected: str) -> None:
+    assert expected in next(iter([*rules.unrelated(new, old), *rules.obstacles(new, old)]))
+
+
+def test_a_swap_may_begin_or_continue() -> None:
+    assert [*rules.unrelated(NEW, OLD), *rules.obstacles(NEW, OLD)] == []
+    assert list(rules.unrelated(NEW, side("old", {"host": "new1,new2"}))) == []
+    assert list(rules.unrelated(NEW, side("old", {**YIELDING, "yields_to": "new"}))) == []
+
+
+def test_the_end_of_the_wal_is_known_only_when_no_member_can_write() -> None:
+    assert rules.wal_end(side("old", SECTION, peer("old2", POSITION + 8))) == WalEnd(1, POSITION + 8, POSITION)
+    assert rules.wal_end(side("old", SECTION, peer("old2", error="down"))) == WalEnd(1, POSITION, POSITION)
+    for answer in (peer("old2", in_recovery=False), peer("old2", error="down"), peer("old2", replaying=True)):
+        assert "old2" in rules.wal_end(side("old", SECTION, answer, role="primary"))
+
+
+def test_the_leader_and_one_standby_need_all_wal() -> None:
+    end = WalEnd(1, POSITION, POSITION)
+    assert rules.missing_wal(NEW, end) is None
+    for answer in (
+        peer("new1", POSITION - 1),
+        peer("new1", replayed=POSITION - 1),
+        peer("new1", timeline=2, replayed=POSITION),
+        peer("new2", POSITION - 1, streaming=True),
+    ):
+        assert rules.missing_wal(side("new", SECTION, answer), end)
+
+
+def test_a_slot_is_added_to_the_section_in_use() -> None:
+    data = rules.with_slot(Dynamic({"permanent_slots": {"other": None}}), "East-1")
+    assert list(Dynamic(data).slots) == ["other", "east_1"]
