@@ -96,6 +96,7 @@ class NonEmptyString(_TextType):
 
 
 text_option = partial(click.option, type=NonEmptyString())
+option_site = text_option("--site", help="Filter members by site")
 argument_cluster = click.argument("cluster_name", type=NonEmptyString())
 argument_default_cluster = click.argument("cluster_name", required=False, type=NonEmptyString())
 argument_shown_cluster = click.argument("cluster_name", required=False)
@@ -151,6 +152,7 @@ def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, in
 @ctl.command("list", help="List the Patroni members for a given Patroni")
 @argument_clusters
 @option_group
+@option_site
 @click.option("-e", "--extended", is_flag=True, help="Show some extra information")
 @click.option("-t", "--timestamp", "with_time", is_flag=True, help="Print timestamp")
 @option_format
@@ -277,6 +279,7 @@ def doctor(session: Session, /, cluster_name: str | None, group: int | None, out
 @text_option("--leader", "--primary", "leader", help="The name of the current leader")
 @click.option("--master", "leader_before", hidden=True)
 @click.option("--candidate", help="The name of the candidate")
+@option_site
 @text_option("--scheduled", help="Timestamp of a scheduled switchover in unambiguous format (e.g. ISO 8601)")
 @option_dry_run
 @option_force
@@ -294,6 +297,7 @@ def switchover(
 @argument_default_cluster
 @option_group
 @text_option("--candidate", help="The name of the candidate")
+@option_site
 @option_dry_run
 @option_force
 @pass_session
@@ -536,6 +540,30 @@ def promote_cluster(session: Session, /, cluster_name: str | None, force: bool) 
     from .cli import standby
 
     standby.promote(session, cluster_name, force=force)
+
+
+@ctl.command("swap-cluster", help="Make this standby cluster the primary cluster, and the other one its standby")
+@argument_default_cluster
+@text_option("--with", "other_file", required=True, help="Configuration file of the current primary cluster")
+@text_option("--host", help="Address that the demoted cluster follows (default: all members of this cluster)")
+@click.option("--port", type=click.IntRange(1, 65535), help="Port that the demoted cluster follows")
+@text_option("--primary-slot-name", help="Slot for the demoted cluster; it is created in this cluster")
+@text_option("--restore-command", help="Command with which the demoted cluster restores WAL")
+@click.option(
+    "--timeout",
+    type=click.FloatRange(min=0, min_open=True),
+    callback=_check_interval,
+    default=60,
+    show_default=True,
+    help="Seconds for this cluster to receive all WAL, after which the swap is rolled back",
+)
+@click.option("--dry-run", is_flag=True, help="Only check both clusters, without changing anything")
+@option_force
+@pass_session
+def swap_cluster(session: Session, /, cluster_name: str | None, **options: Any) -> None:
+    from .features.swap import command
+
+    command.run(session, cluster_name, **options)
 
 
 @ctl.command("remove", help="Remove cluster from DCS")

@@ -350,6 +350,7 @@ class _Daemon:
             watchdog=self._watchdog,
             runtime=SystemRuntime(),
             identity=self._identity,
+            site=config.effective.get("site"),
             upgrader=Upgrader(
                 self._server.runtime,
                 config.for_version,

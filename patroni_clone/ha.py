@@ -112,8 +112,10 @@ class HaLoop:
         self._state.apply(
             election_memory.peers_loaded(parts.fellows.names if parts.fellows is not None else frozenset())
         )
-        self._published = NodeStatus(parts.name, parts.scope, next_run_at=self._scheduler.next_run)
-        self._nothing_seen = Observation(parts.name, 0.0, parts.runtime.wall(), Cluster(), ServerSnapshot())
+        self._published = NodeStatus(parts.name, parts.scope, next_run_at=self._scheduler.next_run, site=parts.site)
+        self._nothing_seen = Observation(
+            parts.name, 0.0, parts.runtime.wall(), Cluster(), ServerSnapshot(), site=parts.site
+        )
         self._changed = threading.Condition()
         self._awaiting_change = 0  # threads
         self._stop = False

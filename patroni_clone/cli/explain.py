@@ -21,7 +21,9 @@ def show(session: Session, name: str | None, group: int | None, member: str | No
     try:
         store = session.own_store(name, group)
         _reject_member_name(session, name)
-        document = _fetch_explanation(store, store.read(), member, {})
+        cluster = store.read()
+        document = _fetch_explanation(store, cluster, member, {})
+        _add_dcs_majority(session, cluster, document)
     except StoreUnreachable as error:
         own = _own_member(session)
         if own is None or name not in (None, session.scope) or member not in (None, own.name):
@@ -29,6 +31,17 @@ def show(session: Session, name: str | None, group: int | None, member: str | No
         click.echo(f"{error.message}\nThis is what {own.name} knows:", err=True)
         document = _first_explanation(session, [own], {})
     click.echo(json.dumps(document, indent=2) if output == "json" else document["text"])
+
+
+def _add_dcs_majority(session: Session, cluster: Cluster, document: dict[str, Any]) -> None:
+    """Add to each site whether the DCS survives its loss. Only the configuration shows that, so the member cannot."""
+    for loss in document.get("sites", ()):
+        from .doctor.sites import dcs_majority
+
+        majority, line = dcs_majority(session.config, cluster, loss["site"]), f"If site {loss['site']} is lost"
+        loss["dcs_keeps_majority"] = majority.kept
+        premise = "" if majority.kept else "With a working DCS, "
+        document["text"] = document["text"].replace(f"{line}: ", f"{line}:\n  {majority.text}.\n  {premise}", 1)
 
 
 def _reject_member_name(session: Session, name: str | None) -> None:
@@ -53,7 +66,7 @@ def _own_member(session: Session) -> Member | None:
         return None
 
 
-def show_dry_run(store: Store, action: str, leader: str | None, candidate: str | None) -> bool:
+def show_dry_run(store: Store, action: str, leader: str | None, candidate: str | None, site: str | None = None) -> bool:
     """Print the expected course of the election, and return True if there would be a new leader."""
     cluster = store.read()
     query = {"action": action}
@@ -67,6 +80,8 @@ def show_dry_run(store: Store, action: str, leader: str | None, candidate: str |
         if cluster.member(candidate) is None:
             raise click.ClickException(f"Member {candidate} does not exist in cluster {store.name}")
         query["candidate"] = candidate
+    elif site:
+        query["site"] = site
     document = _fetch_explanation(store, cluster, None, query)
     click.echo(document["text"])
     return bool(document.get("able")) and not document.get("refusal")

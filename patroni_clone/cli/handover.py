@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain.cluster import Cluster
+from . import sites
 from .explain import show_dry_run
 from .members import dynamic, render_groups, timestamp, trouble
 from .selection import check_group, confirm, example_time, parse_schedule
@@ -33,13 +34,20 @@ class _Plan(Struct, frozen=True):
     leader: str | None
     candidate: str | None
     scheduled_at: datetime | None = None
+    site: str | None = None
+    """The target of a switchover that names no candidate."""
 
     @property
     def body(self) -> dict[str, Any]:
         if self.action == "failover":
             return {"candidate": self.candidate}
         when = {"scheduled_at": self.scheduled_at.isoformat()} if self.scheduled_at else {}
-        return {"candidate": self.candidate, "leader": self.leader, **when}
+        return {
+            "candidate": self.candidate,
+            "leader": self.leader,
+            **when,
+            **({"site": self.site} if self.site else {}),
+        }
 
 
 def run(
@@ -53,21 +61,25 @@ def run(
     candidate: str | None = None,
     scheduled: str | None = None,
     dry_run: bool = False,
+    site: str | None = None,
 ) -> None:
     """Perform a switchover or a failover. Unless `force` is set, the user is asked for every missing value.
 
     `dry_run` only shows the expected outcome, and exits with 1 if the leader would not change.
     """
+    if candidate and site:
+        raise click.ClickException("--candidate and --site are mutually exclusive options")
     whole_citus = group is None and session.citus_group is not None
     store = session.own_store(name, group) if dry_run else session.store(name, group)
     if dry_run:
         cluster = store.read()
+        _check_site(store, cluster, site)
         when = _choose_time(cluster, scheduled, force=True)
         if when:
             click.echo(f"The leader will decide at {when.isoformat()}. If it had to decide now:")
         if action == "failover":
             _warn_if_unhealthy(cluster, candidate)
-        sys.exit(0 if show_dry_run(store, action, leader, candidate) else 1)
+        sys.exit(0 if show_dry_run(store, action, leader, candidate, site) else 1)
     click.echo("Current cluster topology")
     if whole_citus:
         click.echo(render_groups(store.name, store.read_groups()))
@@ -77,8 +89,11 @@ def run(
         click.echo(store.table(cluster))
     if action == "switchover":
         leader = _choose_leader(store, cluster, leader, force)
-    plan = _Plan(action, leader, _choose_candidate(store, cluster, action, candidate, force))
+    _check_site(store, cluster, site)
+    plan = _Plan(action, leader, _choose_candidate(store, cluster, action, candidate, force, site))
     if action == "switchover":
+        if site and not plan.candidate:
+            plan = _aim_at_site(cluster, plan, site)
         plan = replace(plan, scheduled_at=_choose_time(cluster, scheduled, force))
     else:
         _warn_if_unhealthy(cluster, plan.candidate)
@@ -101,9 +116,24 @@ def _choose_leader(store: Store, cluster: Cluster, given: str | None, force: boo
     return given
 
 
-def _choose_candidate(store: Store, cluster: Cluster, action: Action, given: str | None, force: bool) -> str | None:
+def _check_site(store: Store, cluster: Cluster, site: str | None) -> None:
+    if site is not None and site not in cluster.sites:
+        raise click.ClickException(sites.unknown_site_message(store.name, cluster, site))
+
+
+def _aim_at_site(cluster: Cluster, plan: _Plan, site: str) -> _Plan:
+    """Request the site, or its best member if a member without a site may run a version that ignores sites."""
+    if all(member.site for member in cluster.members):
+        return replace(plan, site=site)
+    return replace(plan, candidate=sites.best_member(cluster, site).name)
+
+
+def _choose_candidate(
+    store: Store, cluster: Cluster, action: Action, given: str | None, force: bool, site: str | None
+) -> str | None:
     current = cluster.leader_name
-    names = sorted(m.name for m in cluster.members if m.name != current and not m.tags.nofailover)
+    members = cluster.members if site is None else cluster.sites[site]
+    names = sorted(m.name for m in members if m.name != current and not m.tags.nofailover)
     if not names:
         raise click.ClickException(f"No candidates found to {action} to")
     if given is None and not force:
@@ -112,6 +142,10 @@ def _choose_candidate(store: Store, cluster: Cluster, action: Action, given: str
         raise click.ClickException("Failover could be performed only to a specific candidate")
     if given and given == current:
         raise click.ClickException(f"Member {given} is already the leader of cluster {store.name}")
+    if given and given not in names and site:
+        raise click.ClickException(
+            f"Member {given} does not exist in site {site} of cluster {store.name} or is tagged as nofailover"
+        )
     if given and given not in names:
         raise click.ClickException(f"Member {given} does not exist in cluster {store.name} or is tagged as nofailover")
     return given
@@ -142,6 +176,10 @@ def _confirm_asynchronous(cluster: Cluster, plan: _Plan) -> None:
 
 def _confirm(store: Store, cluster: Cluster, plan: _Plan, force: bool) -> None:
     demoting = f", demoting current leader {cluster.leader_name}" if cluster.leader_name else ""
+    candidate, home = cluster.member(plan.candidate), cluster.status.current_site
+    target = candidate.site if candidate else plan.site
+    if target and home and target != home:
+        demoting += f" in site {home} and switching to site {target}" if demoting else f", switching to site {target}"
     if plan.scheduled_at:
         when = f"schedule switchover of cluster {store.name} at {plan.scheduled_at.isoformat()}"
         confirm(f"Are you sure you want to {when}{demoting}?", "Aborting scheduled switchover", force)
@@ -187,5 +225,5 @@ def _request_timeout(cluster: Cluster) -> float:
 
 def _write_to_dcs(store: Store, plan: _Plan) -> None:
     leader = plan.leader if plan.action == "switchover" else None
-    if not store.dcs.manual_failover(leader, plan.candidate or None, plan.scheduled_at):
+    if not store.dcs.manual_failover(leader, plan.candidate or None, plan.scheduled_at, site=plan.site):
         raise click.ClickException(f"{plan.action.title()} failed: neither a member nor the store took the request")

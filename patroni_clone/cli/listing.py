@@ -11,6 +11,7 @@ import click
 
 from .members import Format, remarks, render, render_groups, render_history, timestamp
 from .session import Session
+from .sites import unknown_site_message
 
 logger = logging.getLogger(__name__)
 
@@ -27,6 +28,7 @@ def show_members(
     with_time: bool = False,
     watch: bool = False,
     every: float | None = None,
+    site: str | None = None,
 ) -> None:
     """Print the member tables of the named clusters, by default of the configured one."""
     clusters = list(names) or ([session.scope] if session.scope else [])
@@ -44,11 +46,13 @@ def show_members(
             if group is None and session.citus_group is not None:
                 groups = store.read_groups()
                 more = [line for _, one in sorted(groups.items()) for line in remarks(one, features=session.features)]
-                views.append((render_groups(name, groups, output, extended=extended), more))
+                views.append((render_groups(name, groups, output, extended=extended, site=site), more))
             else:
                 cluster = store.read()
                 more = remarks(cluster, features=session.features)
-                views.append((render(name, cluster, output, extended=extended, group=group), more))
+                views.append((render(name, cluster, output, extended=extended, group=group, site=site), more))
+                if site is not None and site not in cluster.sites:
+                    logger.warning("%s", unknown_site_message(name, cluster, site))
         if with_time:
             click.echo(timestamp(fraction=False))
         for view, more in views:

@@ -184,6 +184,7 @@ def _tags(entry: Entry) -> Any:
 
 COLUMNS = (
     Column("Cluster", lambda e: e.scope),
+    Column("Site", lambda e: e.member.site or ""),
     Column("Group", lambda e: e.group, number=True),
     Column("Member", _name),
     Column("Host", _host),
@@ -251,7 +252,7 @@ def footers(cluster: Cluster) -> list[str]:
     planned = cluster.failover
     if planned and planned.scheduled_at:
         lines.append(f"{'Switchover scheduled at':>24}: {planned.scheduled_at.isoformat()}")
-        lines += [f"{k:>24}: {v}" for k, v in (("from", planned.leader), ("to", planned.candidate)) if v]
+        lines += [f"{k:>24}: {v}" for k, v in (("from", planned.leader), ("to", planned.target)) if v]
     return lines
 
 
@@ -289,43 +290,72 @@ def trouble(cluster: Cluster, member: Member) -> str:
 
 
 def render(
-    name: str, cluster: Cluster, output: Format = "pretty", *, extended: bool = False, group: int | None = None
+    name: str,
+    cluster: Cluster,
+    output: Format = "pretty",
+    *,
+    extended: bool = False,
+    group: int | None = None,
+    site: str | None = None,
 ) -> str:
     """Return the member table in the requested format, without `remarks`. YAML output ends with an empty line."""
-    columns, rows = _table(name, [(group, cluster)], output, extended)
+    columns, rows = _table(name, [(group, cluster)], output, extended, site)
     if output not in ("pretty", "topology"):
         return _serialize(output, columns, rows)
-    return "\n".join([_draw(columns, rows, ("Cluster", "Group"), title(name, cluster, group)), *footers(cluster)])
+    heading = _common_site([cluster]) + title(name, cluster, group)
+    return "\n".join([_draw(columns, rows, ("Cluster", "Group"), heading), *footers(cluster)])
 
 
 def render_groups(
-    name: str, groups: Mapping[int, Cluster], output: Format = "pretty", *, extended: bool = False
+    name: str,
+    groups: Mapping[int, Cluster],
+    output: Format = "pretty",
+    *,
+    extended: bool = False,
+    site: str | None = None,
 ) -> str:
     """Return one member table for all groups of a Citus cluster."""
-    columns, rows = _table(name, sorted(groups.items()), output, extended)
+    columns, rows = _table(name, sorted(groups.items()), output, extended, site)
     if output not in ("pretty", "topology"):
         return _serialize(output, columns, rows)
-    lines = [_draw(columns, rows, ("Cluster",), f"Citus cluster: {name}")]
+    lines = [_draw(columns, rows, ("Cluster",), f"{_common_site(groups.values())}Citus cluster: {name}")]
     for group, cluster in sorted(groups.items()):
         below = footers(cluster)
         lines += [f"Citus group: {group}", *below] if below else []
     return "\n".join(lines)
 
 
+def _sites(clusters: Iterable[Cluster]) -> set[str | None]:
+    """Return the sites of the members that have an address. None stands for members without a site."""
+    return {member.site for cluster in clusters for member in cluster.members if member.conn_kwargs.get("host")}
+
+
+def _common_site(clusters: Iterable[Cluster]) -> str:
+    """Return the beginning of the title, `Site: NAME, `, if all members are in one site, or else an empty string."""
+    sites = _sites(clusters)
+    return f"Site: {sites.pop()}, " if len(sites) == 1 and None not in sites else ""
+
+
 def _table(
-    name: str, clusters: Sequence[tuple[int | None, Cluster]], output: Format, extended: bool
+    name: str, clusters: Sequence[tuple[int | None, Cluster]], output: Format, extended: bool, site: str | None
 ) -> tuple[list[Column], list[dict[str, Any]]]:
-    """Return the columns and rows for the clusters. Each comes with its Citus group, which is None without Citus."""
+    """Return the columns and rows for the clusters. Each comes with its Citus group, which is None without Citus.
+
+    If `site` is given, only its members have rows."""
     with_port = _needs_ports([member for _, cluster in clusters for member in cluster.members])
     rows = []
     for group, cluster in clusters:
         placed = _tree(cluster) if output == "topology" else [(0, m) for m in cluster.members]
         for level, member in placed:
             entry = Entry(name, cluster, member, output, group, with_port, level)
-            rows.append({column.name: column.value(entry) for column in COLUMNS})
-    grouped = all(group is not None for group, _ in clusters)
+            if site in (None, member.site):
+                rows.append({column.name: column.value(entry) for column in COLUMNS})
+    shown = {
+        "Group": all(group is not None for group, _ in clusters),
+        "Site": len(_sites(cluster for _, cluster in clusters)) > 1,
+    }
     filled = {c.name for c in COLUMNS if extended or any(r["Host"] and r[c.name] for r in rows)}
-    columns = [c for c in COLUMNS if (grouped or c.name != "Group") and (not c.optional or c.name in filled)]
+    columns = [c for c in COLUMNS if shown.get(c.name, True) and (not c.optional or c.name in filled)]
     return columns, rows
 
 

@@ -12,8 +12,8 @@ from typing import Any, Literal
 import click
 
 from ..domain.cluster import Cluster, Member
-from ..domain.demotion import PLANNED_HEADER, Demotion
-from ..domain.values import format_lsn
+from ..domain.demotion import PLANNED_HEADER, YIELDS_KEY, YIELDS_TO_KEY, Demotion
+from ..domain.values import format_lsn, is_true
 from .check import refuse_unsafe_change
 from .members import dynamic, timestamp
 from .progress import notice_on_interrupt
@@ -59,6 +59,7 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
         click.echo(f"Warning: {missing}", err=True)
     question = f"Are you sure you want to {action} {store.name} cluster?"
     confirm(question, f"Aborted cluster {_NOUN[action]}", force)
+    _confirm_despite_swap(store, cluster, force)
     if dynamic(cluster).pause:
         logger.warning("The cluster is paused: nothing happens before `patronictl resume %s`", store.name)
     failed = f"Failed to {action} {store.name} cluster: "
@@ -76,6 +77,18 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
             _verify_demotion(store, cluster, section)
     click.echo(f"{timestamp(fraction=False)} cluster is successfully {action}d")
     store.show_outcome()
+
+
+def _confirm_despite_swap(store: Store, cluster: Cluster, force: bool) -> None:
+    """Ask again before the promotion of a cluster that `swap-cluster` has demoted in favour of another one."""
+    section = dynamic(cluster).standby_cluster or {}
+    if is_true(section.get(YIELDS_KEY)):
+        other = f"cluster {section[YIELDS_TO_KEY]}" if section.get(YIELDS_TO_KEY) else "the other cluster"
+        text = f"swap-cluster has chosen {other} as the primary cluster. If it accepts writes, there will be two"
+        click.echo(f"Warning: {text} primaries", err=True)
+        confirm(
+            f"Is {other} stopped for good, so that {store.name} may be promoted?", "Aborted cluster promotion", force
+        )
 
 
 def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, action: Action) -> str:

@@ -77,6 +77,8 @@ def _describe_key(key: schema.Key) -> dict[str, Any]:
         result = _object(key.description, key.open)
     else:
         result = {"description": key.description, **_TYPES["hosts" if key.kind == "list" and key.several else key.kind]}
+        if key.kind == "text" and key.several:
+            result["type"] = ["array", "string", "number"]
     if key.choices:
         result.pop("type", None)
         result["enum"] = _spellings(key.choices)

@@ -304,20 +304,21 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         candidate: str | None,
         scheduled_at: datetime | None = None,
         revision: int | None = None,
+        site: str | None = None,
     ) -> bool:
-        text = encode_failover(leader, candidate, scheduled_at)
+        text = encode_failover(leader, candidate, scheduled_at, site)
         return self._best_effort(keys.FAILOVER, lambda: self._write(keys.FAILOVER, text, revision))
 
     def write_sync_state(
-        self, leader: str | None, voters: Iterable[str], quorum: int, revision: int | None
+        self, leader: str | None, voters: Iterable[str], quorum: int, revision: int | None, cross_site_mode: str = "any"
     ) -> SyncState | None:
         names = tuple(sorted(voters))
         try:
-            new = self._write_if(keys.SYNC, encode_sync(leader, names, quorum), revision)
+            new = self._write_if(keys.SYNC, encode_sync(leader, names, quorum, cross_site_mode), revision)
         except DcsError as error:
             logger.warning("Could not write the synchronization state: %s", error)
             return None
-        return None if new is None else SyncState(leader, names, quorum, new)
+        return None if new is None else SyncState(leader, names, quorum, new, cross_site_mode)
 
     def delete_sync_state(self, revision: int | None = None) -> bool:
         return self._best_effort(keys.SYNC, lambda: self.backend.delete(keys.SYNC, revision, self.timeout))

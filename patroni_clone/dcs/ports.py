@@ -166,6 +166,7 @@ class ClusterKeys(ClusterReader, Protocol):
         candidate: str | None,
         scheduled_at: datetime | None = None,
         revision: int | None = None,
+        site: str | None = None,
     ) -> bool:
         """Write the failover key, or clear it if all values are None. Best effort.
 
@@ -173,7 +174,7 @@ class ClusterKeys(ClusterReader, Protocol):
         ...
 
     def write_sync_state(
-        self, leader: str | None, voters: Iterable[str], quorum: int, revision: int | None
+        self, leader: str | None, voters: Iterable[str], quorum: int, revision: int | None, cross_site_mode: str = "any"
     ) -> SyncState | None:
         """Write `/sync` if it still has `revision`, or create it if `revision` is None.
 

@@ -7,7 +7,7 @@ in every interface, and the reference page. An invalid value is replaced by the 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Generic, Literal, TypeVar, overload
+from typing import Any, Generic, Literal, TypeVar, get_args, overload
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -19,6 +19,8 @@ from .values import computed_once, parse_amount, parse_bool, parse_int
 
 T = TypeVar("T")
 SyncMode = Literal["off", "on", "quorum"]
+CrossSiteMode = Literal["any", "local_only", "remote_only", "prefer_local", "prefer_remote", "balanced"]
+_CROSS_SITE_MODES: tuple[CrossSiteMode, ...] = get_args(CrossSiteMode)
 UnableMode = Literal["off", "watch", "on"]
 _LONGEST = 2**32  # seconds; system calls and dates overflow at larger values
 
@@ -221,6 +223,15 @@ class Dynamic(Struct, frozen=True, dict=True):
     def synchronous_node_count(self) -> int:
         count = parse_int(Dynamic.synchronous_node_count.given(self.data)) or 0
         return max(count, 1) if self.synchronous_mode_strict else count
+
+    @_setting(
+        "text", "any", "the sites that supply the synchronous standbys, as seen from the leader's `site`. `off` and "
+        "`false` mean `any`. No effect without `synchronous_mode`",
+        choices=(*_CROSS_SITE_MODES, *(m.replace("_", "-") for m in _CROSS_SITE_MODES if "_" in m), "off", "false"),
+    )  # fmt: skip
+    def synchronous_cross_site(self) -> CrossSiteMode:
+        value = str(Dynamic.synchronous_cross_site.given(self.data)).strip().lower().replace("-", "_")
+        return next((mode for mode in _CROSS_SITE_MODES if mode == value), "any")
 
     # ---------------------------------------------------------------- slots
 

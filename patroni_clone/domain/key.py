@@ -85,7 +85,7 @@ class Key(Struct, frozen=True):
     old: bool = False
     """The key is a former name, which is still accepted."""
     several: bool = False
-    """A string may contain several values separated by commas."""
+    """A string may contain several values separated by commas. A list is accepted in place of such a `text`."""
     misread: Any = None
     """The value that replaces an invalid one in the dynamic configuration. If it is None, the default does."""
     privileged: bool | None = None
@@ -140,6 +140,8 @@ class Key(Struct, frozen=True):
             case "address" | "host":
                 return self.mistake(value) is None
             case "text":
+                if self.several and isinstance(value, list):
+                    return not any(isinstance(item, (Mapping, list)) for item in value)
                 return not isinstance(value, (Mapping, list))
         return True
 
@@ -199,6 +201,8 @@ class Key(Struct, frozen=True):
             return []
         if self.kind == "names" and isinstance(value, Mapping):
             return [str(name) for name in value]
+        if self.kind == "text" and isinstance(value, list):
+            return ",".join(map(str, value)) + ("," if len(value) == 1 else "")  # one entry is still a list
         if self.kind == "host":
             return ",".join(map(_bare_host, value.split(","))) if isinstance(value, str) else value
         if self._is_series(value):

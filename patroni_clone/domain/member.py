@@ -101,6 +101,11 @@ class Member(Struct, frozen=True, dict=True):
         return "primary" if role == "master" else role
 
     @computed_once
+    def site(self) -> str | None:
+        """The member's data centre, zone or region. None if it has none, or runs a version without sites."""
+        return self._text("site")
+
+    @computed_once
     def tags(self) -> Tags:
         raw = self.data.get("tags")
         return Tags(raw) if isinstance(raw, dict) else _NO_TAGS

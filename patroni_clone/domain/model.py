@@ -444,6 +444,7 @@ class PeerAnswer(Struct, frozen=True):
     """The end of the WAL that a standby has replayed, in bytes; 0 if it does not report this."""
     detached: bool = False
     """The answer is a vote: the standby has left the former primary, so `position` is final."""
+    site: str | None = None
 
 
 class FailsafePing(Struct, frozen=True):

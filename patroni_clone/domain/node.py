@@ -64,6 +64,7 @@ class NodeStatus(Struct, frozen=True):
     health: Health = Health()
     outlook: Outlook = Outlook()
     gave_way: Mapping[str, int] = field(default_factory=dict)
+    site: str | None = None
 
     def is_leader(self, now: float) -> bool:
         """Return True while this member's lease on the leader lock has not expired."""
@@ -130,6 +131,7 @@ class WriteFailover(Request, frozen=True):
     leader: str | None
     candidate: str | None
     scheduled_at: datetime | None = None
+    site: str | None = None
 
 
 class CancelSwitchover(Request, frozen=True):

@@ -53,3 +53,4 @@ class Parts(Struct, frozen=True):
     fellows: KnownPeers | None = None
     verdict: KeptVerdict | None = None
     hooks: tuple[Hooks, ...] = ()
+    site: str | None = None

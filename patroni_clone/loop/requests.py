@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ..dcs import DcsError, TooLarge
 from ..domain import node
-from ..domain.cluster import Cluster, Member
+from ..domain.cluster import Cluster, Failover, Member
 from ..domain.model import Role, ServerSnapshot, StartResult, StopMode, Upstream
 from ..domain.node import Answer, Request, ScheduledRestart
 from ..domain.ports import CriticalTask
@@ -379,9 +379,9 @@ class RequestQueue:
             return pending.answer(503, "failed to write failover key into DCS")
         wanted = request.leader, request.candidate, request.scheduled_at
         for _ in range(2):  # the first attempt is skipped if another write has just timed out
-            written = self._parts.dcs.manual_failover(*wanted)
+            written = self._parts.dcs.manual_failover(*wanted, site=request.site)
             found = None if written else self._parts.dcs.get_cluster().failover  # only the answer may have been lost
-            if written or (found and (found.leader, found.candidate, found.scheduled_at) == wanted):
+            if written or (found and replace(found, revision=None) == Failover(*wanted, site=request.site)):
                 self._wake()
                 return pending.answer(200)
         return pending.answer(503, "failed to write failover key into DCS")

@@ -13,7 +13,7 @@ from .http import Reply, Response, error_page, text
 
 MAX_TTL = 86400
 
-_COPIED = ("timeline", "pending_restart", "pending_restart_reason", "scheduled_restart", "tags")
+_COPIED = ("timeline", "pending_restart", "pending_restart_reason", "scheduled_restart", "tags", "site")
 
 
 def cluster_document(cluster: Cluster, dynamic: Dynamic, scope: str) -> dict[str, Any]:
@@ -27,8 +27,8 @@ def cluster_document(cluster: Cluster, dynamic: Dynamic, scope: str) -> dict[str
         result["scheduled_switchover"] = {"at": request.scheduled_at.isoformat()}
         if request.leader:
             result["scheduled_switchover"]["from"] = request.leader
-        if request.candidate:
-            result["scheduled_switchover"]["to"] = request.candidate
+        if request.target:
+            result["scheduled_switchover"]["to"] = request.target
     result["scope"] = scope
     return result
 

@@ -6,6 +6,8 @@ import time
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 
+from msgspec.structs import replace
+
 from ..dcs import DcsError
 from ..domain.cluster import Cluster, Failover
 from ..domain.dynamic import Dynamic
@@ -15,6 +17,7 @@ from ..domain.node import Node, NodeStatus
 from ..domain.python310 import UTC
 from ..rules.data_version import comparable
 from ..rules.health.step_down import describe_faults
+from ..rules.reporting import site_loss
 from ..rules.reporting.explain import AwaitedLines, Explanation, Facts
 from ..rules.reporting.explain import explain as explained
 from .http import Reply, error_page, refuse
@@ -23,7 +26,7 @@ ACTIONS = ("switchover", "failover")
 
 
 def _request(query: Mapping[str, str]) -> Failover | None:
-    """Read `action`, `leader` and `candidate` from the query. Raises a Reply with status 400 if they are invalid."""
+    """Read the switchover or failover that the query describes. Raises a Reply with status 400 if it is invalid."""
     action = query.get("action")
     if action is None:
         return None
@@ -34,7 +37,8 @@ def _request(query: Mapping[str, str]) -> Failover | None:
         raise Reply(error_page(400, "a switchover needs the name of the leader"))
     if action == "failover" and candidate is None:
         raise Reply(error_page(400, "a failover needs the name of a candidate"))
-    return Failover(leader if action == "switchover" else None, candidate)
+    site = None if candidate else query.get("site") or None
+    return Failover(leader if action == "switchover" else None, candidate, site=site)
 
 
 def explain(query: Mapping[str, str], node: Node, *, features: Iterable[AwaitedLines]) -> Explanation:
@@ -101,16 +105,15 @@ def explain_view(
         trouble=status.health.why,
         rooms={where: room for where, room in status.vitals.rooms.items() if where in PLACES},
         replayed=server.replay_lsn,
+        site=status.site,
     )
     since = status.optime_since
     connection_limit = () if problem else describe_connection_limit(node)
-    return explained(
-        Facts(
-            *(status.scope, cluster, dynamic, answers, datetime.now(UTC), age, request, silent),
-            told_by=status.name,
-            decided=status.message,
-            published_age=None if since is None else now - since,
-            trouble=(*describe_faults(status, now), *describe_crashes(status), *connection_limit),
-        ),
-        features=features,
+    facts = Facts(
+        *(status.scope, cluster, dynamic, answers, datetime.now(UTC), age, request, silent),
+        told_by=status.name,
+        decided=status.message,
+        published_age=None if since is None else now - since,
+        trouble=(*describe_faults(status, now), *describe_crashes(status), *connection_limit),
     )
+    return replace(explained(facts, features=features), sites=site_loss.outcomes(facts))

@@ -23,6 +23,7 @@ logger = logging.getLogger(__name__)
 REMARKS = "Patroni-Remarks"
 """Response header with remarks on the request, as a JSON list of strings. The body stays what clients expect."""
 HANDOVER = ("leader", "candidate", "member", "scheduled_at")
+HANDOVER_WITH_SITE = (*HANDOVER, "site")
 REINITIALIZE = ("force", "from_leader")
 
 _LONGEST_HEADER = 4000

@@ -207,7 +207,8 @@ class Handlers:
         return fields.report_ignored(request, fields.REINITIALIZE, lambda: manual.reinitialize(request, self.waiter))
 
     def hand_over(self, request: HttpRequest) -> Response:
-        return fields.report_ignored(request, fields.HANDOVER, manual.Handover(request, self.node, self.waiter).run)
+        handover = manual.Handover(request, self.node, self.waiter)
+        return fields.report_ignored(request, fields.HANDOVER_WITH_SITE, handover.run)
 
     def cancel_switchover(self, request: HttpRequest) -> Response:
         return manual.cancel_switchover(self.waiter)

@@ -251,6 +251,7 @@ class Handover:
         self.action = "failover" if request.segment == "failover" else "switchover"
         self.leader = _name(content, "leader")
         self.candidate = _name(content, "candidate") or _name(content, "member")
+        self.site = None if self.candidate else _site(content)
         self._schedule = content.get("scheduled_at")
         self.scheduled_at: datetime | None = None
 
@@ -285,7 +286,7 @@ class Handover:
             refuse(400, "Switchover could be performed only from a specific leader")
         if self.action == "failover" and self._schedule is not None:
             refuse(400, "Failover can't be scheduled")
-        check_fields(self._content, fields.HANDOVER)
+        check_fields(self._content, fields.HANDOVER_WITH_SITE if self._node.status().site else fields.HANDOVER)
 
     def _check_schedule(self, dynamic: Dynamic) -> None:
         if self._schedule is not None:
@@ -299,6 +300,9 @@ class Handover:
         if self.leader and self.leader != cluster.leader_name:
             refuse(412, "leader name does not match")
         synchronous = dynamic.synchronous_mode == "on"
+        if self.site and self.site not in cluster.sites:
+            refuse(412, f"{self.action} is not possible: can not find members in site {self.site}")
+        others = [m for m in cluster.members if m.name != cluster.leader_name and self.site in (None, m.site)]
         if self.candidate:
             if self.candidate == cluster.leader_name:
                 refuse(412, f"{self.action} is not possible: {self.candidate} is the leader already")
@@ -309,11 +313,11 @@ class Handover:
                 refuse(412, "candidate does not exists")
             members = [member]
         elif synchronous:
-            members = [m for m in cluster.members if cluster.sync.lists(m.name) and m.name != cluster.leader_name]
+            members = [m for m in others if cluster.sync.lists(m.name)]
             if not members:
                 refuse(412, f"{self.action} is not possible: can not find sync_standby")
         else:
-            members = [m for m in cluster.members if m.name != cluster.leader_name and m.api_url]
+            members = [m for m in others if m.api_url]
             if not members:
                 refuse(412, f"{self.action} is not possible: cluster does not have members except leader")
         self._check_candidates(cluster, dynamic, members)
@@ -331,7 +335,8 @@ class Handover:
             if problems := self._problems(members, answers):
                 worth_waiting = any(answers[m.name].starting for m in members if m.name in answers)
             else:
-                found = explain_view(self._node, cluster, dynamic, Failover(self.leader, self.candidate), features=())
+                request = Failover(self.leader, self.candidate, site=self.site)
+                found = explain_view(self._node, cluster, dynamic, request, features=())
                 if self._leader_is_gone(cluster) or (not found.refusal and found.able):
                     return
                 worth_waiting = any(reason.test == "streaming" for reason in found.refusal)
@@ -376,7 +381,7 @@ class Handover:
 
     def _write_failover_key(self) -> None:
         try:
-            answer = self._waiter.ask(WriteFailover(self.leader, self.candidate, self.scheduled_at))
+            answer = self._waiter.ask(WriteFailover(self.leader, self.candidate, self.scheduled_at, self.site))
         except Reply:
             refuse(503, "failed to write failover key into DCS")
         if answer.status != 200:
@@ -396,7 +401,7 @@ class Handover:
                 continue
             leader = cluster.leader_name
             if leader and leader != former:
-                return self._success(leader)
+                return self._success(leader, cluster)
             stop = None if leader else cluster.status.clean_stop
             waits = f". No leader yet: waiting for {' or '.join(stop.members)} with all WAL" if stop else ""
             if cluster.failover is None or cluster.failover.empty:
@@ -409,10 +414,13 @@ class Handover:
         unknown = f"{name} status unknown after {seconds:.0f} seconds; operation may still be in progress"
         return text(503, unknown + waits)
 
-    def _success(self, leader: str) -> Response:
+    def _success(self, leader: str, cluster: Cluster) -> Response:
         past = "Switched" if self.action == "switchover" else "Failed"
         if self.candidate and leader != self.candidate:
             return text(200, f'{past} over to "{leader}" instead of "{self.candidate}"')
+        member = cluster.member(leader)
+        if self.site and member is not None and member.site != self.site:
+            return text(200, f'{past} over to "{leader}" instead of site {self.site}')
         return text(200, f'Successfully {past.lower()} over to "{leader}"')
 
 
@@ -421,6 +429,13 @@ def _name(content: Mapping[str, Any], key: str) -> str | None:
     if value is not None and not isinstance(value, str):
         refuse(400, f"{key} should be the name of a member")
     return value or None
+
+
+def _site(content: Mapping[str, Any]) -> str | None:
+    value = content.get("site")
+    if value is not None and not (isinstance(value, str) and value.strip()):
+        refuse(400, 'site should be the name of a site, as in "site": "dc2". Leave it out to allow any site')
+    return value
 
 
 def dynamic_of(cluster: Cluster, node: Node) -> Dynamic:

@@ -66,7 +66,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "GET", "/explain", Handlers.explain, "Why the cluster is as it is, and who could take over", STORE,
-        query=("action", "leader", "candidate"),
+        query=("action", "leader", "candidate", "site"),
         answers={200: Answer("the explanation", s.OBJECT), 400: text("the request is invalid")},
     ),
     Endpoint(

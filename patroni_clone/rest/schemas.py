@@ -29,6 +29,7 @@ PARAMETERS: Mapping[str, tuple[Schema, str]] = {
     "action": ({"enum": ["switchover", "failover"]}, "the operation to explain, instead of the loss of the leader"),
     "leader": (TEXT, "the current leader"),
     "candidate": (TEXT, "the candidate"),
+    "site": (TEXT, "the site that a switchover without a candidate goes to"),
 }
 
 STATUS = object_of(
@@ -48,6 +49,7 @@ STATUS = object_of(
         "cluster_unlocked": _FLAG,
         "failsafe_mode_is_active": _FLAG,
         "dcs_last_seen": INTEGER,
+        "site": TEXT,
         "tags": OBJECT,
         "database_system_identifier": TEXT,
         "pending_restart": _FLAG,
@@ -78,6 +80,7 @@ _MEMBER = object_of(
         "pending_restart_reason": OBJECT,
         "scheduled_restart": OBJECT,
         "tags": OBJECT,
+        "site": TEXT,
         **{f"{which}lsn": TEXT for which in ("receive_", "replay_", "")},
         **{f"{which}lag": _LAG for which in ("receive_", "replay_", "")},
     },
@@ -99,7 +102,8 @@ CATALOGUE: Schema = {"type": "array", "items": {"type": "array", "minItems": 7, 
 CONFIG: Schema = {"type": "object", "minProperties": 1, "examples": [{"ttl": 30}, {"pause": None}]}
 _HANDOVER = {"leader": _NAME, "candidate": _NAME, "member": _NAME, "scheduled_at": _MOMENT}
 _CLOSED: Schema = {"additionalProperties": False}
-SWITCHOVER = object_of({**_HANDOVER, "leader": {"type": "string", "examples": ["n0"]}}, "leader")
+_SITE: Schema = {"type": ["string", "null"], "minLength": 1, "examples": ["dc2"]}
+SWITCHOVER = object_of({**_HANDOVER, "leader": {"type": "string", "examples": ["n0"]}, "site": _SITE}, "leader")
 FAILOVER = object_of({**_HANDOVER, "candidate": {"type": "string", "examples": ["n1"]}}, "candidate")
 RESTART: Schema = {
     **object_of(

@@ -215,6 +215,8 @@ class Facts:
     def _member_fields(self) -> dict[str, Any]:
         status = self.status
         result: dict[str, Any] = {}
+        if status.site:
+            result["site"] = status.site
         if tags := status.tags.published():
             result["tags"] = tags
         if status.server.system_identifier:

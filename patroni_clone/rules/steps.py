@@ -199,7 +199,7 @@ class UpdateHistory(Step, frozen=True):
 
 
 class ClearFailover(Step, frozen=True):
-    """Replace `/failover` with `{}`, or with an immediate request that has the kept candidate and leader.
+    """Replace `/failover` with `{}`, or with an immediate request that has the kept candidate, leader and site.
 
     If `revision` is given, the key is written only if it still has that revision."""
 
@@ -207,6 +207,7 @@ class ClearFailover(Step, frozen=True):
     keep_candidate: str | None = None
     after_acquire: bool = False
     keep_leader: str | None = None
+    keep_site: str | None = None
 
 
 class WriteSync(Step, frozen=True):

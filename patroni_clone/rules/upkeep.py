@@ -27,7 +27,7 @@ from .memory import (
 from .memory.rewind_memory import Rewind
 from .model import Observation
 from .remote_cluster import remote
-from .replication import sync
+from .replication import fallbacks, sync
 from .startup import bootstrap, divergence
 from .steps import (
     Log,
@@ -277,6 +277,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     _note_switchover_end,
     sync.note_checkpointer,
     sync.keep_on_standby,
+    fallbacks.update_choice,
     _note_voter_addresses,
     quorum_barrier.forget_expired_vote,
     _note_streaming,

@@ -40,6 +40,7 @@ def argument_parser() -> argparse.ArgumentParser:
         default="async",
         help="kind of cluster (default async); any: settings drawn from the seed",
     )
+    parser.add_argument("--sites", action="store_true", help="spread the members over two or three sites")
     parser.add_argument("--minutes", type=float, default=2.0, metavar="M", help="of faults in a history (default 2)")
     for name, seconds in TIMERS.items():
         flag = f"--{name.replace('_', '-')}"
@@ -71,7 +72,7 @@ def _arguments(argv: Sequence[str] | None) -> argparse.Namespace:
 def _plan(options: argparse.Namespace) -> Plan:
     timers = {name: getattr(options, name) for name in TIMERS if getattr(options, name) is not None}
     plan = Plan(options.nodes, options.mode, options.minutes, options.trace, timers, options.drift, options.focus)
-    return replace(plan, digests=options.digests)
+    return replace(plan, digests=options.digests, sites=options.sites)
 
 
 def _replay_command(plan: Plan, seed: int) -> str:
@@ -80,6 +81,7 @@ def _replay_command(plan: Plan, seed: int) -> str:
     words += [f"--{name.replace('_', '-')} {seconds}" for name, seconds in plan.timers.items()]
     words += [f"--drift {plan.drift:g}"] if plan.drift != Plan().drift else []
     words += [f"--focus {plan.focus}"] if plan.focus else []
+    words += ["--sites"] if plan.sites else []
     return f"python -m patroni_clone.simulate {' '.join(words)} --trace"
 
 
@@ -150,8 +152,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     wall = time.monotonic() - begun
     if broken and not options.trace:
         _replay(plan, broken[0])
+    kind = f"{options.mode} with sites" if plan.sites else options.mode
     print(
-        f"{options.seeds} seeds, {options.nodes} nodes, {options.mode}: {_format_duration(simulated)} in "
+        f"{options.seeds} seeds, {options.nodes} nodes, {kind}: {_format_duration(simulated)} in "
         f"{wall:.1f} s ({simulated / 60 / wall:.0f} minutes a second, {simulated / 60 / max(cpu, 0.001):.0f} a second "
         f"of one processor), {len(broken)} broken"
     )

@@ -67,6 +67,8 @@ class Plan(Struct, frozen=True):
     """A fault that is chosen half of the time."""
     digests: bool = False
     """Compute the checksums of each history."""
+    sites: bool = False
+    """Spread the members over several sites."""
 
     @property
     def dynamic(self) -> dict[str, Any]:
@@ -107,6 +109,7 @@ def _history(plan: Plan, seed: int) -> Run:
             dynamic=plan.configuration(seed),
             drift=plan.drift,
             focus=plan.focus,
+            sites=plan.sites,
             on_created=lambda world: digests.append(Digest(world)) if plan.digests else None,
         )
     except Violation as violation:

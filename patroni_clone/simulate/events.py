@@ -365,7 +365,7 @@ def cut_from_outside(world: World, node: SimNode) -> None:
     world.cut_outside(world.random.choice([{node.name}, set(world.nodes)]))
 
 
-def remote_site_down(world: World, node: SimNode, *, lasting: bool = False) -> None:
+def remote_server_down(world: World, node: SimNode, *, lasting: bool = False) -> None:
     """The server that this standby cluster follows is down."""
     if world.outside is not None:
         world.outside.server.accepting = False

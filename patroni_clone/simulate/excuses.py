@@ -210,7 +210,7 @@ def disk_full(node: Node) -> bool:
     return node.disk.kind == "full"
 
 
-@_admitted("A site is demoted, and promoted again")
+@_admitted("A cluster is demoted, and promoted again")
 def promoted_too_soon(world: World) -> bool:
     """Some members have been rewound to the remote server, and others still have the cluster's own WAL."""
     theirs = world.outside.server.data if world.outside is not None else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping
 
+from . import sites
 from .events import (
     clock_set,
     crash_node,
@@ -34,7 +35,7 @@ from .events import (
     pause,
     promote_cluster,
     reinitialize,
-    remote_site_down,
+    remote_server_down,
     restart,
     setting_ignored,
     settings_changed,
@@ -134,7 +135,8 @@ FAULTS: Mapping[str, Fault] = {
         paused_in_trouble,
         stuck_checkpointer,
         stuck_replay,
-        remote_site_down,
+        remote_server_down,
+        *sites.FAULTS,
     )
 }
 _DISK_FAULTS = (disk_trouble, disk_trouble, unable_leader, unable_leader, crashing_statement, scarce_room, slow_disks)
@@ -144,14 +146,14 @@ _VARIANTS: Mapping[Fault, tuple[Fault, ...]] = {
     pause: (done_by_hand, paused_in_trouble),
     long_checkpoint: (stuck_checkpointer,),
     slow_server: (stuck_replay,),
-    cut_from_outside: (remote_site_down,),
+    cut_from_outside: (remote_server_down,),
 }
 """Each variant replaces a share of its fault, so that adding one leaves most histories of earlier seeds unchanged."""
 _VARIANT_SHARE = 0.3
 _ON_REQUEST = (store_rolled_back, upgrade, paused_meanwhile, *(one for some in _VARIANTS.values() for one in some))
 """These are not drawn directly. They occur through `--focus` or as variants."""
 _DRAWN = (
-    *(fault for fault in FAULTS.values() if fault not in _STANDBY_CLUSTER_EVENTS and fault not in _ON_REQUEST),
+    *(fault for fault in FAULTS.values() if fault not in (*_STANDBY_CLUSTER_EVENTS, *_ON_REQUEST, *sites.FAULTS)),
     *(heal, heal),
 )
 
@@ -160,6 +162,8 @@ def strike(world: World, focus: str | None = None) -> None:
     """Inject one random fault. If `focus` is given, it is chosen half of the time."""
     node = world.random.choice(list(world.nodes.values()))
     drawn = _DRAWN if world.outside is None else (*_DRAWN, *_STANDBY_CLUSTER_EVENTS)
+    if world.sites:
+        drawn = (*drawn, *sites.FAULTS * 5)
     kind = world.random.choice((*drawn, *_DISK_FAULTS * 4) if world.dynamic.get("unable_primary") else drawn)
     if focus is not None and world.random.random() < 0.5:
         kind = FAULTS[focus]

@@ -11,9 +11,10 @@ from typing import Any
 from ..domain.cluster import CONFIG
 from ..domain.values import compact_json
 from . import faults
+from . import sites as site_layout
 from .archive import Archive
 from .invariants import Violation
-from .permanent_loss import lose_member
+from .permanent_loss import lose_member, lose_site
 from .process import NoSpace
 from .world import World
 
@@ -51,10 +52,13 @@ def simulate(
     drift: float = 0.001,
     focus: str | None = None,
     on_created: Callable[[World], object] = lambda world: None,
+    sites: bool = False,
 ) -> World:
     """Run one history, and raise Violation if an invariant is violated. The fault `focus` is chosen half of the
-    time."""
+    time. With `sites`, the members are spread over several sites."""
     world = World(seed, nodes, dynamic=dynamic, drift=drift)
+    if sites:
+        site_layout.assign(world)
     on_created(world)
     with _log_to_timeline(world, trace):
         try:
@@ -81,6 +85,8 @@ def _run_phases(world: World, minutes: float, focus: str | None) -> None:
         faults.strike(world, focus)
     if random.Random(f"for good {world.seed}").random() < _LOSS_SHARE:
         lose_member(world)
+    elif world.sites:
+        lose_site(world)
     world.note("the faults are over")
     world.heal()
     world.finish_requests()

@@ -296,6 +296,9 @@ def slot_dropped(world: World, node: Node, name: str) -> None:
     held, member = world.store.keys.get(LEADER), world.nodes.get(name)
     leader = held.value if held is not None else None
     follows = member is not None and member.server.upstream == node.name and not member.server.slotless
+    told = node.loop.view.member(name) if node.loop is not None else None
+    if member is not None and told is not None and isinstance(member.config.tags.raw.get("replicatefrom"), list):
+        follows = follows and told.tags.replicatefrom == node.name  # a stopped server still names its former choice
     if excuses.slot_expired(world, name, None if node.name == leader else leader):
         return
     if member is not None and (node.name == leader or (follows and name != leader) or not node.config.tags.nofailover):

@@ -163,6 +163,7 @@ class SimPeers:
             rooms=status.vitals.rooms,
             system_identifier=snapshot.system_identifier,
             replayed=snapshot.replay_lsn,
+            site=self._node.world.sites.get(name),
         )
 
 
@@ -272,6 +273,7 @@ class SimNode:
             fitness=self.disk,
             fellows=self._known_peers,
             verdict=SimVerdict(self.server),
+            site=self.world.sites.get(self.name),
         )
         while True:
             try:

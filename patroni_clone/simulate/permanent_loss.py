@@ -1,4 +1,4 @@
-"""The end of a history, in which one member is lost permanently and the others must provide a primary."""
+"""The end of a history, in which a member or a site is lost permanently and the others must provide a primary."""
 
 from __future__ import annotations
 
@@ -6,11 +6,13 @@ import random
 
 from ..domain.model import Role
 from . import excuses
-from .events import leader_of, remote_site_down, stuck_checkpointer, stuck_replay
+from .events import cut_from_store, leader_of, remote_server_down, stuck_checkpointer, stuck_replay
 from .machine import SimNode
+from .sites import neighbours
 from .world import World
 
 _LEADER_SHARE, _CLEAN_SHARE = 0.75, 0.4
+_CUT_OFF_SHARE = 0.3
 _TTLS = 5  # the lock expires, a member waits for missing WAL, and another one may try and fail first
 
 
@@ -27,11 +29,41 @@ def lose_member(world: World) -> None:
     victim.power_off()
     world.heal()
     survivors = [node for node in world.nodes.values() if node is not victim]
-    trouble = chance.choice((None, None, stuck_checkpointer, stuck_replay, remote_site_down))
+    trouble = chance.choice((None, None, stuck_checkpointer, stuck_replay, remote_server_down))
     if trouble is not None:
         world.note(f"lasting: {trouble.__name__}")
         for node in survivors if trouble is stuck_checkpointer else [chance.choice(survivors)]:
             trouble(world, node, lasting=True)
+    _expect_primary(world, survivors, victim.name)
+    victim.lost = False
+
+
+def lose_site(world: World) -> None:
+    """Remove the leader's site and end all other faults, and wait for a primary in another site.
+
+    In some histories only the leader is lost. The others in its site then answer as candidates but cannot reach the
+    DCS, so the remote members must stop waiting for them."""
+    chance = random.Random(f"site loss {world.seed}")
+    world.heal()
+    world.run(chance.uniform(0.0, 2 * world.ttl))
+    first = leader_of(world) or chance.choice(list(world.nodes.values()))
+    site = neighbours(world, first)
+    victims = [first] if chance.random() < _CUT_OFF_SHARE else site
+    world.note(f"the site of {first.name} is lost for good")
+    world.when_acquired = None
+    for node in victims:
+        node.lost = True
+        node.power_off()
+    world.heal()
+    for node in site:
+        cut_from_store(world, node)
+    _expect_primary(world, [node for node in world.nodes.values() if node not in site], f"the site of {first.name}")
+    for node in victims:
+        node.lost = False
+
+
+def _expect_primary(world: World, survivors: list[SimNode], lost: str) -> None:
+    """Check that the cluster gets a primary in time, provided that one of the survivors may be promoted."""
     world.finish_requests(pause=None)
     dynamic = excuses.settings(world)
     limit = _TTLS * max(world.ttl, dynamic.timing.ttl) + dynamic.primary_race_backoff
@@ -42,8 +74,7 @@ def lose_member(world: World) -> None:
         world.run(5.0)
     eligible = [node.name for node in survivors if _is_eligible(world, node)]
     if not _has_primary(world) and eligible and not excuses.promoted_too_soon(world):
-        world.fail(f"no primary {limit:.0f} s after {victim.name} was lost, although {eligible[0]} may be promoted")
-    victim.lost = False
+        world.fail(f"no primary {limit:.0f} s after {lost} was lost, although {eligible[0]} may be promoted")
 
 
 def _has_primary(world: World) -> bool:

@@ -193,6 +193,8 @@ class Environment(Protocol):
     archive: Archive | None
     dynamic: dict[str, Any]
     """The dynamic configuration that the cluster was created with."""
+    sites: dict[str, str]
+    """The site of each member that has one."""
     ttl: float
 
     @property

@@ -18,7 +18,7 @@ from ..domain.values import compact_json, patched
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import Observation
 from ..rules.steps import Decision
-from . import excuses, invariants
+from . import excuses, invariants, site_invariants
 from .archive import Archive
 from .commits import Commits
 from .data import Data, Promise
@@ -55,6 +55,7 @@ class World:
         self.kernel = Kernel()
         self.store = Store(self.kernel)
         self.dynamic = dict(dynamic or {"ttl": 30, "loop_wait": 10, "retry_timeout": 10})
+        self.sites: dict[str, str] = {}
         self.archive: Archive | None = None
         self.timeline: list[str] = []
         self.cut_from_store: set[str] = set()
@@ -151,12 +152,16 @@ class World:
         at once, because that changes nothing."""
         if name != self._just_taken:
             invariants.releasing(self, self.nodes[name])
+            if self.sites:
+                site_invariants.releasing(self, self.nodes[name])
 
     def decided(self, node: Node, obs: Observation, decision: Decision) -> None:
         if node.name == self._just_taken:
             self._just_taken = None
         self.on_decided(node, obs, decision)
         invariants.decided(self, node, obs, decision)
+        if self.sites:
+            site_invariants.decided(self, node, obs, decision)
         if self.when_decided is not None:
             self.when_decided(node, obs, decision)
 
@@ -350,7 +355,8 @@ class World:
                     and not excuses.recovered_apart(self, server, leader)
                 ):
                     return f"{node.name} does not stream from {held.value}"
-        return None
+        misplaced = site_invariants.misplaced_standbys(self) if self.sites else None
+        return f"{misplaced[0]} is a synchronous standby in the wrong site" if misplaced else None
 
     def _streams(self, server: Server, leader: Server) -> bool:
         """Return True if the server receives the leader's WAL, directly or through other standbys."""

@@ -318,7 +318,7 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
             starting=document.get("state") in (PgState.STARTING, PgState.RESTARTING),
             start_failed=document.get("state") in (PgState.START_FAILED, PgState.RESTART_FAILED),
         )
-    role = document.get("role")
+    role, site = document.get("role"), document.get("site")
     primary = "location" in positions or (isinstance(role, str) and primary_role(role))
     names = ("location", "received_location", "replayed_location")
     return PeerAnswer(
@@ -332,6 +332,7 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
         begun=_number(positions.get("timeline_begun")),
         system_identifier=str(document.get("database_system_identifier") or ""),
         replayed=0 if primary else _number(positions.get("replayed_location")),
+        site=site if isinstance(site, str) and site else None,
         **_health_fields(document),
     )
 

@@ -33,6 +33,12 @@ KNOWN = {
     "stale_lease_at_promotion": 64,
     "store_confirms_what_is_not_on_disk": 53,
     "sync_key_kept_by_a_member_that_cannot_lead": 186,
+    "any_site_may_confirm_a_switchover": 15,
+    "any_site_supplies_synchronous_standbys": 3,
+    "the_home_site_is_awaited_forever": 2,
+    "the_home_site_is_not_preferred": 2,
+    "the_home_site_is_awaited_with_less_wal": 4,
+    "wal_of_another_site_is_ignored": 6,
     "votes_of_who_still_replays": 78,
     "watchdog_fed_from_the_end_of_a_renewal": 20,
 }

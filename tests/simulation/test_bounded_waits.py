@@ -14,7 +14,7 @@ from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 
 from .test_planned_operations import leader, settled, until_led
-from .test_standby_sites import OUTSIDE, configure, site
+from .test_standby_clusters import OUTSIDE, configure, site
 
 
 def pair(**dynamic: Any) -> tuple[World, SimNode, SimNode]:

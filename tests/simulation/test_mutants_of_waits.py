@@ -54,7 +54,7 @@ def a_replaying_standby_is_awaited_forever(patch: Patch) -> tuple[Plan, str]:
     return Plan(), "no primary"
 
 
-def no_standby_leader_without_the_remote_site(patch: Patch) -> tuple[Plan, str]:
+def no_standby_leader_without_the_remote_server(patch: Patch) -> tuple[Plan, str]:
     unusable = election._watchdog_unusable  # the first row that only an automatic failover reaches
 
     def only_while_receiving(obs: Observation) -> Verdict | None:
@@ -85,7 +85,7 @@ MUTANTS = (
     every_replaced_directory_is_deleted,
     a_busy_checkpointer_is_awaited_forever,
     a_replaying_standby_is_awaited_forever,
-    no_standby_leader_without_the_remote_site,
+    no_standby_leader_without_the_remote_server,
     a_former_pause_is_written_back,
 )
 

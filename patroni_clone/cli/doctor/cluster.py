@@ -45,7 +45,7 @@ def store(target: Store) -> Iterator[CheckResult]:
 
 def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
     """Report the servers of the DCS `name` that are unreachable from this machine."""
-    found = _servers(config[name], name)
+    found = dcs_servers(config[name], name)
     for host, port in found:
         try:
             socket.create_connection((host, port), 3.0).close()
@@ -60,7 +60,7 @@ def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
         yield hint("store", f"only one server of {name} is named: {shown}", "Name all of them, three or five")
 
 
-def _servers(section: Mapping[str, Any], name: str) -> list[tuple[str, int]]:
+def dcs_servers(section: Mapping[str, Any], name: str) -> list[tuple[str, int]]:
     """Return the addresses in a DCS section, as its back end parses them. Only that back end's library is imported."""
     if name == "consul":
         from ...dcs.consul.settings import ConsulSettings

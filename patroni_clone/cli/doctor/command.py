@@ -14,7 +14,7 @@ from ..check import server_catalogue
 from ..members import dynamic
 from ..session import Session
 from . import cluster as cluster_checks
-from . import machine, members, servers
+from . import machine, members, servers, sites
 from .cluster import down_on_purpose
 from .facts import collect, logins, with_current_status
 from .results import CheckResult, Severity, error, warning
@@ -48,6 +48,7 @@ def examine(session: Session, name: str | None, group: int | None) -> Iterator[C
     for sentence in complaints:
         yield warning("passwords", sentence, "The daemon needs it as well: correct the file, its rights or the command")
     yield from cluster_checks.leadership(cluster)
+    yield from sites.examine(session.config, cluster)
     yield from cluster_checks.configuration(cluster, server_catalogue(session, cluster))
     facts = collect(session, cluster, known, store.name)
     delays = {f.name: f.delay for f in facts}

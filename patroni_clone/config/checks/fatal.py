@@ -49,10 +49,21 @@ def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield path, _missing_key_message(key)
         elif path in _WITHOUT_NUL and "\0" in str(value):
             yield path, f"{path} contains a NUL character. Remove that character."
+    if "site" in local and (problem := _site_problem(local["site"])):
+        yield "site", problem
     path = "postgresql.authentication.replication.username"
     role = schema.lookup(local, path)
     if isinstance(schema.lookup(local, "postgresql.authentication"), Mapping) and role in (None, "", {}, []):
         yield path, f"{path} is not defined. Name the role members replicate as."
+
+
+def _site_problem(value: object) -> str | None:
+    if value is None or (isinstance(value, str) and not value.strip()):
+        return "Site value can't be empty. Name this member's data centre, as in `site: dc1`, or remove the key."
+    if isinstance(value, str):
+        return None
+    remedy = "Give one name, as in `site: dc1`" if isinstance(value, (Mapping, list)) else "Put it in quotes"
+    return f"site is {describe_value(value, 'site')}, but must be a string. {remedy}."
 
 
 def _missing_key_message(key: schema.Key) -> str:

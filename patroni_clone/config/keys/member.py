@@ -16,6 +16,10 @@ GLOBAL = (
         "name", "text", None, "name of this member, unique in the cluster", reload="restart",
         required=True, environment=True, single_line=True,
     ),
+    Key(
+        "site", "text", None, "data centre, zone or region of this member. A failover stays in the leader's site if "
+        "that loses no WAL", reload="restart", environment=True, single_line=True,
+    ),
     Key("namespace", "text", "/service", "prefix of all keys in the store", reload="restart", environment=True,
         single_line=True),
     Key(
@@ -140,7 +144,8 @@ TAGS = (
     Key("tags.noloadbalance", "boolean", False, "GET /replica answers 503"),
     Key("tags.clonefrom", "boolean", False, "preferred as the source of copies"),
     Key("tags.nostream", "boolean", False, "follows the archive only, without a slot"),
-    Key("tags.replicatefrom", "text", None, "member to stream from in place of the leader"),
+    Key("tags.replicatefrom", "text", None, "member to stream from in place of the leader, or several in order of "
+        "preference, as a list or with commas; `site` stands for any member of the own site", several=True),
 )  # fmt: skip
 
 CITUS = (

@@ -24,7 +24,7 @@ _INSIDE = {
         Key("standby_cluster.port", "integer", 5432, "port of that server, or one for each host, with commas",
             "dynamic", minimum=1, maximum=65535, several=True),
         Key("standby_cluster.primary_slot_name", "text", None, "replication slot on that server; without it none is "
-            "used. `Site-B` is read as `site_b`", "dynamic", privileged=False, single_line=True),
+            "used. `Cluster-B` is read as `cluster_b`", "dynamic", privileged=False, single_line=True),
         Key("standby_cluster.restore_command", "text", None, "command that fetches WAL from the archive", "dynamic"),
         Key("standby_cluster.create_replica_methods", "names", None, "methods that create the standby leader",
             "dynamic"),
@@ -34,6 +34,12 @@ _INSIDE = {
             privileged=False),
         Key("standby_cluster.discard_commits", "boolean", False, "rewind the members of a demoted cluster even if the "
             "remote primary lacks commits that this cluster has acknowledged", "dynamic"),
+        Key("standby_cluster.yields", "boolean", False, "set by `patronictl swap-cluster`: the other cluster is, or is "
+            "about to be, the primary cluster", "dynamic"),
+        Key("standby_cluster.yields_to", "text", None, "set by `patronictl swap-cluster`: the name of that cluster",
+            "dynamic", privileged=False),
+        Key("standby_cluster.usual_upstream", "mapping", None, "set by `patronictl swap-cluster` while it has replaced "
+            "`host` and `port`: their usual values", "dynamic", open=True, privileged=True),
     ),
 }  # fmt: skip
 """Maps a setting to the keys under it, which follow it in the table."""

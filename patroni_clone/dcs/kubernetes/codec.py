@@ -36,9 +36,9 @@ PART_OF: Mapping[str, Part] = {
 }
 """The object that holds each key, apart from the leader lock and the member keys."""
 _FIELDS = {
-    keys.STATUS: ("optime", "slots", "retain_slots"),
-    keys.SYNC: ("leader", "sync_standby", "quorum"),
-    keys.FAILOVER: ("leader", "member", "scheduled_at"),
+    keys.STATUS: ("optime", "slots", "retain_slots", "current_site"),
+    keys.SYNC: ("leader", "sync_standby", "quorum", "cross_site_mode"),
+    keys.FAILOVER: ("leader", "member", "scheduled_at", "site"),
 }
 """The keys whose JSON fields are separate annotations."""
 _RENAMED = {keys.UPGRADE: "patroni-clone/upgrade"}

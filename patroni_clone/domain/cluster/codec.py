@@ -85,8 +85,9 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
             if scheduled is None or scheduled.tzinfo is None:
                 # Dropping the request is safer than acting at once on one that was meant for later.
                 return None, f"failover: scheduled_at {data['scheduled_at']!r} is no time stamp with zone, ignored"
-        names = [data.get(k) if isinstance(data.get(k), str) else None for k in ("leader", "member")]
-        request = Failover(names[0] or None, names[1] or None, scheduled, raw.revision)
+        names = [data.get(k) if isinstance(data.get(k), str) else None for k in ("leader", "member", "site")]
+        site = None if names[1] else names[2] or None
+        request = Failover(names[0] or None, names[1] or None, scheduled, raw.revision, site)
         return (None if request.empty else request), None
     if data is None and ":" in text and not text.startswith(("{", "[", '"')):
         leader, _, candidate = text.partition(":")
@@ -95,8 +96,11 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
     return None, None if data is None and text == "null" else f"failover: {text[:80]!r} is no request, ignored"
 
 
-def encode_failover(leader: str | None, candidate: str | None, scheduled_at: datetime | None = None) -> str:
+def encode_failover(
+    leader: str | None, candidate: str | None, scheduled_at: datetime | None = None, site: str | None = None
+) -> str:
     content = {"leader": leader, "member": candidate, "scheduled_at": scheduled_at and scheduled_at.isoformat()}
+    content["site"] = None if candidate else site
     return compact_json({k: v for k, v in content.items() if v})
 
 
@@ -118,14 +122,15 @@ def parse_sync(raw: RawKey) -> tuple[SyncState, str | None]:
             tuple(sorted(v for v in voters if v)),
             max(quorum or 0, 0),
             raw.revision,
+            str(data.get("cross_site_mode") or "any"),
         ),
         None,
     )
 
 
-def encode_sync(leader: str | None, voters: Iterable[str], quorum: int) -> str:
-    names = ",".join(sorted(voters))
-    return compact_json({"leader": leader, "quorum": quorum, "sync_standby": names or None})
+def encode_sync(leader: str | None, voters: Iterable[str], quorum: int, cross_site_mode: str = "any") -> str:
+    content = {"leader": leader, "quorum": quorum, "sync_standby": ",".join(sorted(voters)) or None}
+    return compact_json(content if cross_site_mode == "any" else {**content, "cross_site_mode": cross_site_mode})
 
 
 def parse_history(raw: RawKey) -> tuple[History | None, str | None]:

@@ -69,11 +69,15 @@ class Status(Struct, frozen=True):
     """How far the last standby leader has followed the remote server. It is kept. Patroni does not write it."""
     demotion: Demotion | None = None
     """Where the last primary of this standby cluster stopped. It is kept until the cluster has a primary again."""
+    current_site: str | None = None
+    """The site of the last leader, which is the home site. Publishing an empty string removes the value."""
 
     def encode(self) -> str:
         content: dict[str, Any] = {"optime": self.optime}
         if self.announced_by:
             content["announced_by"] = self.announced_by
+        if self.current_site:
+            content["current_site"] = self.current_site
         if self.slots:
             content["slots"] = dict(self.slots)
         if self.retain_slots:
@@ -108,6 +112,7 @@ class Status(Struct, frozen=True):
             last.announced_by if self.announced is None else self.announced_by,
             last.followed if self.followed is None else self.followed,
             last.demotion if self.demotion is None else self.demotion if self.demotion.timeline else None,
+            last.current_site if self.current_site is None else self.current_site or None,
         )
 
     def shared(self, timeline: int, position: int, begun: int) -> tuple[int, int, int]:
@@ -150,7 +155,9 @@ def parse_status(raw: RawKey) -> tuple[Status, str | None]:
     known = parse_int(announced) if announced else None
     stop, by = _parse_clean_stop(data.get("clean_stop")), data.get("announced_by")
     by, followed = by if isinstance(by, str) else None, _parse_followed(data.get("followed"))
-    return Status(optime or 0, positions, names, known, stop, by, followed, parse_demotion(data.get("demotion"))), None
+    demotion, site = parse_demotion(data.get("demotion")), data.get("current_site")
+    site = site if isinstance(site, str) and site else None
+    return Status(optime or 0, positions, names, known, stop, by, followed, demotion, site), None
 
 
 def _parse_followed(data: object) -> Followed | None:

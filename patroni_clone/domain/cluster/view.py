@@ -46,10 +46,17 @@ class Failover(Struct, frozen=True):
     candidate: str | None = None
     scheduled_at: datetime | None = None
     revision: int | None = None
+    site: str | None = None
+    """The site that the new leader must be in. It is None if there is a `candidate`."""
 
     @property
     def empty(self) -> bool:
         return not (self.leader or self.candidate or self.scheduled_at)
+
+    @property
+    def target(self) -> str | None:
+        """The candidate or the site, for messages."""
+        return self.candidate or (f"site {self.site}" if self.site else None)
 
 
 class SyncState(Struct, frozen=True):
@@ -59,6 +66,8 @@ class SyncState(Struct, frozen=True):
     voters: tuple[str, ...] = ()
     quorum: int = 0
     revision: int | None = None
+    cross_site_mode: str = "any"
+    """The value of `synchronous_cross_site` that the leader applied when it wrote the key."""
 
     @property
     def active(self) -> bool:
@@ -123,6 +132,12 @@ class Cluster(Struct, frozen=True, dict=True):
     def spelled(self) -> Mapping[str, str]:
         """Maps each member's name and its application_name, both in lower case, to the name as it is written."""
         return {name.lower(): m.name for m in self.members for name in (standby_name(m.name), m.name)}
+
+    @computed_once
+    def sites(self) -> Mapping[str, tuple[Member, ...]]:
+        """The members of each site, in the order of the site names. Members without a site are omitted."""
+        names = sorted({m.site for m in self.members if m.site})
+        return {site: tuple(m for m in self.members if m.site == site) for site in names}
 
     def member(self, name: str | None) -> Member | None:
         return self.by_name.get(name) if name else None

@@ -9,6 +9,7 @@ from ...rules import model as m
 from ...rules import steps as s
 from ...rules.failover import history
 from ...rules.memory import promotion_memory, replication_memory
+from ...rules.replication import cross_site
 from ..log import logger
 from .handlers import AS_OUTAGE, IGNORE, Context, Handlers, answered, assume
 
@@ -67,13 +68,13 @@ def _clear_failover(loop: Context, step: s.ClearFailover, obs: m.Observation) ->
     if step.after_acquire:
         what = "Updating" if step.keep_candidate else "Cleaning up"
         logger.info("%s failover key after acquiring leader lock...", what)
-    removed = loop.parts.dcs.manual_failover(step.keep_leader, step.keep_candidate, revision=step.revision)
+    removed = loop.parts.dcs.manual_failover(step.keep_leader, step.keep_candidate, None, step.revision, step.keep_site)
     return answered(replace(obs, cluster=replace(obs.cluster, failover=None)), request_stays=not removed)
 
 
 @HANDLERS.add(s.WriteSync, on_error=assume(sync_done=True))
 def _write_sync(loop: Context, step: s.WriteSync, obs: m.Observation) -> m.Observation:
-    new = loop.parts.dcs.write_sync_state(step.leader, step.voters, step.quorum, step.revision)
+    new = loop.parts.dcs.write_sync_state(step.leader, step.voters, step.quorum, step.revision, cross_site.mode(obs))
     if new is None:
         retry_at = loop.parts.runtime.monotonic() + _SYNC_RETRY_SECONDS
         obs = loop.apply(

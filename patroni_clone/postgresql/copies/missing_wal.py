@@ -57,8 +57,8 @@ class MissingWal:
     def restore_commands(self) -> list[str]:
         """Return the commands to try, this member's own archive first.
 
-        In a standby cluster, the server's restore_command reads the archive of the remote site. That lacks the WAL
-        which this site wrote after the histories parted, or has other WAL under the same names.
+        In a standby cluster, the server's restore_command reads the archive of the remote cluster. That lacks the WAL
+        which this cluster wrote after the histories parted, or has other WAL under the same names.
         """
         own = str(self._settings.recovery_conf.get("restore_command") or "")
         return [command for command in dict.fromkeys((own, as_configured(self.restore_command()))) if command]

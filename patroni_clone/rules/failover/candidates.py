@@ -110,6 +110,9 @@ def check_candidates(
     * `last_resort`: a member that has recently stepped down is acceptable.
     """
     members = candidates(obs, exclude=exclude)
+    site = _required_site(obs, planned)
+    if site is not None and not any(m.site == site for m in members):
+        return refuse("site", f"switchover: site {site} has no member that may be promoted", warning=True)
     if not members:
         return refuse("candidates", _no_candidates_message(obs), warning=True)
     require_peers(obs, members)
@@ -119,6 +122,8 @@ def check_candidates(
         if reason is None:
             voters.append(member)  # A member that is too unhealthy to be promoted still has a vote.
             reason = _no_better(obs, member, for_room, last_resort)
+        if site not in (None, member.site):
+            continue  # It only votes.
         if reason is None:
             good.append(member)
         else:
@@ -137,6 +142,15 @@ def has_candidate(
         return check_candidates(obs, at_least=at_least, for_room=for_room, last_resort=last_resort).ok
     except AnswersNeeded:
         return False
+
+
+def _required_site(obs: Observation, planned: bool) -> str | None:
+    """Return the site that the successor must be in while this leader begins or carries out a switchover.
+
+    After the lock has been released, the site is only a preference; see `precedence`."""
+    request = requested(obs.cluster)
+    switching = obs.owner and (planned or obs.memory.handover.handing_over)
+    return request.site if request is not None and switching else None
 
 
 def _no_candidates_message(obs: Observation) -> str:

@@ -71,7 +71,9 @@ def _activate_if_due(obs: Observation, request: Failover, at: datetime) -> Decis
         immediate = replace(obs.cluster, failover=replace(request, scheduled_at=None))
         if not check_candidates(replace(obs, cluster=immediate), planned=request.leader is not None).ok:
             return None
-    rewrite = ClearFailover(request.revision, keep_candidate=request.candidate, keep_leader=request.leader)
+    rewrite = ClearFailover(
+        request.revision, keep_candidate=request.candidate, keep_leader=request.leader, keep_site=request.site
+    )
     return ask(Log(f"{action.capitalize()} is due: {at.isoformat()}"), rewrite, ReloadView())
 
 

@@ -20,6 +20,7 @@ from ..health import assessment
 from ..model import Observation
 from ..steps import Reason
 from . import clean_stop
+from .candidates import requested
 
 WORSE: Mapping[assessment.Rank, str] = {
     assessment.Rank.GAVE_WAY: "which gave way itself within the last 10 minutes",
@@ -70,7 +71,8 @@ class _Rival(Struct, frozen=True):
 
 def compare(obs: Observation, member: Member, answer: PeerAnswer) -> Preference:
     """Return whether the other standby, which is not ahead of this member, goes first."""
-    if patience(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name)):
+    wanted = answer.site is not None and answer.site == _target_site(obs)
+    if patience(obs) <= 0 or (obs.quorum_active and not obs.cluster.sync.lists(member.name) and not wanted):
         return _NO_WAIT
     held_lock = (
         obs.memory.election.last_led_view is not None and obs.memory.election.last_led_view.leader_name == member.name
@@ -110,6 +112,34 @@ def _replay_backlog(obs: Observation, rival: _Rival) -> Preference | None:
     return _NO_WAIT if lead <= -_LESS_TO_REPLAY else None
 
 
+def _site(obs: Observation, rival: _Rival) -> Preference | None:
+    mine, theirs = _site_rank(obs, obs.site), _site_rank(obs, rival.answer.site)
+    if theirs < mine and rival.ready:
+        site, target = rival.answer.site, _target_site(obs)
+        if target is None:
+            advantage = f"is in site {site}, as the last leader was"
+        else:
+            advantage = f"is in the requested site {site}" if site == target else "is not in the last leader's site"
+        return _wait_for(obs, rival, "site", f"has the same WAL and {advantage}")
+    return _NO_WAIT if theirs > mine else None
+
+
+def _site_rank(obs: Observation, site: str | None) -> int:
+    """Return the rank of a site, of which the lowest goes first.
+
+    The primary normally stays in the home site. A switchover to a site is meant to move it away, so the home site then
+    comes last."""
+    target, at_home = _target_site(obs), site is not None and site == obs.cluster.status.current_site
+    if target is None:
+        return 0 if at_home else 1
+    return 0 if site == target else 2 if at_home else 1
+
+
+def _target_site(obs: Observation) -> str | None:
+    request = requested(obs.cluster)
+    return request.site if request is not None else None
+
+
 def _priority(obs: Observation, rival: _Rival) -> Preference | None:
     name, theirs, ours = rival.member.name, rival.member.tags.failover_priority, obs.tags.failover_priority
     if not rival.level or theirs <= ours:
@@ -124,6 +154,7 @@ PREFERENCES: tuple[Callable[[Observation, _Rival], Preference | None], ...] = (
     _health,  # The member with the better `assessment.Rank` goes first. That includes collation versions.
     _disk_space,  # A member with free disk space goes before one that has little.
     _replay_backlog,  # A member with at least 1 GB less WAL to replay goes first.
+    _site,  # Of two members with the same WAL, the one in the requested site, or else in the home site, goes first.
     _priority,  # Of two members with the same WAL, the one with the higher failover_priority goes first.
 )
 """The first row that returns a preference decides. If none does, this member does not wait."""

@@ -24,6 +24,10 @@ class ReplicationMemory(Struct, frozen=True):
     """When each member's slot was last needed, by slot name."""
     slots_idle: Mapping[str, tuple[int, float]] = field(default_factory=dict)
     """The position of each unused physical slot on this server, and since when it has not moved."""
+    chosen_upstream: str | None = None
+    """The member that this standby has chosen from a list in `replicatefrom`, or None for the leader."""
+    returning_upstreams: Mapping[str, float | None] = field(default_factory=dict)
+    """The members of that list that are down (None) or were down recently (since when they have been running)."""
 
 
 _assign = assigner(ReplicationMemory)
@@ -35,6 +39,10 @@ def sync_changed(sync: SyncMemory) -> UpdateMemory:
 
 def sync_names_read(postmaster_start_time: str | None) -> UpdateMemory:
     return _assign(names_read_by=postmaster_start_time)
+
+
+def upstream_chosen(name: str | None, returning: Mapping[str, float | None]) -> UpdateMemory:
+    return _assign(chosen_upstream=name, returning_upstreams=returning)
 
 
 def slots_needed(seen: Mapping[str, float]) -> UpdateMemory:

@@ -9,9 +9,9 @@ remote server was seen in recovery after the stop, or if `demote-cluster` was us
 off the primary's timeline. Members are rewound as configured in the other cases:
 
 * The operator has edited the configuration to follow a server that was a primary already, as Patroni documents it.
-* The primary did not stop cleanly, because its site failed. There is no record then.
-* The demoted primary was promoted after the two histories had parted. Its site had returned from a failure and elected
-  a new primary, or it was a standby cluster that was promoted for a test.
+* The primary did not stop cleanly, because its cluster failed. There is no record then.
+* The demoted primary was promoted after the two histories had parted. Its cluster had returned from a failure and
+  elected a new primary, or it was a standby cluster that was promoted for a test.
 * The operator has set `standby_cluster.discard_commits`.
 """
 
@@ -60,7 +60,7 @@ def compare(obs: Observation, demotion: Demotion, theirs: RemotePosition) -> Dem
     """Return the record, updated with the remote server's answer."""
     ends = {line.timeline: line.lsn for line in theirs.history} | {theirs.timeline: theirs.position}
     begun = max((lsn for timeline, lsn in ends.items() if timeline < demotion.timeline), default=0)
-    # Two sites can give the same number to different timelines.
+    # Two clusters can give the same number to different timelines.
     followed = demotion.timeline in ends and demotion.begun in (0, begun)
     received = ends[demotion.timeline] if followed else min(begun, demotion.begun or begun)
     found = replace(demotion, received=min(max(received, 1), demotion.position))

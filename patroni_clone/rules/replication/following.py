@@ -27,7 +27,7 @@ from ..steps import (
     ask,
     done,
 )
-from . import cascade
+from . import cascade, fallbacks
 
 
 def choose_upstream(obs: Observation) -> Upstream | None:
@@ -51,7 +51,7 @@ def role_for(obs: Observation, target: Upstream | None) -> Role:
 
 
 def _member_to_follow(obs: Observation) -> Upstream | None:
-    named = cascade.source(obs.cluster, obs.name, obs.tags) or obs.cluster.leader_member
+    named = cascade.source(obs.cluster, obs.name, fallbacks.own_tags(obs)) or obs.cluster.leader_member
     vote = obs.memory.election.vote
     if vote is not None and obs.now < vote.binding_until and obs.cluster.leader_name != vote.candidate:
         named = None  # The view may still show the former primary.

@@ -18,7 +18,7 @@ from ..data_version import withheld_slots
 from ..model import COPY_SLOTS, Observation, upstream_of
 from ..remote_cluster import remote
 from ..steps import Begin, CopySlots, Decision, done
-from . import cascade
+from . import cascade, fallbacks
 
 _NAME = re.compile(r"[a-z0-9_]{1,63}")
 _AWAY = (PgState.STOPPING, PgState.STARTING, PgState.RESTARTING)
@@ -244,7 +244,7 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
     expected = set(permanent.physical) if obs.owner else set()
     if expected:
         expected -= {slot_name(m.name) for m in others if cascade.source(obs.cluster, m.name, m.tags)}
-    leader, path = obs.cluster.leader_member, _path(obs, obs.name, obs.tags)
+    leader, path = obs.cluster.leader_member, _path(obs, obs.name, fallbacks.own_tags(obs))
     return replace(
         found,
         physical=physical,
@@ -286,7 +286,7 @@ def _logical(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> d
     rows."""
     if not configured:
         return {}
-    ready = obs.dynamic.use_slots and _keeps_logical(_path(obs, obs.name, obs.tags))
+    ready = obs.dynamic.use_slots and _keeps_logical(_path(obs, obs.name, fallbacks.own_tags(obs)))
     if not obs.owner and not ready:
         return {}
     known = obs.cluster.status.slots or {}
@@ -299,7 +299,7 @@ def _feedback(obs: Observation, configured: Mapping[str, Mapping[str, Any]]) -> 
     if not configured or remote.configured(obs):
         return False
     others = [(m.name, m.tags) for m in obs.cluster.members if m.name != obs.name]
-    paths = [_path(obs, name, tags) for name, tags in [(obs.name, obs.tags), *others]]
+    paths = [_path(obs, name, tags) for name, tags in [(obs.name, fallbacks.own_tags(obs)), *others]]
     return any(_keeps_logical(path) and any(name == obs.name for name, _ in path) for path in paths)
 
 

@@ -35,7 +35,7 @@ from ..steps import (
     ask,
     done,
 )
-from . import cascade, name_conflicts, quorum, sync_standbys
+from . import cascade, cross_site, name_conflicts, quorum, sync_standbys
 from .quorum import BLOCKING, Move, Published, Required, Wait
 from .sync_memory import SyncMemory
 
@@ -166,6 +166,9 @@ def _move(
         stand_ins = Required(name_conflicts.stand_ins(obs), 1)
         if stand_ins.names:
             return Published() if voters else None if required == stand_ins else stand_ins
+        permitted = voters - cross_site.excluded(obs, voters)
+        if permitted != voters:
+            return Published(permitted, published.quorum if permitted else 0)
         return _hold(published, required, by_quorum)
     if not by_quorum:
         wanted = _with_predecessors(obs, senders, memory, published, wanted)
@@ -257,6 +260,8 @@ def _hold(published: Published, required: Required | None, by_quorum: bool) -> M
 def _plan_for(obs: Observation, memory: SyncMemory, published: Published, move: Move, log: Log | None) -> Plan:
     """Convert a move to a step for the loop."""
     sync = obs.cluster.sync
+    if move is None and sync.cross_site_mode != cross_site.mode(obs):
+        move = published
     if move is None:
         return Plan(memory, log=log)
     if isinstance(move, Wait):
@@ -369,7 +374,17 @@ def _require(obs: Observation, required: Required) -> Decision | None:
             return done(DEAF)
         if not (memory.mark or memory.absent):
             return None
-        fresh = replace(memory, mark=None, absent={}, owing={}, silent_since={}, warned=False, asked=None, retry_at=0.0)
+        fresh = replace(
+            memory,
+            mark=None,
+            absent={},
+            owing={},
+            silent_since={},
+            warned=False,
+            asked=None,
+            retry_at=0.0,
+            streaming_since={},
+        )
         return ask(
             replication_memory.sync_changed(fresh)
         )  # The notes on standbys date from an earlier time as the primary.
@@ -396,7 +411,7 @@ def next_standbys(obs: Observation) -> frozenset[str]:
         if not (m.tags.nosync or m.tags.nostream or cascade.source(obs.cluster, m.name, m.tags))
     ]
     running.sort(key=lambda m: (m.tags.nofailover, m.collation_mismatch, -m.tags.sync_priority, m.name))
-    return frozenset(m.name for m in running[: obs.dynamic.synchronous_node_count])
+    return frozenset(cross_site.arrange(obs, [m.name for m in running])[: obs.dynamic.synchronous_node_count])
 
 
 def _taking_over(obs: Observation) -> tuple[Published, Required]:
@@ -412,6 +427,8 @@ def _taking_over(obs: Observation) -> tuple[Published, Required]:
     me = next((v for v in (*sync.voters, sync.leader or "") if v.lower() == obs.name.lower()), obs.name)
     former = sync.leader if sync.active and sync.leader != me else None
     published, required = quorum.taken_over(Published(frozenset(sync.voters), sync.quorum), former, me)
+    if strict and cross_site.excluded(obs, published.voters):
+        return Published(), BLOCKING  # The former leader's standbys are in the wrong site as seen from this one.
     return published, required if required.names or not strict else BLOCKING
 
 

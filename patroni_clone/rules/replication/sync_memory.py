@@ -87,6 +87,8 @@ class SyncMemory(Struct, frozen=True):
     """Standbys that have stopped answering without closing their connection, and since when."""
     next_standbys: frozenset[str] = frozenset()
     """The standbys that were running when this member won the election. Its first commits wait for them."""
+    streaming_since: Mapping[str, float] = field(default_factory=dict)
+    """Since when each standby has streamed without interruption. It is kept only if sites affect the choice."""
 
     def written(self, before: SyncState, new: SyncState, me: str, server: str | None) -> SyncMemory:
         """Return the memory after this member has replaced `before` with `new`. `server` is its postmaster's start

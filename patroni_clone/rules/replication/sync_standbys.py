@@ -11,7 +11,7 @@ from ...domain.cluster import Member
 from ...domain.syncnames import parse_standby_names, standby_name
 from ...domain.tags import Tags
 from ..model import Observation
-from . import cascade, name_conflicts
+from . import cascade, cross_site, name_conflicts
 from .sync_memory import Mark, Owing, SyncMemory
 
 SETTLE_SECONDS = 0.1  # All server processes have read a new configuration by then.
@@ -90,9 +90,20 @@ def update_memory(obs: Observation, senders: Senders, counting: Iterable[str]) -
     if mark.flushed is not None and memory.absent.keys() - absent.keys():
         mark = replace(mark, flushed=obs.server.flush_lsn)  # A returning standby may have older data than before.
     silent = _silent_since(obs, owing, absent.keys())
+    streaming = _streaming_since(obs, senders, owing)
+    if streaming != memory.streaming_since:
+        memory = replace(memory, streaming_since=streaming)
     if mark is memory.mark and (absent, owing, silent) == (memory.absent, memory.owing, memory.silent_since):
         return memory
     return replace(memory, mark=mark, absent=absent, owing=owing, silent_since=silent)
+
+
+def _streaming_since(obs: Observation, senders: Senders, owing: Mapping[str, Owing]) -> Mapping[str, float]:
+    if cross_site.mode(obs) == "any":
+        return {}
+    before = obs.memory.replication.sync.streaming_since
+    present = [name for name in obs.cluster.by_name if _present(obs, senders, name)]
+    return {name: before.get(name, obs.now) for name in present if not reply_is_overdue(owing.get(name), obs.now)}
 
 
 def _silent_since(obs: Observation, owing: Mapping[str, Owing], absent: Set[str]) -> dict[str, float]:
@@ -197,8 +208,28 @@ def candidates(obs: Observation, senders: Senders, memory: SyncMemory, counted: 
             mismatch = member is not None and member.collation_mismatch
             standby = Standby(name, lsn, state, tags.sync_priority, tags.nofailover, mismatch)
             (silent if away else found).append(standby)
-    found = _without_lagging(obs, sorted(found, key=_preference, reverse=True))
+    found.sort(key=_preference, reverse=True)
+    if cross_site.mode(obs) == "any":
+        found = _without_lagging(obs, found)
+    else:
+        found = _by_site(obs, found, memory, counted)
+        silent = [standby for standby in silent if not cross_site.excluded(obs, [standby.name])]
     return found if len(found) >= obs.dynamic.synchronous_node_count else found + silent
+
+
+def _by_site(obs: Observation, found: list[Standby], memory: SyncMemory, counted: Set[str]) -> list[Standby]:
+    """Arrange the standbys according to `synchronous_cross_site`, and remove the lagging ones.
+
+    A standby replaces another one only after it has streamed for `loop_wait`. Otherwise commits would wait each time
+    that an unstable link between the sites fails again."""
+    standbys, began = {s.name: s for s in found}, obs.now - obs.dynamic.timing.loop_wait
+    steady = {name for name, since in memory.streaming_since.items() if since <= began}
+    proven = [name for name in standbys if name in steady or name in counted]
+    order = cross_site.arrange(obs, proven) + cross_site.arrange(obs, [n for n in standbys if n not in proven])
+    found = _without_lagging(obs, [standbys[name] for name in order])
+    if obs.dynamic.synchronous_mode != "quorum":
+        return found
+    return [standbys[name] for name in cross_site.quorum_group(obs, [s.name for s in found], counted, steady)]
 
 
 def _still_awaited(obs: Observation, memory: SyncMemory, name: str) -> bool:

@@ -50,7 +50,7 @@ def _requested(_: s.Step, obs: Observation) -> s.Reason | None:
         return None
     source = f" from {request.leader}" if request.leader else ""
     at = f" for {request.scheduled_at.isoformat()}" if request.scheduled_at else ""
-    kind, target = "switchover" if request.leader else "failover", request.candidate or "any member"
+    kind, target = "switchover" if request.leader else "failover", request.target or "any member"
     return s.Reason("request", f"a {kind}{source} to {target} was requested{at}", request.candidate or "")
 
 

@@ -27,7 +27,7 @@ from ..model import Answers, Observation
 from ..steps import Reason
 
 POLL_SECONDS = 2  # A candidate waits this long for members that do not answer.
-_COMPARISONS = ("position", "timeline", "priority", "able", "candidate")  # These tests concern another member.
+_COMPARISONS = ("position", "timeline", "priority", "able", "site", "candidate")  # They concern another member.
 _THIRD_PERSON = tuple(
     (re.compile(rf"(?<![\w.-]){first}(?![\w-]|\.\w)"), third)
     for first, third in (
@@ -112,6 +112,16 @@ class Guarantees(Struct, frozen=True):
     texts: tuple[str, ...]
 
 
+class SiteLoss(Struct, frozen=True):
+    """What follows if all `members` of a site fail at once: one of `leaders` is then the leader. See `site_loss`."""
+
+    site: str
+    members: tuple[str, ...]
+    leaders: tuple[str, ...]
+    loss_bytes: int | None
+    text: str
+
+
 class Explanation(Struct, frozen=True):
     """The result. `refusal` says why the leader would reject the request, and `silent` that the DCS is unreachable."""
 
@@ -128,6 +138,7 @@ class Explanation(Struct, frozen=True):
     decided: str = ""
     silent: bool = False
     trouble: tuple[str, ...] = ()
+    sites: tuple[SiteLoss, ...] = ()
 
     @property
     def able(self) -> tuple[str, ...]:
@@ -137,8 +148,9 @@ class Explanation(Struct, frozen=True):
     def document(self) -> dict[str, Any]:
         """Return the explanation as a JSON document."""
         content: dict[str, Any] = msgspec.to_builtins(self)
-        if not self.trouble:
-            del content["trouble"]
+        for optional in ("trouble", "sites"):
+            if not content[optional]:
+                del content[optional]
         content["able"] = list(self.able)
         content["text"] = text(self)
         return content
@@ -167,7 +179,7 @@ def explain(facts: Facts, *, features: Iterable[AwaitedLines]) -> Explanation:
 
 
 def _requested(request: Failover) -> str:
-    to = f" to {request.candidate}" if request.candidate else ""
+    to = f" to {request.target}" if request.target else ""
     return f"switchover from {request.leader}{to}" if request.leader else f"failover{to}"
 
 
@@ -274,6 +286,7 @@ def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Clus
         answers=Answers(peers=_answers(facts, _names(facts), gone=gone), history=_timeline_ends(cluster)),
         watchdog_healthy=not answer.watchdog_failed,
         vitals=Vitals(rooms=answer.rooms),
+        site=member.site,
     )
 
 
@@ -571,4 +584,5 @@ def text(found: Explanation) -> str:
         lines += _line(candidacy)
     lines += [f"Awaited: {item}." for item in found.awaited]
     lines += [f"Guarantee: {item}." for item in found.guarantees.texts]
+    lines += [f"If site {loss.site} is lost: {loss.text}." for loss in found.sites]
     return "\n".join(lines)

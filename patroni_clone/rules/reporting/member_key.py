@@ -13,6 +13,7 @@ from .. import data_version
 from ..health import assessment
 from ..memory.promotion_memory import Checkpoint
 from ..model import Observation
+from ..replication import fallbacks
 from ..startup import divergence
 
 _WITH_POSITION = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
@@ -43,6 +44,8 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         "role": str(server.role),
         "version": __version__,
     }
+    if obs.site:
+        data["site"] = obs.site
     if identity.proxy_url:
         data["proxy_url"] = identity.proxy_url
     if identity.remarks:
@@ -56,7 +59,7 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["diverged"] = True
     if server.collation_mismatch:
         data["collation_mismatch"] = True
-    tags = obs.tags.published()
+    tags = fallbacks.own_tags(obs).published()
     if obs.memory.handover.leaving_sync:
         tags = {**tags, "nosync": True, "sync_priority": 0}
     if tags:

@@ -62,7 +62,10 @@ def publishable(obs: Observation) -> Status | None:
         positions[slot_name(obs.name)] = position
     retained, stop = tuple(sorted(slots_seen(obs))), _clean_stop(obs)
     followed, demoted = _followed(obs), demotion.publishable(obs)
-    return Status(_optime(obs), positions, retained, clean_stop=stop, followed=followed, demotion=demoted)
+    site = obs.site or ("" if obs.cluster.status.current_site else None)  # A leader without a site removes the value.
+    return Status(
+        _optime(obs), positions, retained, clean_stop=stop, followed=followed, demotion=demoted, current_site=site
+    )
 
 
 def _optime(obs: Observation) -> int:

@@ -53,15 +53,17 @@ def clone_sources(obs: Observation) -> list[Member]:
 
     There are none while `/sync` lists this member, because it then needs every acknowledged commit, and only the leader
     is certain to have them. A member that lacks the cluster's major version or receives no WAL is omitted, because its
-    clone might never catch up."""
+    clone might never catch up. Sources in other sites are omitted if this member's site has a source or the leader."""
     if _listed_in_sync(obs):
         return []
-    return [
+    sources = [
         m
         for m in obs.cluster.members
         if m.tags.clonefrom and m.conn_kwargs and m.running and not m.upgrade and _gets_wal(m)
         if m.name not in (obs.name, obs.cluster.leader_name)
     ]
+    nearby = any(m is not None and m.site == obs.site for m in (*sources, obs.cluster.leader_member))
+    return [m for m in sources if m.site == obs.site] if obs.site and nearby else sources
 
 
 def _gets_wal(member: Member) -> bool:

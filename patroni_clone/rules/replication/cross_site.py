@@ -1,0 +1,79 @@
+"""Apply `synchronous_cross_site`, which selects the sites that supply the synchronous standbys.
+
+The functions only filter and order names. `sync` changes `/sync` and synchronous_standby_names in its usual order, so
+no mode can lose a commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence, Set
+from itertools import zip_longest
+
+from ...domain.dynamic import CrossSiteMode
+from ..model import Observation
+
+_ONLY = ("local_only", "remote_only")
+_PREFERRING = ("prefer_local", "prefer_remote")
+
+
+def mode(obs: Observation) -> CrossSiteMode:
+    """Return the mode that this member applies as the leader. Without a site of its own, that is `any`."""
+    return obs.dynamic.synchronous_cross_site if obs.site else "any"
+
+
+def excluded(obs: Observation, names: Iterable[str]) -> frozenset[str]:
+    """Return the members that must not confirm commits because of their site."""
+    if mode(obs) not in _ONLY:
+        return frozenset()
+    return frozenset(name for name in names if not _is_preferred(obs, name))
+
+
+def arrange(obs: Observation, names: Sequence[str]) -> list[str]:
+    """Return the permitted standbys in the order of the mode. `names` is best first, and each site keeps that order."""
+    current = mode(obs)
+    if current == "any":
+        return list(names)
+    if current == "balanced":
+        return _alternate(obs, names)
+    preferred = [name for name in names if _is_preferred(obs, name)]
+    if current in _ONLY:
+        return preferred
+    others = [name for name in names if name not in preferred]
+    return preferred + sorted(others, key=lambda name: _site_of(obs, name) is None)
+
+
+def quorum_group(obs: Observation, names: Sequence[str], counted: Set[str], steady: Set[str]) -> Sequence[str]:
+    """Return the standbys to list in `ANY n (...)`, which has no order: only the preferred ones if there are enough.
+
+    Standbys of the other group that are `counted` already stay until enough preferred ones are `steady`."""
+    if mode(obs) not in _PREFERRING:
+        return names
+    preferred = [name for name in names if _is_preferred(obs, name)]
+    replaces = any(name in counted and name not in preferred for name in names)
+    ready = [name for name in preferred if name in steady or not replaces]
+    return preferred if len(ready) >= obs.dynamic.synchronous_node_count else names
+
+
+def _alternate(obs: Observation, names: Sequence[str]) -> list[str]:
+    """Take one standby of each remote site, then a local one, and so on. Standbys without a site come last."""
+    by_site: dict[str | None, list[str]] = {}
+    for name in names:
+        by_site.setdefault(_site_of(obs, name), []).append(name)
+    order = sorted(filter(None, by_site), key=lambda site: (site == obs.site, site))
+    rounds = zip_longest(*(by_site[site] for site in order))
+    return [name for one_round in rounds for name in one_round if name is not None] + by_site.get(None, [])
+
+
+def _site_of(obs: Observation, name: str) -> str | None:
+    member = obs.cluster.member(name)
+    return member.site if member else None
+
+
+def _is_preferred(obs: Observation, name: str) -> bool:
+    """Return True if the standby belongs to the group that the mode names.
+
+    A standby whose member key has expired was chosen earlier, and is given up by the same rules as without sites."""
+    if name not in obs.cluster.by_name:
+        return True
+    site = _site_of(obs, name)
+    return site is not None and (site == obs.site) == (mode(obs) in ("local_only", "prefer_local"))

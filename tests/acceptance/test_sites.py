@@ -1,0 +1,115 @@
+"""One cluster in two sites, on real servers in separate network namespaces. The tests continue one story."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from patroni_clone.demo.members import Member
+from tests.support.sites import SitedCluster, sited_clusters
+
+LAYOUT = {
+    "a": {"site": "dc1", "tags": {"failover_priority": 1}},
+    "b": {"site": "dc1", "tags": {"failover_priority": 2, "clonefrom": True}},
+    "c": {"site": "dc2", "tags": {"failover_priority": 3}},
+    "d": {"site": "dc2", "tags": {"failover_priority": 4, "clonefrom": True}},
+}
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[SitedCluster]:
+    with sited_clusters({"batman": LAYOUT}) as (found,):
+        found.start("a")
+        found.leader()
+        found.start("b", "c", "d")
+        found.settle()
+        yield found
+
+
+def retag(cluster: SitedCluster, member: Member, **tags: Any) -> None:
+    member.config = {**member.config, "tags": {**LAYOUT[member.name]["tags"], **tags}}  # type: ignore[dict-item]
+    member.write_config()
+    assert cluster.rest(member, "POST", "/reload")[0] == 202
+
+
+def until_tag(cluster: SitedCluster, member: Member, tag: str, value: object) -> None:
+    cluster.wait(lambda: cluster.published(member).get("tags", {}).get(tag) == value, 120, f"{tag} {value}")
+
+
+def test_base_backups_and_failovers_stay_in_the_site(cluster: SitedCluster) -> None:
+    a, b, c, d = cluster.members
+    since = len(c.log_text())
+    cluster.ctl("reinit", "batman", "c", "--force", "--wait")
+    cluster.until_logged(c, "reinitialized from d", since=since)
+
+    cluster.settle()
+    cluster.until_level(a, b, c, d)
+    cluster.stop_daemon(a)
+    assert cluster.leader(other_than=a) is b
+    cluster.until_level(b, c, d)
+    cluster.stop_daemon(b)
+    assert cluster.leader(other_than=b) is d
+    cluster.start("a", "b")
+    assert cluster.settle() is d
+
+
+def test_switchover_to_a_site(cluster: SitedCluster) -> None:
+    a, b, _, d = cluster.members
+    with cluster.writing() as writer:
+        for member in (a, b):
+            retag(cluster, member, nofailover=True)
+            until_tag(cluster, member, "nofailover", True)
+        refused = cluster.attempt("switchover", "--site", "dc1", "--force")
+        assert (refused.returncode, "No candidates found to switchover to" in refused.stdout) == (1, True)
+        assert cluster.rest(d, "POST", "/switchover", {"leader": "d", "site": "dc1"})[0] == 412
+        status, text = cluster.rest(d, "POST", "/switchover", {"leader": "d", "site": "dc9"})
+        assert (status, text) == (412, "switchover is not possible: can not find members in site dc9")
+        assert cluster.rest(d, "POST", "/switchover", {"leader": "d", "site": ""})[0] == 400
+        cluster.until_written(writer)
+        assert (cluster.leader(), writer.last_error) == (d, "")
+
+        for member in (a, b):
+            retag(cluster, member)
+            until_tag(cluster, member, "nofailover", None)
+        assert "the new leader would be" in cluster.ctl("switchover", "--site", "dc1", "--dry-run")
+        cluster.ctl("switchover", "--site", "dc1", "--force")
+        assert cluster.settle() is b
+        cluster.until_written(writer)
+        assert writer.missing(b.pg_port) == []
+
+
+def test_a_standby_falls_back_to_the_next_upstream(cluster: SitedCluster) -> None:
+    a, _, c, d = cluster.members
+    streams = "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'c' AND state = 'streaming'"
+    retag(cluster, c, replicatefrom=["site", "a"])
+    cluster.until_value(d, streams, 1)
+    cluster.stop_daemon(d)
+    cluster.until_value(a, streams, 1)
+    until_tag(cluster, c, "replicatefrom", "a")
+    d.start()
+    cluster.until_value(d, streams, 1)
+    retag(cluster, c)
+    cluster.until_value(cluster.leader(), streams, 1)
+
+
+def test_remote_standbys_survive_the_loss_of_a_site(cluster: SitedCluster) -> None:
+    a, b, c, d = cluster.members
+    cluster.ctl("edit-config", "--force", "-s", "synchronous_mode=on", "-s", "synchronous_cross_site=local_only")
+    cluster.wait(lambda: '"sync_standby":"a"' in cluster.stored("sync").value, 60, "a local standby")
+    assert "no failover is automatic if site dc1 is lost" in cluster.attempt("doctor").stdout
+    assert "run `patronictl failover batman --candidate" in cluster.ctl("explain")
+
+    cluster.ctl("edit-config", "--force", "-s", "synchronous_cross_site=remote_only")
+    cluster.wait(lambda: json.loads(cluster.stored("sync").value)["sync_standby"] in ("c", "d"), 60, "a remote standby")
+    with cluster.writing() as writer:
+        cluster.network.lose(1, "a", "b", towards=["c", "d", "batman-dcs"])
+        leader = cluster.leader(other_than=b)
+        assert leader in (c, d)
+        cluster.network.heal()
+        assert cluster.settle() is leader
+        cluster.until_written(writer)
+        assert writer.missing(leader.pg_port) == []
+    assert cluster.value(a, "SELECT pg_is_in_recovery()") is True

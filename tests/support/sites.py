@@ -1,0 +1,158 @@
+"""Clusters in several sites. Every member, every DCS server and the operator has a network namespace of its own."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from patroni_clone.demo.members import LOCALHOST, Member
+from patroni_clone.demo.writer import Writer
+
+from .cluster import TestCluster
+from .etcd import EtcdCluster
+from .network import Network, address
+from .postgres import SUPERUSER
+
+OPERATOR = "operator"
+Layout = Mapping[str, Mapping[str, Any]]
+"""The names of a cluster's members, each with further top-level settings such as `site` and `tags`."""
+
+
+class SitedCluster(TestCluster):
+    network: Network
+
+    def command(self, *arguments: str, program: Sequence[str] = ("-m", "patroni_clone.ctl")) -> list[str]:
+        """Return the command line of patronictl on the operator's machine."""
+        file = str(self.members[0].config_file)
+        return [*self.network.launcher(OPERATOR), sys.executable, *program, "-c", file, *arguments]
+
+    def attempt(self, *arguments: str, answers: str = "", **options: Any) -> subprocess.CompletedProcess[str]:
+        """Run patronictl, whatever its exit status. Standard error is merged into the output."""
+        return subprocess.run(
+            self.command(*arguments, **options),
+            input=answers,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=300,
+            env={**self.members[0].environment, "COLUMNS": "200"},
+        )
+
+    def ctl(self, *arguments: str, member: Member | None = None, timeout: float = 120) -> str:
+        done = self.attempt(*arguments)
+        assert done.returncode == 0, f"patronictl {arguments}: {done.returncode}\n{done.stdout}"
+        return done.stdout
+
+    def until_level(self, leader: Member, *standbys: Member) -> None:
+        """Wait until the standbys stream on the leader's timeline, and have replayed all its WAL."""
+
+        def level() -> bool:
+            status, theirs = leader.get("/patroni") or {}, [standby.get("/patroni") or {} for standby in standbys]
+            wanted = ("streaming", status.get("timeline"), status.get("xlog", {}).get("location", -1))
+            return all(
+                (s.get("replication_state"), s.get("timeline"), s.get("xlog", {}).get("replayed_location")) == wanted
+                for s in theirs
+            )
+
+        self.wait(level, 120, "standbys with all WAL")
+
+
+def _cluster(where: Path, scope: str, layout: Layout, first: int, dynamic: Mapping[str, Any]) -> SitedCluster:
+    """Return a cluster whose DCS is on the node with the number `first`, and whose members follow it."""
+    where.mkdir()
+    (where / "dcs").mkdir()
+    etcd, names = EtcdCluster(where / "dcs").servers[0], list(layout)
+
+    def change(config: dict[str, Any]) -> None:
+        number = int(config["name"][1:])
+        config.update(name=names[number - 1], **layout[names[number - 1]])
+        for part in ("restapi", "postgresql"):
+            for key in ("listen", "connect_address"):
+                config[part][key] = config[part][key].replace(LOCALHOST, address(first + number))
+        server = config["postgresql"]
+        server["pg_hba"] = [line.replace(f"{LOCALHOST}/32", f"{address(0)}/24") for line in server["pg_hba"]]
+        server["parameters"]["wal_sender_timeout"] = "10s"
+        config["etcd3"]["hosts"] = [etcd.address.replace(LOCALHOST, address(first))]
+
+    return SitedCluster(where, count=len(names), etcd=etcd, scope=scope, dynamic=dynamic, change=change, plain=True)
+
+
+@contextmanager
+def sited_clusters(layouts: Mapping[str, Layout], **dynamic: Any) -> Iterator[list[SitedCluster]]:
+    """Yield clusters, by scope, on one network. Each has its own etcd, and its members are not started yet."""
+    where = Path(tempfile.mkdtemp(prefix="pc-"))
+    with ExitStack() as stack:
+        if not os.environ.get("PATRONI_TEST_KEEP"):
+            stack.callback(shutil.rmtree, where, ignore_errors=True)
+        clusters, ports = [], dict[str, list[int]]()
+        for scope, layout in layouts.items():
+            cluster = _cluster(where / scope, scope, layout, len(ports) + 1, dynamic)
+            assert cluster.etcd
+            ports[f"{scope}-dcs"] = [cluster.etcd.port, cluster.etcd.health_port]
+            ports |= {member.name: [member.rest_port, member.pg_port] for member in cluster.members}
+            clusters.append(cluster)
+        network = stack.enter_context(Network({**ports, OPERATOR: []}))
+        for cluster in clusters:
+            assert cluster.etcd
+            cluster.network, node = network, f"{cluster.scope}-dcs"
+            cluster.etcd.launcher, cluster.etcd.host = network.launcher(node), network.address(node)
+            for member in cluster.members:
+                member.launcher = network.launcher(member.name)
+            cluster.etcd.start()
+            stack.callback(cluster.etcd.kill)
+            stack.callback(cluster.end)
+            cluster.etcd.wait_ready()
+        yield clusters
+        for cluster in clusters:
+            cluster.no_traceback()
+
+
+def is_primary_cluster(cluster: TestCluster) -> bool:
+    return "standby_cluster" not in cluster.stored("config").value
+
+
+def until_following(standby: SitedCluster, primary: SitedCluster) -> Member:
+    """Wait until all members of `standby` stream on the timeline of a healthy `primary`, and return its leader."""
+    leader = primary.settle()
+
+    def follows() -> bool:
+        timeline, rows = primary.published(leader).get("timeline"), standby.view()
+        streaming = [row for row in rows if (row.get("state"), row.get("timeline")) == ("streaming", timeline)]
+        return len(streaming) == len(standby.members) and any(row["role"] == "standby_leader" for row in rows)
+
+    standby.wait(follows, 150, f"{standby.scope} to follow {primary.scope}")
+    return leader
+
+
+@contextmanager
+def two_clusters(count: int = 2, **dynamic: Any) -> Iterator[tuple[SitedCluster, SitedCluster, Writer]]:
+    """Yield the primary cluster `east`, its standby cluster `west`, and an application that writes to either."""
+    layouts: dict[str, Layout] = {side: {f"{side}{i + 1}": {} for i in range(count)} for side in ("east", "west")}
+    with sited_clusters(layouts, **dynamic) as (east, west):
+        hosts = ",".join(east.network.address(member.name) for member in east.members)
+        ports = ",".join(str(member.pg_port) for member in east.members)
+        for member in west.members:
+            member.config["bootstrap"]["dcs"]["standby_cluster"] = {"host": hosts, "port": ports}
+            member.write_config()
+        east.bootstrap()
+        west.start()
+        until_following(west, east)
+        writer = Writer([member.pg_port for member in (*east.members, *west.members)], *SUPERUSER, every=0.02)
+        writer.start()
+        try:
+            east.until_written(writer)
+            yield east, west, writer
+        finally:
+            writer.stop()
+
+
+def swap(old: SitedCluster, *options: str) -> tuple[str, ...]:
+    """Return the arguments of a swap that demotes `old`."""
+    return "swap-cluster", "--with", str(old.members[0].config_file), *options

@@ -1,0 +1,90 @@
+"""Sites in the configuration, in the member table and in `doctor`."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from patroni_clone.cli.doctor import sites as checks
+from patroni_clone.cli.doctor.results import Severity
+from patroni_clone.cli.members import render
+from patroni_clone.cli.sites import best_member
+from patroni_clone.config import Config, ConfigError
+from patroni_clone.domain.cluster import Cluster, ClusterConfig
+from tests.support.book import TOP
+from tests.support.rules import cluster, member
+
+ETCD = {"etcd3": {"hosts": ["n1:2379", "n2:2379", "n3:2379"]}}
+
+
+def sited(*sites: str | None, **dynamic: Any) -> Cluster:
+    members = [member(f"n{i}", **({"site": site} if site else {})) for i, site in enumerate(sites, 1)]
+    return cluster("n1", *members, config=ClusterConfig(dynamic, 1))
+
+
+def load(tmp_path: Path, line: str, **environ: str) -> Config:
+    file = tmp_path / "patroni.yml"
+    file.write_text(f"{(TOP / 'postgres0.yml').read_text()}\n{line}\n")
+    return Config.load(str(file), environ)
+
+
+def test_the_site_comes_from_the_file_or_the_environment(tmp_path: Path) -> None:
+    assert load(tmp_path, "site: 'no'").effective["site"] == "no"
+    assert load(tmp_path, "site: dc1", PATRONI_SITE="1").effective["site"] == "1"
+
+
+@pytest.mark.parametrize(
+    ("value", "remedy"),
+    [("''", "can't be empty"), ("", "can't be empty"), ("no", "in quotes"), ("1", "in quotes"), ("[a]", "one name")],
+)
+def test_an_invalid_site_is_refused(tmp_path: Path, value: str, remedy: str) -> None:
+    with pytest.raises(ConfigError, match=remedy):
+        load(tmp_path, f"site: {value}")
+
+
+def test_the_table_shows_sites_only_as_needed() -> None:
+    assert "Site" not in render("batman", sited(None, None), extended=True)
+    assert "Site: dc1, Cluster: batman" in render("batman", sited("dc1", "dc1"))
+    assert "Site" not in render("batman", sited("dc1", "dc1"), "tsv")
+    assert render("batman", sited("dc1", None), "tsv").split("\t")[:3] == ["Cluster", "Site", "Member"]
+    rows = json.loads(render("batman", sited("dc1", "dc2"), "json", site="dc2"))
+    assert [(row["Site"], row["Member"]) for row in rows] == [("dc2", "n2")]
+
+
+def test_the_best_member_of_a_site_streams_and_has_the_highest_priority() -> None:
+    rows = [("n2", 1, "streaming"), ("n3", 2, "streaming"), ("n4", 3, None)]
+    members = [member(n, site="dc2", tags={"failover_priority": p}, replication_state=s) for n, p, s in rows]
+    assert best_member(cluster("n1", member("n1"), *members), "dc2").name == "n3"
+
+
+@pytest.mark.parametrize(
+    ("view", "expected"),
+    [
+        (sited(None, None), []),
+        (sited("dc1", "dc2", "dc3"), []),
+        (sited("dc1", "DC1 ", "dc3"), ["differ only in case"]),
+        (sited("dc1", "dc2", None), ["has no site"]),
+        (sited("dc1", "dc1", "dc2"), ["does not survive the loss of site dc1"]),
+        (sited(None, synchronous_cross_site="balanced"), ["no member has a site"]),
+        (sited("dc1", "dc2", "dc3", synchronous_cross_site="balanced"), ["without synchronous_mode"]),
+        (
+            sited("dc1", "dc2", "dc3", synchronous_mode=True, synchronous_cross_site="local_only"),
+            ["no running standby qualifies", "no failover is automatic"],
+        ),
+    ],
+)
+def test_doctor(view: Cluster, expected: list[str]) -> None:
+    found = [result.text for result in checks.examine(ETCD, view) if result.severity is Severity.WARNING]
+    assert len(found) == len(expected)
+    assert all(part in text for part, text in zip(expected, found, strict=True))
+
+
+def test_the_majority_of_the_dcs_is_stated_only_if_it_is_known() -> None:
+    raft = {"raft": {"self_addr": "n1:1", "partner_addrs": ["n2:1", "witness:1"]}}
+    assert checks.dcs_majority(ETCD, sited("dc1", "dc1", "dc2"), "dc2").kept is True
+    assert checks.dcs_majority(raft, sited("dc1", "dc1"), "dc1").kept is False
+    assert checks.dcs_majority(raft, sited("dc1", "dc2"), "dc1").kept is None
+    assert checks.dcs_majority({"etcd3": {"hosts": ["n1:2379"]}}, sited("dc1", "dc2"), "dc1").kept is None
