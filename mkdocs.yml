@@ -21,7 +21,8 @@ nav:
       - Stores: dcs.md
       - Replication modes: replication.md
       - Member roles: member-roles.md
-      - Two sites: standby-cluster.md
+      - Several data centres: sites.md
+      - Standby clusters: standby-cluster.md
       - Security: security.md
       - Monitoring: monitoring.md
       - Replication slots: slots.md
