@@ -548,6 +548,21 @@ def test_a_new_voter_joins_also_if_nobody_answers_when_it_starts(tmp_path: Path)
             new.close()
 
 
+def test_a_new_voter_connects_as_soon_as_it_has_been_added(tmp_path: Path) -> None:
+    """With one of three voters down, there is no majority without it. The higher address opens a connection, and the
+    others refuse that until they have added it."""
+    with members(tmp_path, count=4, password="secret") as cluster:
+        *cluster.addresses, extra = sorted(cluster.addresses)
+        first, _ = cluster.start(0, 1)
+        slow = {"connection_retry_time": 3000, "connection_timeout": 3000}
+        new = voter(tmp_path, [*cluster.addresses, extra], 3, password="secret", **slow)
+        try:
+            until(lambda: extra in first.backend._node.addresses())
+            first.backend._node.read_barrier("/", 30)
+        finally:
+            new.close()
+
+
 def test_admin_tool_shows_the_status(three: Members) -> None:
     wanted = (f"self: {three.addresses[0]}", "has_quorum: True", "partner_nodes_count: 2")
 

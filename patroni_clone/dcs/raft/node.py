@@ -439,7 +439,7 @@ class RaftNode:
             return "the raft node is closed"
         leader = self._tick_state.leader
         state = f"the raft leader {leader} did not answer" if leader else "the raft cluster has no leader"
-        return f"{state} within {timeout:g} s (members: {', '.join(self.addresses())})"
+        return f"{state} within {round(timeout, 1):g} s (members: {', '.join(self.addresses())})"
 
     def addresses(self) -> Iterable[str]:
         """Return the addresses of all voters that this node knows."""

@@ -23,6 +23,9 @@ _NAME_SECONDS = 10.0
 """How long a resolved name is cached. A machine or container may come back with another address."""
 _TAKEOVER_SECONDS = 30.0
 """The minimum time between two attempts to replace a raft leader that other voters cannot hear."""
+_JOINING_SECONDS = 0.2
+"""The pause between the connection attempts of a new voter. The others refuse it until they have added it, but from
+then on their majority may depend on it."""
 _VOTES = ("request_vote", "response_vote")
 
 
@@ -114,7 +117,8 @@ class Transport(TCPTransport):  # type: ignore[misc]
                 return True
             connection.disconnect()  # This calls the present method again.
             return False
-        if connection is None or not self._shouldConnect(node) or passed < conf.connectionRetryTime:
+        pause = min(conf.connectionRetryTime, _JOINING_SECONDS) if self._contact.unlisted else conf.connectionRetryTime
+        if connection is None or not self._shouldConnect(node) or passed < pause:
             return False
         try:
             found = self._names.lookup(node.host, 0)
