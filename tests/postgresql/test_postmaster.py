@@ -105,6 +105,17 @@ def test_second_object_adopts_a_running_standby(tmp_path: Path) -> None:
         eventually(lambda: second.server.observe().replication_state == "streaming")
 
 
+def test_an_adopted_standby_keeps_its_empty_recovery_targets(tmp_path: Path) -> None:
+    """PostgreSQL would want a restart for each one that is removed from the file."""
+    config = member_config(tmp_path, "n2")
+    with primary(member_config(tmp_path), NO_SLOTS) as leader, standby(config, leader, NO_SLOTS):
+        second = Member.of(config, NO_SLOTS)
+        assert second.server.observe().role is Role.REPLICA
+        second.reload({"postgresql": {"use_slots": False, "parameters": {"work_mem": "7MB"}}})
+        eventually(lambda: second.server.observe() and second.query("SHOW work_mem") == [("7MB",)])
+        assert second.query("SELECT name FROM pg_settings WHERE pending_restart") == []
+
+
 def test_server_outlives_whoever_started_it_and_holds_no_secrets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

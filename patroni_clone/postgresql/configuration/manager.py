@@ -445,4 +445,4 @@ class Configuration:
             return {row.name: row.setting for row in recovery.recovery_conf_rows(runtime.settings) if row.setting}
         asked = recovery.names_to_ask(runtime.major)
         found = runtime.heartbeat.query(SETTINGS_QUERY, (asked,), timeout=runtime.query_seconds)
-        return {row[0]: row[1] for row in found if row[1]}
+        return recovery.values_in_force([SettingRow(*row) for row in found])

@@ -11,7 +11,7 @@ import contextlib
 import logging
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
@@ -318,6 +318,18 @@ def remove_signals(settings: PgSettings) -> None:
 def names_to_ask(major: int) -> list[str]:
     """Return the names to pass to `guc.SETTINGS_QUERY`. Before 12 there are none; use `recovery_conf_rows`."""
     return sorted(RECOVERY_PARAMETERS) if major >= 120000 else []
+
+
+def values_in_force(rows: Sequence[SettingRow]) -> dict[str, str]:
+    """Return the settings to write for a running standby, from its rows in pg_settings.
+
+    Empty recovery targets from a file are kept, because PostgreSQL would want a restart for their removal. Beside a
+    real target they are dropped, because the server would not start if one of them followed it.
+    """
+    values = {row.name: row.setting for row in rows if row.setting}
+    if values.keys().isdisjoint(_TARGETS):
+        values.update({row.name: "" for row in rows if row.name in _TARGETS and row.sourcefile})
+    return values
 
 
 def recovery_conf_rows(settings: PgSettings) -> list[SettingRow]:

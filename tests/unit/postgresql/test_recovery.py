@@ -24,6 +24,7 @@ from patroni_clone.postgresql.configuration.recovery import (
     recovery_values,
     remembered_rows,
     remove_signals,
+    values_in_force,
     write_passfile,
     write_signal,
 )
@@ -187,6 +188,12 @@ def test_recovery_conf_of_old_versions(member):
     assert compare(rows, None, wanted, settings, LEADER, 110000) is RecoveryChange.NONE
     changed = wanted | {"restore_command": "other"}
     assert compare(rows, None, changed, settings, LEADER, 110000) is RecoveryChange.RESTART
+
+
+def test_empty_recovery_targets_are_kept_only_from_a_file_and_without_a_real_target():
+    empty = [SettingRow("recovery_target_xid", "", sourcefile="postgresql.conf"), SettingRow("recovery_target", "")]
+    assert values_in_force(empty) == {"recovery_target_xid": ""}
+    assert values_in_force([*empty, SettingRow("recovery_target_name", "x")]) == {"recovery_target_name": "x"}
 
 
 def test_a_standby_of_an_old_version_that_is_taken_over_keeps_its_upstream(member, monkeypatch):
