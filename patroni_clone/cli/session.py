@@ -125,7 +125,10 @@ class Session:
         if not self.found.tried or self.dcs_url is not None:
             return ""
         places = "".join(f"\n  {place}" for place in self.found.tried)
-        return f"\nNo configuration was found in:{places}\nName a file with -c FILE, or the store with -d URL"
+        return (
+            f"\nNo configuration was found in:{places}\nName a file with -c FILE, or the DCS with -d URL. "
+            "To create a cluster, run: patronictl setup create"
+        )
 
     @contextmanager
     def store_errors(self) -> Iterator[None]:

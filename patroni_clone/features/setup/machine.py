@@ -53,7 +53,8 @@ def check_addresses(plan: Plan, member: Member) -> None:
         remedy = (
             f"This is {here.name}: install {here.name}.bundle"
             if here
-            else "If the address is wrong, repeat patronictl setup create with the right one and --force"
+            else "If the address is wrong, repeat patronictl setup create with the right one and --force. Then install "
+            "the new bundles on all members, beginning with those that already run"
         )
         raise SetupError(
             f"The bundle is for {member.name} at {member.ip}, which is not this machine's address. {remedy}"

@@ -266,5 +266,6 @@ def test_list_without_anything_names_the_places(home: Path, caplog: pytest.LogCa
     [text] = caplog.messages
     assert text.startswith("Listing members: No cluster names were provided\nNo configuration was found in:\n")
     assert user_file() in text
+    assert "patronictl setup create" in text
     with pytest.raises(click.ClickException, match="No configuration was found in"):
         session.store(None)
