@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -178,7 +179,8 @@ def etcd(plan: Plan, member: Member, layout: Layout) -> str:
         "client-transport-security": tls,
         "peer-transport-security": dict(tls),
     }
-    return "# Written once by patronictl setup.\n" + yaml.safe_dump(config, sort_keys=False, width=1000)
+    # JSON is valid YAML, and quotes every string. etcd would read an unquoted name such as y or 1e3 as another type.
+    return f"# Written once by patronictl setup.\n{json.dumps(config, indent=2)}\n"
 
 
 def etcd_unit(program: str, layout: Layout) -> str:

@@ -57,6 +57,15 @@ def test_etcd_requires_certificates_of_clients_and_peers() -> None:
     assert "http://" not in str(config)
 
 
+def test_etcd_gets_names_in_quotes() -> None:
+    """Unlike PyYAML, etcd reads an unquoted y as a boolean and 1e3 as a number, and then refuses to start."""
+    members = (Member("y", V4[0].host, V4[0].ip), *V4[1:])
+    text = configuration.etcd(Plan("1e3", members, "new-etcd", etcd_servers=members), members[0], LAYOUT)
+    styles = {key.value: getattr(value, "style", None) for key, value in yaml.compose(text).value}
+    assert styles["name"]
+    assert styles["initial-cluster-token"]
+
+
 def test_a_merge_keeps_the_operators_changes() -> None:
     before, after, edited = generated(Plan("b", V4)), generated(Plan("b", (*V4[:2], ADDED))), generated(Plan("b", V4))
     assert configuration.merge(before, before, after) == after
