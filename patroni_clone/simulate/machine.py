@@ -102,15 +102,23 @@ class SimPeers:
                 answers[member.name] = Consent(member.name, "502")
             else:
                 answers[member.name] = node.loop.accept_failsafe(ping)
-                lost = self._node.world.random.random() < 0.02
-                if lost and Timing(ping.ttl).short:
-                    host.sleep(0.5)  # The request is sent again on another connection.
-                elif lost:
+                if world.random.random() < 0.02 and not self._resend(ping, 2 * seconds):  # The answer was lost.
                     answers[member.name] = Consent(member.name, "no answer")
         silent = {a.name for a in answers.values() if a.error == "no answer"}
         if silent:
             host.sleep(1.0 if silent.isdisjoint(m.name for m in members) else 2 * seconds)
         return answers
+
+    def _resend(self, ping: FailsafePing, seconds: float) -> bool:
+        """With a short `ttl`, repeat a request every half second, and return True if an answer arrives in time.
+
+        The fault that has lost the first answer often loses the next ones too."""
+        if Timing(ping.ttl).short:
+            for tries in range(1, int(seconds / 0.5)):
+                if self._node.world.random.random() < 0.6:
+                    self._node.host.sleep(0.5 * tries)
+                    return True
+        return False
 
     def examine(
         self, members: Sequence[Member], to: int, bin_dir: str | None
