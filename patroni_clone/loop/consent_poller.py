@@ -16,20 +16,27 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ..domain.cluster import Member
-from ..domain.model import Consent
-from ..domain.ports import Runtime
+from ..domain.model import Consent, PgState
 from ..rules.failover.failsafe import ANSWER_SECONDS
 from ..rules.model import ConsentRound
 from .leader_lock import Lease
 from .log import logged
+from .parts import Parts
 
 _INTERVAL_SECONDS = 1.0  # between the beginnings of two rounds
 
 
-class _Request(Struct, frozen=True):
-    """The members that must agree, the function that asks them once, and when the loop last needed their answers."""
+class _Terms(Struct, frozen=True):
+    """Who must promise, and for how many seconds. A round on other terms cannot grant the lease."""
 
     members: Sequence[Member]
+    ttl: int
+
+
+class _Request(Struct, frozen=True):
+    """The terms, the function that asks the members once, and when the loop last needed their answers."""
+
+    terms: _Terms
     ask: Callable[[], ConsentRound]
     at: float
 
@@ -37,18 +44,21 @@ class _Request(Struct, frozen=True):
 class ConsentPoller:
     """Repeats rounds of failsafe requests until the DCS confirms the lock again or the primary has to stop."""
 
-    def __init__(self, runtime: Runtime, lease: Lease) -> None:
-        self._runtime, self._lease = runtime, lease
-        self._mutex, self._answered = runtime.lock(), runtime.alarm()
+    def __init__(self, parts: Parts, lease: Lease) -> None:
+        self._parts, self._runtime, self._lease = parts, parts.runtime, lease
+        self._mutex, self._answered = parts.runtime.lock(), parts.runtime.alarm()
         self._request: _Request | None = None
         """None while no thread runs."""
-        self._rounds: dict[bool, tuple[Sequence[Member], ConsentRound]] = {}
+        self._rounds: dict[bool, tuple[_Terms, ConsentRound]] = {}
         """The last round in which all members agreed (True), and the last one in which they did not (False)."""
 
-    def latest(self, members: Sequence[Member], ask: Callable[[], ConsentRound]) -> ConsentRound:
-        """Return the best recent round, and keep asking. A member that has not answered yet counts as refusing."""
+    def latest(self, members: Sequence[Member], ttl: int, ask: Callable[[], ConsentRound]) -> ConsentRound:
+        """Return the best recent round, and keep asking. A member that has not answered yet counts as refusing.
+
+        `ask` requests a promise for `ttl` seconds."""
+        terms = _Terms(members, ttl)
         with self._mutex:
-            running, self._request = self._request is not None, _Request(members, ask, self._runtime.monotonic())
+            running, self._request = self._request is not None, _Request(terms, ask, self._runtime.monotonic())
         if not running:
             try:
                 self._runtime.spawn("failsafe", self._run)
@@ -56,21 +66,28 @@ class ConsentPoller:
                 self._request = None
                 return ask()
         self._answered.wait(0)
-        if self._recent(members, agreed=True) is None:
+        if self._recent(terms, agreed=True) is None:
             self._answered.wait(ANSWER_SECONDS)
+        found = self._best(terms)
         now = self._runtime.monotonic()
-        found = self._recent(members, agreed=True) or self._recent(members, agreed=False)
         if found is None:
             return ConsentRound(now, now, {m.name: Consent(m.name, "it has not answered yet") for m in members})
         return replace(found, ended=now)
 
-    def _recent(self, members: Sequence[Member], *, agreed: bool) -> ConsentRound | None:
-        """Return the last round of these members with this result, unless it is older than the lease.
+    def _best(self, terms: _Terms) -> ConsentRound | None:
+        """Return a round that extends the lease, or else one that has failed since, or else the one that granted it."""
+        agreed, failed = self._recent(terms, agreed=True), self._recent(terms, agreed=False)
+        if agreed is not None and agreed.since > self._lease.confirmed_at:
+            return agreed
+        return failed or agreed
 
-        The round that has granted the lease remains valid until the primary has to stop."""
-        asked, found = self._rounds.get(agreed, ((), None))
+    def _recent(self, terms: _Terms, *, agreed: bool) -> ConsentRound | None:
+        """Return the last round on these terms with this result, unless it is older than the lease.
+
+        The round that has granted the lease counts until the primary has to stop."""
+        asked, found = self._rounds.get(agreed, (None, None))
         lease = self._lease
-        if found is None or asked != members:
+        if found is None or asked != terms:
             return None
         granted = found.since == lease.confirmed_at and self._runtime.monotonic() < lease.stop_at
         return found if granted or found.since > lease.confirmed_at else None
@@ -81,7 +98,8 @@ class ConsentPoller:
             began = self._runtime.monotonic()
             with logged:
                 found = request.ask()
-                self._rounds[all(found.answers[m.name].error is None for m in request.members)] = request.members, found
+                agreed = all(found.answers[member.name].error is None for member in request.terms.members)
+                self._rounds[agreed] = request.terms, found
                 self._answered.set()
             self._runtime.sleep(max(0.0, began + _INTERVAL_SECONDS - self._runtime.monotonic()))
             request = self._next_request()
@@ -89,9 +107,10 @@ class ConsentPoller:
     def _next_request(self) -> _Request | None:
         """Return what to ask next, or None if the thread ends. Further promises would only delay a failover."""
         lease = self._lease
+        down = self._parts.server.current()[0] in (PgState.CRASHED, PgState.STOPPED)
         with self._mutex:
             assert self._request is not None
             unconfirmed = lease.by_consent or lease.confirmed_at < self._request.at
-            if not (unconfirmed and lease.left > 0 and self._runtime.monotonic() < lease.stop_at):
+            if down or not (unconfirmed and lease.left > 0 and self._runtime.monotonic() < lease.stop_at):
                 self._request = None
             return self._request

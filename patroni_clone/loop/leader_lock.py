@@ -72,6 +72,7 @@ class Lease:
         self._dcs: LeaderLock = parts.dcs
         self._mutex = parts.runtime.lock()
         self._last_renewal = RenewalTiming()
+        self._granted_ttl: int | None = None
         self._until, self._confirmed_at = until, confirmed_at
         self._handed_over, self._released, self._unreleased_since = handed_over, released, unreleased_since
         # A primary that is already running when the daemon starts gets the time for one read and one renewal.
@@ -95,7 +96,9 @@ class Lease:
 
     @property
     def _kill_seconds(self) -> int:
-        return min(_KILL_SECONDS, self._parts.config.timing.ttl // 4)
+        """The margin of a longer `ttl` applies only from the next renewal, because it could use up a short lease."""
+        ttl = self._parts.config.timing.ttl
+        return min(_KILL_SECONDS, ttl // 4, (self._granted_ttl or ttl) // 4)
 
     @property
     def force_at(self) -> float:
@@ -302,9 +305,11 @@ class Lease:
         with self._mutex:
             if not self._handed_over:
                 with self._failsafe.lock:
-                    self._until = since + self._parts.config.timing.ttl
+                    ttl = self._parts.config.timing.ttl
+                    self._until = since + ttl
                     self._confirmed_at = since
                     self._relied_on_until = self._until
+                    self._granted_ttl = ttl  # last, so that no reader combines a longer margin with the old end
                     self._failsafe.by_consent = by_consent
         self._changed()
 

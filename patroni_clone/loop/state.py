@@ -69,7 +69,7 @@ class LoopState:
     def __post_init__(self) -> None:
         self.failsafe = FailsafeState(self.parts.name, self.parts.runtime.monotonic)
         self.lease = Lease(self.parts, self.failsafe, self.publish, self.clean_end)
-        self.consent_poller = ConsentPoller(self.parts.runtime, self.lease)
+        self.consent_poller = ConsentPoller(self.parts, self.lease)
         self._dynamic = Dynamic()
 
     def dynamic(self, view: Cluster) -> Dynamic:

@@ -62,7 +62,7 @@ def _ask_consent(loop: Context, step: s.AskConsent, obs: m.Observation) -> m.Obs
         return m.ConsentRound(since, parts.runtime.monotonic(), answers)
 
     if failsafe.in_background(obs.dynamic):
-        return answered(obs, consent=loop.state.consent_poller.latest(step.members, ask))
+        return answered(obs, consent=loop.state.consent_poller.latest(step.members, ping.ttl, ask))
     return answered(obs, consent=ask())
 
 
