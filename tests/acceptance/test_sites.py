@@ -97,8 +97,10 @@ def test_a_standby_falls_back_to_the_next_upstream(cluster: SitedCluster) -> Non
 
 def test_remote_standbys_survive_the_loss_of_a_site(cluster: SitedCluster) -> None:
     a, b, c, d = cluster.members
+    first = cluster.settle()
+    local = a if first is b else b
     cluster.ctl("edit-config", "--force", "-s", "synchronous_mode=on", "-s", "synchronous_cross_site=local_only")
-    cluster.wait(lambda: '"sync_standby":"a"' in cluster.stored("sync").value, 60, "a local standby")
+    cluster.wait(lambda: f'"sync_standby":"{local.name}"' in cluster.stored("sync").value, 60, "a local standby")
     assert "no failover is automatic if site dc1 is lost" in cluster.attempt("doctor").stdout
     assert "run `patronictl failover batman --candidate" in cluster.ctl("explain")
 
@@ -106,10 +108,10 @@ def test_remote_standbys_survive_the_loss_of_a_site(cluster: SitedCluster) -> No
     cluster.wait(lambda: json.loads(cluster.stored("sync").value)["sync_standby"] in ("c", "d"), 60, "a remote standby")
     with cluster.writing() as writer:
         cluster.network.lose(1, "a", "b", towards=["c", "d", "batman-dcs"])
-        leader = cluster.leader(other_than=b)
+        leader = cluster.leader(other_than=first)
         assert leader in (c, d)
         cluster.network.heal()
         assert cluster.settle() is leader
         cluster.until_written(writer)
         assert writer.missing(leader.pg_port) == []
-    assert cluster.value(a, "SELECT pg_is_in_recovery()") is True
+    assert cluster.value(first, "SELECT pg_is_in_recovery()") is True
