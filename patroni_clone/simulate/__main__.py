@@ -46,6 +46,7 @@ def argument_parser() -> argparse.ArgumentParser:
         flag = f"--{name.replace('_', '-')}"
         parser.add_argument(flag, type=int, metavar="S", help=f"seconds of the cluster's {name} (default {seconds})")
     parser.add_argument("--drift", type=float, default=0.001, metavar="X", help="of clocks, a fraction (default 0.001)")
+    parser.add_argument("--kubernetes", action="store_true", help="simulate Kubernetes as the DCS, without leases")
     parser.add_argument("--focus", metavar="FAULT", help="a fault that happens every second time; `list` explains them")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, metavar="N", help="processes (default: CPUs)")
     parser.add_argument("--trace", action="store_true", help="print the whole timeline of every history")
@@ -72,13 +73,14 @@ def _arguments(argv: Sequence[str] | None) -> argparse.Namespace:
 def _plan(options: argparse.Namespace) -> Plan:
     timers = {name: getattr(options, name) for name in TIMERS if getattr(options, name) is not None}
     plan = Plan(options.nodes, options.mode, options.minutes, options.trace, timers, options.drift, options.focus)
-    return replace(plan, digests=options.digests, sites=options.sites)
+    return replace(plan, digests=options.digests, sites=options.sites, kubernetes=options.kubernetes)
 
 
 def _replay_command(plan: Plan, seed: int) -> str:
     """Return the command that replays a seed."""
     words = [f"--seeds 1 --seed {seed} --nodes {plan.nodes} --mode {plan.mode} --minutes {plan.minutes:g}"]
     words += [f"--{name.replace('_', '-')} {seconds}" for name, seconds in plan.timers.items()]
+    words += ["--kubernetes"] if plan.kubernetes else []
     words += [f"--drift {plan.drift:g}"] if plan.drift != Plan().drift else []
     words += [f"--focus {plan.focus}"] if plan.focus else []
     words += ["--sites"] if plan.sites else []

@@ -69,6 +69,8 @@ class Plan(Struct, frozen=True):
     """Compute the checksums of each history."""
     sites: bool = False
     """Spread the members over several sites."""
+    kubernetes: bool = False
+    """Use the real back end for Kubernetes on a simulated API server, instead of a DCS with leases."""
 
     @property
     def dynamic(self) -> dict[str, Any]:
@@ -104,6 +106,7 @@ def _history(plan: Plan, seed: int) -> Run:
         world = simulate(
             seed,
             nodes=plan.nodes,
+            kubernetes=plan.kubernetes,
             minutes=plan.minutes,
             trace=plan.trace,
             dynamic=plan.configuration(seed),

@@ -53,14 +53,15 @@ def simulate(
     focus: str | None = None,
     on_created: Callable[[World], object] = lambda world: None,
     sites: bool = False,
+    kubernetes: bool = False,
 ) -> World:
     """Run one history, and raise Violation if an invariant is violated. The fault `focus` is chosen half of the
     time. With `sites`, the members are spread over several sites."""
-    world = World(seed, nodes, dynamic=dynamic, drift=drift)
+    world = World(seed, nodes, dynamic=dynamic, drift=drift, kubernetes=kubernetes)
     if sites:
         site_layout.assign(world)
     on_created(world)
-    with _log_to_timeline(world, trace):
+    with _log_to_timeline(world, trace), world.store.running():
         try:
             _run_phases(world, minutes, focus)
         except Violation as violation:

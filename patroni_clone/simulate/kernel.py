@@ -92,6 +92,7 @@ class Host:
                 self._greenlets.discard(getcurrent())
 
         thread = greenlet(body, self.kernel.hub)
+        thread.host = self
         self._greenlets.add(thread)
         self.kernel.after(0.0, partial(self.resume, thread, incarnation))
 

@@ -262,7 +262,8 @@ class SimNode:
         self.host.spawn(self._main)
 
     def _main(self) -> None:
-        dcs = SimDcs(self.world.store, self.host, self.name, self.config.timing, self._random)
+        connect = self.world.store.connect or partial(SimDcs, self.world.store)
+        dcs = connect(self.host, self.name, self.config.timing, self._random)
         dcs.connected = self.name not in self.world.cut_from_store
         self.dcs = dcs
         if self.peer_note is not None:

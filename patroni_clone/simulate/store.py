@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from functools import lru_cache, partial
 from typing import TypeVar
 
@@ -29,6 +30,9 @@ def _kind(before: RawKey | None, after: RawKey | None) -> ChangeKind:
 class Store:
     """The keys of one cluster. Every operation is instantaneous."""
 
+    connect: Callable[[Host, str, Timing, random.Random], SimDcs] | None = None
+    """Creates a member's `Dcs`, if that is not a plain `SimDcs`."""
+
     def __init__(self, kernel: Kernel) -> None:
         self.kernel = kernel
         self.available = True
@@ -45,6 +49,10 @@ class Store:
         self.on_changed: Callable[[str, RawKey | None], None] = lambda key, raw: None
         self.on_acquired: Callable[[str], None] = lambda name: None
         self.on_releasing: Callable[[str], None] = lambda name: None
+
+    def running(self) -> AbstractContextManager[None]:
+        """Return the context in which the members must run."""
+        return nullcontext()
 
     def watch(self, name: str, deliver: Callable[[str, RawKey | None, int], None]) -> None:
         """Deliver the key, content and revision of every change to `name` a moment later. This replaces its earlier

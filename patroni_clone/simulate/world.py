@@ -43,17 +43,29 @@ _WATCHDOGS: tuple[Kind, ...] = ("device", "device", "guardian", "guardian", "non
 _parse_sync = lru_cache(maxsize=16)(parse_sync)  # the checks read `/sync` after every step
 
 
+def _kubernetes_store(kernel: Kernel, seed: int) -> Store:
+    from .kubernetes import KubernetesStore  # Other runs need not load the back end.
+
+    return KubernetesStore(kernel, seed)
+
+
 class World:
     """One run of a cluster. `timeline` is its readable log."""
 
     def __init__(
-        self, seed: int, nodes: int = 3, *, dynamic: Mapping[str, Any] | None = None, drift: float = 0.001
+        self,
+        seed: int,
+        nodes: int = 3,
+        *,
+        dynamic: Mapping[str, Any] | None = None,
+        drift: float = 0.001,
+        kubernetes: bool = False,
     ) -> None:
         """`drift` is the fraction by which a machine's clock may run fast or slow."""
         self.random = random.Random(seed)
         self.seed = seed
         self.kernel = Kernel()
-        self.store = Store(self.kernel)
+        self.store = _kubernetes_store(self.kernel, seed) if kubernetes else Store(self.kernel)
         self.dynamic = dict(dynamic or {"ttl": 30, "loop_wait": 10, "retry_timeout": 10})
         self.sites: dict[str, str] = {}
         self.archive: Archive | None = None

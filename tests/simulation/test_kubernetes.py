@@ -1,0 +1,176 @@
+"""Histories in which the members run the back end for Kubernetes, and mutants of its rules for the leader lock."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from datetime import datetime
+from math import inf
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from patroni_clone.dcs.kubernetes import cache
+from patroni_clone.dcs.kubernetes.client import Request
+from patroni_clone.dcs.kubernetes.lock import LockObserver, Record
+from patroni_clone.domain.cluster import LEADER
+from patroni_clone.domain.tags import Tags
+from patroni_clone.simulate.batch import Plan, run
+from patroni_clone.simulate.events import leader_of
+from patroni_clone.simulate.invariants import Violation
+from patroni_clone.simulate.kubernetes import virtual
+from patroni_clone.simulate.kubernetes.member import SimKubernetes
+from patroni_clone.simulate.machine import SimNode
+from patroni_clone.simulate.world import World
+from tests.support.book import TOP
+
+Patch = pytest.MonkeyPatch
+SEED = 1
+TWO_LEASES = "two nodes hold a valid lease|promotes without holding the lock"
+
+
+@pytest.mark.parametrize("mode", ["async", "sync", "quorum", "failsafe"])
+def test_no_invariant_breaks(mode: str) -> None:
+    plan = Plan(mode=mode, kubernetes=True)
+    assert [problem for seed in range(5) if (problem := run(plan, seed).problem)] == []
+    assert cache.time is time, "the back end must get its real clock back"
+
+
+def test_a_seed_gives_the_same_history_in_every_process() -> None:
+    def digests(hash_seed: str) -> list[str]:
+        command = [sys.executable, "-m", "patroni_clone.simulate", "--kubernetes", "--seeds=3", "--jobs=1", "--digests"]
+        environment = {"PYTHONHASHSEED": hash_seed}
+        output = subprocess.run(command, cwd=TOP, env=environment, capture_output=True, text=True, check=True).stdout
+        return [line for line in output.splitlines() if line.startswith("seed ")]
+
+    first = digests("1")
+    assert len(first) == 3
+    assert digests("2") == first
+
+
+def record_expires_early(patch: Patch) -> None:
+    real = LockObserver.expires_at
+    patch.setattr(LockObserver, "expires_at", lambda self, ttl: real(self, ttl) - ttl / 2)
+
+
+def record_never_expires(patch: Patch) -> None:
+    patch.setattr(LockObserver, "expires_at", lambda self, ttl: inf)
+
+
+def renewals_do_not_restart_the_time(patch: Patch) -> None:
+    real = LockObserver.observe
+
+    def observe(self: LockObserver, record: Record | None, *arguments: Any) -> None:
+        before, seen_at = self.record, self.seen_at
+        real(self, record, *arguments)
+        if before and record and before.leader == record.leader != self.name:
+            self.seen_at = seen_at
+
+    patch.setattr(LockObserver, "observe", observe)
+
+
+def renew_time_is_compared_with_the_wall_clock(patch: Patch) -> None:
+    real = LockObserver.observe
+
+    def observe(self: LockObserver, record: Record | None, now: float, *arguments: Any) -> None:
+        real(self, record, now, *arguments)
+        if record and record.leader not in ("", self.name):
+            self.seen_at = now - (virtual.wall() - datetime.fromisoformat(record.renew_time)).total_seconds()
+
+    patch.setattr(LockObserver, "observe", observe)
+
+
+def deleted_object_frees_the_lock(patch: Patch) -> None:
+    real = LockObserver.observe
+
+    def observe(self: LockObserver, record: Record | None, *arguments: Any) -> None:
+        real(self, record, *arguments)
+        self.record = record
+
+    patch.setattr(LockObserver, "observe", observe)
+
+
+def writes_name_no_version(patch: Patch) -> None:
+    real = SimKubernetes.send
+
+    def send(self: SimKubernetes, request: Request, *arguments: Any) -> None:
+        if request.method == "PATCH" and request.body:
+            metadata = {name: value for name, value in request.body["metadata"].items() if name != "resourceVersion"}
+            request = replace(request, body={**request.body, "metadata": metadata})
+        real(self, request, *arguments)
+
+    patch.setattr(SimKubernetes, "send", send)
+
+
+def isolate_leader(world: World, leader: SimNode) -> None:
+    world.cut({leader.name}, store=True)
+
+
+def isolate_leader_later(world: World, leader: SimNode) -> None:
+    world.run(2 * world.ttl)
+    isolate_leader(world, leader)
+
+
+def advance_clocks_and_isolate_leader(world: World, leader: SimNode) -> None:
+    for node in world.nodes.values():
+        node.host.wall_error = 0.0 if node is leader else 3600.0
+    isolate_leader_later(world, leader)
+
+
+def isolate_leader_and_delete_its_object(world: World, leader: SimNode) -> None:
+    isolate_leader(world, leader)
+    world.store.delete(LEADER)
+
+
+def race_without_contact(world: World, leader: SimNode) -> None:
+    """Both standbys send their requests for the lock before either request has arrived."""
+    leader.power_off()
+    for node in world.nodes.values():
+        world.cut({node.name}, store=False)
+        assert node.dcs is not None
+        node.dcs.steady = 1.0
+        node.dcs.watch_delay = 5.0
+
+
+def history(fault: Callable[[World, SimNode], None]) -> str | None:
+    """Let the fault strike a healthy cluster, and return what is wrong three times ttl later."""
+    world = World(SEED, kubernetes=True)
+    for node in world.nodes.values():
+        node.config.tags = Tags({})
+    with world.store.running():
+        try:
+            world.start()
+            world.settle(120.0)
+            leader = leader_of(world)
+            assert leader is not None
+            fault(world, leader)
+            world.run(3 * world.ttl)
+        except Violation as violation:
+            return str(violation)
+        finally:
+            world.end()
+    return None if leader_of(world) else "no leader"
+
+
+@pytest.mark.parametrize(
+    ("mutant", "fault", "problem"),
+    [
+        (record_expires_early, isolate_leader, TWO_LEASES),
+        (record_never_expires, isolate_leader, "no leader"),
+        (renewals_do_not_restart_the_time, isolate_leader_later, TWO_LEASES),
+        (renew_time_is_compared_with_the_wall_clock, advance_clocks_and_isolate_leader, TWO_LEASES),
+        (deleted_object_frees_the_lock, isolate_leader_and_delete_its_object, TWO_LEASES),
+        (writes_name_no_version, race_without_contact, TWO_LEASES),
+    ],
+    ids=lambda value: getattr(value, "__name__", ""),
+)
+def test_a_mutant_does_harm(
+    mutant: Callable[[Patch], None], fault: Callable[[World, SimNode], None], problem: str, monkeypatch: Patch
+) -> None:
+    assert history(fault) is None
+    mutant(monkeypatch)
+    assert re.search(problem, str(history(fault)))
