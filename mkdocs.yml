@@ -19,6 +19,7 @@ nav:
       - Installation and service: service.md
       - Configuration: configuration.md
       - Stores: dcs.md
+      - Kubernetes: kubernetes.md
       - Replication modes: replication.md
       - Member roles: member-roles.md
       - Several data centres: sites.md

@@ -105,7 +105,7 @@ need_etcd_of() { # need_etcd_of SUITE...
 # need a missing one are skipped.
 need_kubernetes() {
     local program found prefix=$cache/kubernetes
-    local -a programs=(kube-apiserver kube-controller-manager kubectl kubelet helm)
+    local -a programs=(kube-apiserver kube-controller-manager kube-scheduler kubectl kubelet helm)
     local -a packages=('kubernetes-server=1.34' 'kubernetes-client=1.34' 'kubernetes-node=1.34' kubernetes-helm)
     if [ ! -e "$prefix/complete" ] && ! command -v kube-apiserver >/dev/null && command -v micromamba >/dev/null; then
         say "fetching Kubernetes"

@@ -1,0 +1,301 @@
+---
+# Source: patroni-clone/templates/disruptionbudget.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: "batman"
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      application: patroni
+      cluster-name: "batman"
+
+---
+# Source: patroni-clone/templates/rbac.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: "batman"
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+---
+# Source: patroni-clone/templates/configmap.yaml
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: batman-patroni
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+data:
+  patroni.yml: |
+    bootstrap:
+      dcs:
+        failsafe_mode: true
+        postgresql:
+          use_pg_rewind: true
+      initdb:
+      - encoding: UTF8
+      - data-checksums
+    kubernetes:
+      follower_label_value: replica
+      labels:
+        application: patroni
+      leader_label_value: primary
+      ports:
+      - name: postgresql
+        port: 5432
+      role_label: role
+      scope_label: cluster-name
+      standby_leader_label_value: primary
+      use_endpoints: false
+    postgresql:
+      authentication:
+        replication:
+          password_file: /etc/patroni-passwords/replication
+          username: replicator
+        superuser:
+          password_file: /etc/patroni-passwords/superuser
+          username: postgres
+      data_dir: /var/lib/postgresql/data
+      listen: 0.0.0.0:5432
+      pg_hba:
+      - local all postgres peer
+      - host replication replicator all scram-sha-256
+      - host all all all scram-sha-256
+      pgpass: /tmp/pgpass
+    restapi:
+      authentication:
+        password_file: /etc/patroni-passwords/restapi
+        username: patroni
+      listen: 0.0.0.0:8008
+    scope: batman
+
+---
+# Source: patroni-clone/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: "batman"
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+rules:
+  # Only patronictl remove uses deletecollection.
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [create, get, list, patch, watch, deletecollection]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list, patch, watch]
+  # The daemon reports promotions and demotions as events. It also works without this right.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+---
+# Source: patroni-clone/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: "batman"
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "batman"
+subjects:
+  - kind: ServiceAccount
+    name: "batman"
+
+---
+# Source: patroni-clone/templates/services.yaml
+# The primary.
+apiVersion: v1
+kind: Service
+metadata:
+  name: "batman"
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+spec:
+  selector:
+    application: patroni
+    cluster-name: "batman"
+    role: primary
+  ports:
+    - {name: postgresql, port: 5432}
+---
+# Source: patroni-clone/templates/services.yaml
+# The standbys that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: batman-replicas
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+spec:
+  selector:
+    application: patroni
+    cluster-name: "batman"
+    role: replica
+  ports:
+    - {name: postgresql, port: 5432}
+---
+# Source: patroni-clone/templates/services.yaml
+# A DNS name for each pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: batman-pods
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    application: patroni
+    cluster-name: "batman"
+  ports:
+    - {name: postgresql, port: 5432}
+    - {name: restapi, port: 8008}
+
+---
+# Source: patroni-clone/templates/statefulset.yaml
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: "batman"
+  labels:
+    app.kubernetes.io/name: patroni-clone
+    app.kubernetes.io/instance: "batman"
+spec:
+  replicas: 3
+  serviceName: batman-pods
+  # After an outage, the first pod may become ready only when another one has become the primary.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      application: patroni
+      cluster-name: "batman"
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: patroni-clone
+        app.kubernetes.io/instance: "batman"
+        application: patroni
+        cluster-name: "batman"
+      annotations:
+        checksum/config: "f25e4d877521febafd1d775935211f33f3004e3b16e6a5c0827b35458f6d642c"
+    spec:
+      serviceAccountName: "batman"
+      # The variables of a Service named patroni would look like settings.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 300
+      securityContext:
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 999
+        runAsNonRoot: true
+        runAsUser: 999
+        seccompProfile:
+          type: RuntimeDefault
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    application: patroni
+                    cluster-name: "batman"
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels:
+                    application: patroni
+                    cluster-name: "batman"
+      containers:
+        - name: postgres
+          image: "patroni-clone:1.0.0"
+          imagePullPolicy: IfNotPresent
+          ports:
+            - {name: postgresql, containerPort: 5432}
+            - {name: restapi, containerPort: 8008}
+          env:
+            - name: PATRONI_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: PATRONI_KUBERNETES_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: PATRONI_KUBERNETES_POD_UID
+              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+            - name: PATRONI_KUBERNETES_POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: PATRONI_POSTGRESQL_CONNECT_ADDRESS
+              value: $(PATRONI_KUBERNETES_POD_IP):5432
+            - name: PATRONI_RESTAPI_CONNECT_ADDRESS
+              value: $(PATRONI_KUBERNETES_POD_IP):8008
+            - name: PATRONICTL_CONFIG_FILE
+              value: /etc/patroni/patroni.yml
+          startupProbe:
+            httpGet: {path: /liveness, port: restapi, scheme: HTTP}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: {path: /liveness, port: restapi, scheme: HTTP}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readiness, port: restapi, scheme: HTTP}
+            periodSeconds: 3
+            timeoutSeconds: 5
+            failureThreshold: 5
+          resources:
+            requests:
+              cpu: 250m
+              memory: 512Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/postgresql}
+            - {name: config, mountPath: /etc/patroni, readOnly: true}
+            - {name: passwords, mountPath: /etc/patroni-passwords, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            - {name: shm, mountPath: /dev/shm}
+      volumes:
+        - name: config
+          configMap: {name: batman-patroni}
+        - name: passwords
+          secret:
+            secretName: "batman-passwords"
+            defaultMode: 288  # 0440
+            # With this list, kubectl describe pod names a missing key.
+            items:
+              - {key: superuser, path: superuser}
+              - {key: replication, path: replication}
+              - {key: restapi, path: restapi}
+        - name: tmp
+          emptyDir: {}
+        - name: shm
+          emptyDir: {medium: Memory}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: "10Gi"}

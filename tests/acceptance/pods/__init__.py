@@ -1,0 +1,1 @@
+"""The image and the Helm chart under a real kubelet. These tests need root."""
