@@ -14,3 +14,9 @@ settings.load_profile("shared")
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
     if signal.getsignal(number) is signal.SIG_IGN:
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+
+
+def pytest_unconfigure() -> None:
+    from tests.support.kube_apiserver import stop_shared_server
+
+    stop_shared_server()

@@ -10,6 +10,7 @@ Markdown. `kube-apiserver` must be on PATH, unless PATRONI_TEST_KUBECONFIG names
 from __future__ import annotations
 
 import argparse
+import atexit
 import statistics
 import sys
 import time
@@ -22,7 +23,7 @@ import psutil
 
 from patroni_clone.demo.members import wait_until
 from patroni_clone.demo.writer import Writer
-from tests.support.kube_apiserver import shared_server
+from tests.support.kube_apiserver import shared_server, stop_shared_server
 from tests.support.kubernetes import KubernetesCluster, kubernetes_cluster
 
 TIMERS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
@@ -114,6 +115,7 @@ def main() -> None:
         (kind, program): defaultdict(list) for kind in options.kinds.split(",") for program in programs
     }
     shared_server()
+    atexit.register(stop_shared_server)
     with ThreadPoolExecutor(options.jobs) as pool:
         for run in [pool.submit(measure, *key, options, figures) for key, figures in results.items()]:
             run.result()

@@ -144,7 +144,7 @@ def shared_server() -> ApiServer:
         return ApiServer(Path(given))
     needed("kube-apiserver")
     run = os.getppid() if "PYTEST_XDIST_WORKER" in os.environ else os.getpid()
-    directory = Path(tempfile.gettempdir()) / f"kube-apiserver-{os.getuid()}-{run}"
+    directory = _directory_of(run)
     directory.mkdir(mode=0o700, exist_ok=True)
     kubeconfig, log = directory / "admin.json", directory / "keeper.log"
     with log.open("ab") as output:
@@ -158,17 +158,29 @@ def shared_server() -> ApiServer:
     return ApiServer(kubeconfig)
 
 
+def _directory_of(run: int) -> Path:
+    return Path(tempfile.gettempdir()) / f"pc-kube-apiserver-{os.getuid()}-{run}"
+
+
+def stop_shared_server() -> None:
+    """Stop the server that this process or its workers have started, if any."""
+    directory = _directory_of(os.getpid())
+    if (directory / "admin.json").exists():
+        (directory / "admin.json").unlink()
+        wait_until(lambda: not directory.exists(), what="the exit of kube-apiserver")
+
+
 _KEEPERS: list[subprocess.Popen[bytes]] = []
 """The process that runs the shared server outlives the worker that has started it."""
 
 
 def main(directory: str, owner: str = "") -> None:
-    """Run a server until a signal arrives or the process `owner` exits, and then remove its directory."""
+    """Run a server until a signal arrives, its kubeconfig is removed or `owner` exits. Then remove its directory."""
     Path(directory).mkdir(mode=0o700, exist_ok=bool(owner))
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt), running_server(Path(directory)) as server:
         print(f"export PATRONI_TEST_KUBECONFIG={server.kubeconfig}", flush=True)
-        while not owner or os.path.exists(f"/proc/{owner}"):
+        while server.kubeconfig.exists() and os.path.exists(f"/proc/{owner}"):
             time.sleep(0.5)
     shutil.rmtree(directory, ignore_errors=True)
 
