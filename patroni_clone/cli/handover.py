@@ -36,6 +36,7 @@ class _Plan(Struct, frozen=True):
     scheduled_at: datetime | None = None
     site: str | None = None
     """The target of a switchover that names no candidate."""
+    hold: str | None = None
 
     @property
     def body(self) -> dict[str, Any]:
@@ -47,6 +48,7 @@ class _Plan(Struct, frozen=True):
             "leader": self.leader,
             **when,
             **({"site": self.site} if self.site else {}),
+            **({"hold": self.hold} if self.hold else {}),
         }
 
 
@@ -62,6 +64,7 @@ def run(
     scheduled: str | None = None,
     dry_run: bool = False,
     site: str | None = None,
+    hold: str | None = None,
 ) -> None:
     """Perform a switchover or a failover. Unless `force` is set, the user is asked for every missing value.
 
@@ -94,7 +97,7 @@ def run(
     if action == "switchover":
         if site and not plan.candidate:
             plan = _aim_at_site(cluster, plan, site)
-        plan = replace(plan, scheduled_at=_choose_time(cluster, scheduled, force))
+        plan = replace(plan, scheduled_at=_choose_time(cluster, scheduled, force), hold=hold)
     else:
         _warn_if_unhealthy(cluster, plan.candidate)
         if not force:
@@ -225,5 +228,6 @@ def _request_timeout(cluster: Cluster) -> float:
 
 def _write_to_dcs(store: Store, plan: _Plan) -> None:
     leader = plan.leader if plan.action == "switchover" else None
-    if not store.dcs.manual_failover(leader, plan.candidate or None, plan.scheduled_at, site=plan.site):
+    hold = plan.hold or ""
+    if not store.dcs.manual_failover(leader, plan.candidate or None, plan.scheduled_at, site=plan.site, hold=hold):
         raise click.ClickException(f"{plan.action.title()} failed: neither a member nor the store took the request")

@@ -67,6 +67,7 @@ def restart(
     pending: bool,
     timeout: str | None,
     force: bool,
+    hold: str | None = None,
 ) -> None:
     """Restart PostgreSQL on the members, immediately or at a scheduled time."""
     store = session.own_store(name, group)
@@ -95,6 +96,8 @@ def restart(
         body["schedule"] = when.isoformat()
     if timeout is not None:
         body["timeout"] = timeout
+    if hold is not None:
+        body["hold"] = hold
     for member in chosen:
         _restart_one(store, member, body, replace=bool(when) and force)
 

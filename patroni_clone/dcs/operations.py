@@ -305,8 +305,9 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         scheduled_at: datetime | None = None,
         revision: int | None = None,
         site: str | None = None,
+        hold: str = "",
     ) -> bool:
-        text = encode_failover(leader, candidate, scheduled_at, site)
+        text = encode_failover(leader, candidate, scheduled_at, site, hold)
         return self._best_effort(keys.FAILOVER, lambda: self._write(keys.FAILOVER, text, revision))
 
     def write_sync_state(

@@ -132,6 +132,7 @@ class WriteFailover(Request, frozen=True):
     candidate: str | None
     scheduled_at: datetime | None = None
     site: str | None = None
+    hold: str = ""
 
 
 class CancelSwitchover(Request, frozen=True):

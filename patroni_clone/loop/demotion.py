@@ -13,6 +13,7 @@ from ..rules.replication import sync
 from ..rules.steps import DemoteCluster, GracefulDemote, Reason, StartAfterDemotion, done
 from . import handover
 from .following import follow_current_leader, start_after_demotion, wait_for_leader
+from .hooks import Refusal
 from .log import logger
 from .state import LoopState
 
@@ -23,12 +24,27 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
     If no standby receives the last commit, this member remains the primary. A manual failover (`may_lose`) releases the
     lock even then. Return False if the server was left running because the DCS refuses writes."""
     policy = replace(handover.SWITCHOVER, resume="if paused") if procedure.may_lose else handover.SWITCHOVER
-    switchover = handover.HandOver(state, policy)
-    if not switchover.prepare():
-        logger.error(
-            "This member remains the leader: the store takes no writes, or too slowly for another member to take over"
-        )
-        return False
+    request = candidates.requested(state.view)
+    switchover = handover.HandOver(
+        state,
+        policy,
+        planned=request is not None and not (procedure.may_lose or procedure.for_good),
+        hold=request.hold if request else "",
+        withdrawn=lambda: task.cancelled or candidates.requested(state.view) != request,
+    )
+    try:
+        if not switchover.prepare():
+            logger.error(
+                "This member remains the leader: the store takes no writes, or too slowly for another member to take "
+                "over"
+            )
+            return False
+        switchover.notify_hooks()
+    except Refusal:
+        assert request is not None
+        state.touch()  # a feature publishes the reason for the member that waits for the outcome
+        state.parts.dcs.manual_failover(None, None, revision=request.revision)
+        return True
     logger.info("Demoting self (graceful)")
     state.lease.begin_hand_over()
     state.forget_checkpoint()
@@ -108,7 +124,7 @@ def demote_cluster(_: DemoteCluster, state: LoopState, task: CriticalTask) -> bo
     state.apply(rewind_memory.CHECK_REQUIRED)
     archiving = parts.server.archives_wal()
     policy = replace(handover.DEMOTE_CLUSTER, release="never") if archiving else handover.DEMOTE_CLUSTER
-    stopped = handover.HandOver(state, policy).stop()
+    stopped = handover.HandOver(state, policy, planned=False).stop()
     if task.superseded:
         return True  # the shutdown hung, and the server was killed
     if not stopped:

@@ -9,25 +9,28 @@ Each caller puts the phases together itself. `demotion.graceful_demote`, the swi
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Literal
 
 from msgspec import Struct
 
 from ..domain.cluster import Status
-from ..domain.model import Role, ShutdownLsns, StartResult, StopMode
+from ..domain.model import PgState, Role, ShutdownLsns, StartResult, StopMode
 from ..domain.ports import CriticalTask
 from ..rules.failover import candidates
 from ..rules.health import assessment
 from ..rules.memory import handover_memory
 from ..rules.replication import sync
-from ..rules.steps import StartAfterDemotion
+from ..rules.steps import Reason, StartAfterDemotion, done
 from .catchup import wait_for_catchup, wait_for_connection
 from .following import start_after_demotion, wait_for_leader
+from .hooks import Hooks, Plan, Refusal
 from .log import logged, logger
 from .state import LoopState
 
 _PREPARE_SECONDS = 5.0  # clients are still writing, but a service manager is waiting for the daemon to exit
+_SLOW_CHECKPOINT_SECONDS = 1.0  # clients write so much meanwhile that a second checkpoint shortens the stop
 
 
 class Policy(Struct, frozen=True, kw_only=True):
@@ -47,6 +50,8 @@ class Policy(Struct, frozen=True, kw_only=True):
     """Whether the lock is released as soon as a standby has received the shutdown checkpoint."""
     resume: Literal["never", "if paused", "always"] = "never"
     """Whether the server starts as the primary again at once if no standby catches up."""
+    may_refuse: bool = True
+    """Whether a hook can refuse the hand-over."""
 
 
 SWITCHOVER = Policy(
@@ -59,7 +64,9 @@ SWITCHOVER = Policy(
     resume="always",
 )
 DEMOTE_CLUSTER = Policy(name="demote-cluster", publish_end="at once", release="always")
-SHUTDOWN = Policy(name="shutdown", preparation="announce and wait", limit_stop=True, release="if held")
+SHUTDOWN = Policy(
+    name="shutdown", preparation="announce and wait", limit_stop=True, release="if held", may_refuse=False
+)
 UPGRADE = Policy(name="upgrade", checkpoint="always", limit_stop=True)
 RESTART = Policy(name="restart", checkpoint="always")
 
@@ -67,8 +74,20 @@ RESTART = Policy(name="restart", checkpoint="always")
 class HandOver:
     """One hand-over. The caller runs the phases that it needs, in the order of the methods."""
 
-    def __init__(self, state: LoopState, policy: Policy) -> None:
+    def __init__(
+        self,
+        state: LoopState,
+        policy: Policy,
+        *,
+        planned: bool = True,
+        hold: str = "",
+        withdrawn: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """For `planned` and `hold`, see `Plan`. `withdrawn` returns True if the request no longer stands."""
         self._state, self._parts, self._policy = state, state.parts, policy
+        self._planned, self._hold, self._withdrawn = planned, hold, withdrawn
+        self._hooks: list[Hooks] | None = None  # those that take part, once they have been asked
+        self._notified = False
         self.lsns: ShutdownLsns | None = None
         """Where the primary has shut down cleanly, or None if it has not."""
         self.end: Status | None = None
@@ -79,9 +98,14 @@ class HandOver:
     # ------------------------------------------------------------------------------------ prepare
 
     def prepare(self) -> bool:
-        """Do what can be done while clients still write. Return False if the hand-over must not begin."""
-        if self._policy.preparation == "announce":
-            return self._announce()
+        """Do what can be done while clients still write. Return False if the hand-over must not begin.
+
+        Raises Refusal."""
+        self._prepare_hooks()
+        if self._policy.preparation == "announce" and not self._announce():
+            if self._hooks:
+                report_aborted(self._state, self._policy)
+            return False
         if self._policy.preparation == "announce and wait":
             with logged:
                 self._announce_and_wait()
@@ -120,23 +144,90 @@ class HandOver:
     def _disk_full(self) -> bool:
         return self._state.last is not None and assessment.full(self._state.last.vitals)
 
+    # ------------------------------------------------------------------------------------ hooks
+
+    def _prepare_hooks(self) -> None:
+        """Ask which hooks take part. If any does, run the checkpoint now, so that no waiting client waits for it."""
+        if self._hooks is not None:
+            return
+        self._hooks, policy, runtime = [], self._policy, self._parts.runtime
+        if not is_primary(self._state):
+            return
+        self._planned = self._planned and not self._reason_to_cancel()
+        plan = Plan(
+            name=policy.name,
+            planned=self._planned,
+            may_refuse=self._planned and policy.may_refuse,
+            hold=self._hold,
+            cancelled=self._reason_to_cancel,
+        )
+        for hooks in self._parts.hooks:
+            with self._refusable():
+                if hooks.prepare(plan):
+                    self._hooks.append(hooks)
+        for _ in range(2 if self._hooks and self._wants_checkpoint() else 0):
+            began = runtime.monotonic()
+            if problem := self._parts.server.checkpoint(self._stop_timeout()):
+                logger.info("Stopping without waiting for the checkpoint: %s", problem)
+            if problem or runtime.monotonic() < began + _SLOW_CHECKPOINT_SECONDS:
+                break
+
+    def notify_hooks(self) -> None:
+        """Call the `before_stop` hooks, unless that has been done. Raises Refusal.
+
+        They may take seconds, so the request, the lease and the candidate are checked again afterwards."""
+        self._prepare_hooks()
+        if self._notified or not self._hooks:
+            return
+        self._notified = True
+        for hooks in self._hooks:
+            with self._refusable():
+                hooks.before_stop(self._policy.name)
+        with self._refusable():
+            if self._planned and self._policy.resume == "always" and not wait_for_catchup(self._state, 0, seconds=0.0):
+                raise Refusal("no candidate can take over any more")
+            if reason := self._reason_to_cancel():
+                raise Refusal(reason)
+
+    def _reason_to_cancel(self) -> str:
+        if self._withdrawn():
+            return "the request was cancelled or replaced"
+        if not is_primary(self._state) or self._parts.server.current()[0] is not PgState.RUNNING:
+            return "the server is no longer running as the primary"
+        return "" if self._state.may_start() else "the leader lock was not renewed in time"
+
+    @contextmanager
+    def _refusable(self) -> Iterator[None]:
+        """Pass on a `Refusal` if the hand-over can be refused, and log any other exception."""
+        refusal = None
+        with logged:
+            try:
+                yield
+            except Refusal as error:
+                refusal = error
+        if refusal is not None and self._planned and self._policy.may_refuse:
+            text = f"The {self._policy.name} is refused, and the server was not stopped: {refusal}"
+            logger.error("%s", text)
+            self._state.note(done(f"refused the {self._policy.name}", reasons=(Reason("hook", text, warning=True),)))
+            report_aborted(self._state, self._policy)
+            raise refusal
+
     # ------------------------------------------------------------------------------------ stop and release
 
     def stop(self, then: Callable[[ShutdownLsns], None] = lambda lsns: None) -> bool:
-        """Stop the server with a fast shutdown, and return True if no postmaster is left.
+        """Stop the server with a fast shutdown, and return True if no postmaster is left. Raises Refusal.
 
         As soon as the shutdown checkpoint is written, the lock is released if the policy allows it and a standby has
         caught up, and `then` is called. The postmaster may still be archiving at that time."""
         state, policy = self._state, self._policy
-        checkpoint = self._wants_checkpoint()
-        timeout = sync.stop_timeout(state.last) if policy.limit_stop else None
+        self.notify_hooks()
+        checkpoint, timeout = self._wants_checkpoint() and not self._hooks, self._stop_timeout()
 
         def on_shutdown(lsns: ShutdownLsns) -> bool:
             self._after_shutdown_checkpoint(lsns)
             then(lsns)
             return self.must_resume  # if the server starts again, the stop does not wait indefinitely for the archiver
 
-        self._run_before_stop_hooks(checkpoint, timeout)
         stopped = self._parts.server.stop(
             StopMode.FAST, checkpoint=checkpoint, timeout=timeout, on_shutdown=on_shutdown, on_safe=state.clients_gone
         )
@@ -147,9 +238,10 @@ class HandOver:
     def restart(self, timeout: float | None, task: CriticalTask) -> StartResult:
         """Stop the server and start it in the same role, keeping the lock. `timeout` limits the start.
 
-        `Server.restart` does the stop, so the policy affects only the hooks and the checkpoint before them."""
+        `Server.restart` does the stop, so the policy affects only the hooks and the checkpoint before them. Raises
+        Refusal."""
         primary = is_primary(self._state)
-        self._run_before_stop_hooks(self._wants_checkpoint(), None)
+        self.notify_hooks()
         result = self._parts.server.restart(timeout=timeout, task=task)
         if primary and result is StartResult.UP:
             report_promoted(self._state)
@@ -161,15 +253,8 @@ class HandOver:
         wanted = self._policy.checkpoint
         return wanted == "always" or (wanted == "unless full" and not self._disk_full())
 
-    def _run_before_stop_hooks(self, checkpoint: bool, timeout: float | None) -> None:
-        """Call the hooks after a checkpoint of their own, so that the checkpoint within the stop is short."""
-        if not self._parts.hooks or not is_primary(self._state):
-            return
-        if checkpoint and (problem := self._parts.server.checkpoint(timeout)):
-            logger.info("Stopping without waiting for the checkpoint: %s", problem)
-        for hooks in self._parts.hooks:
-            with logged:
-                hooks.before_stop(self._policy.name)
+    def _stop_timeout(self) -> float | None:
+        return sync.stop_timeout(self._state.last) if self._policy.limit_stop else None
 
     def _after_shutdown_checkpoint(self, lsns: ShutdownLsns) -> None:
         state, lease = self._state, self._state.lease

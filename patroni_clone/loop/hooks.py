@@ -7,12 +7,34 @@ from collections.abc import Callable
 from msgspec import Struct
 
 
+class Refusal(Exception):
+    """A hook refuses a hand-over, or it was cancelled meanwhile. The server has not been stopped."""
+
+
+class Plan(Struct, frozen=True, kw_only=True):
+    """A hand-over that is about to begin."""
+
+    name: str
+    """The name of its `Policy`."""
+    planned: bool
+    """True if an operator wants to stop a healthy primary. Otherwise no hook may delay the stop."""
+    may_refuse: bool
+    """True if a `Refusal` cancels the hand-over. A daemon that is shutting down goes ahead regardless."""
+    hold: str
+    """The field `hold` of the operator's request, or ''."""
+    cancelled: Callable[[], str]
+    """Returns why the hand-over cannot go ahead any more, or ''. A hook that waits must poll it."""
+
+
 class Hooks(Struct, frozen=True, kw_only=True):
     """The callbacks of one feature. A string argument is the name of the hand-over's `Policy`.
 
     They run on the thread of the long action or the shutdown, which waits for them, so each needs a timeout of its own.
-    An exception is logged and does not change the course of the hand-over."""
+    `prepare` and `before_stop` may raise `Refusal`. Any other exception is logged, and the hand-over continues."""
 
+    prepare: Callable[[Plan], bool] = lambda plan: True
+    """Called on a primary before the checkpoint. If it returns False, `before_stop` is skipped, and the feature adds
+    no work to this hand-over."""
     before_stop: Callable[[str], object] = lambda name: None
     """Called on a primary after the checkpoint, if the policy has one, and directly before the stop."""
     aborted: Callable[[str], object] = lambda name: None

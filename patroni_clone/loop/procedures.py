@@ -13,6 +13,7 @@ Only a demotion touches the lock. It releases the lock between the stop of the s
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 from ..domain.cluster import primary_role
 from ..domain.model import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
@@ -45,6 +46,7 @@ from .demotion import demote_cluster, graceful_demote
 from .feature import Feature
 from .following import follow_current_leader, forget_sync_names, leave_sync, remember_clean_stop, start_after_demotion
 from .handover import RESTART, HandOver, report_promoted
+from .hooks import Refusal
 from .log import logger
 from .state import LoopState
 from .stepping_down import run_step_down
@@ -158,7 +160,7 @@ def _recover_crash(_: RecoverCrash, state: LoopState, task: CriticalTask) -> boo
 
 
 def restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> StartResult:
-    """Restart in the same role, within the request's limit or primary_start_timeout."""
+    """Restart in the same role, within the request's limit or primary_start_timeout. Raises Refusal."""
     leave_sync(state, task)
     try:
         return _restart_server(procedure, state, task)
@@ -171,12 +173,17 @@ def _restart_server(procedure: RestartServer, state: LoopState, task: CriticalTa
     limit = procedure.timeout
     if limit is None and obs is not None and obs.server.primary:
         limit = obs.dynamic.primary_start_timeout or None
+    hand_over = HandOver(
+        state, RESTART, planned=procedure.hold is not None, hold=procedure.hold or "", withdrawn=lambda: task.cancelled
+    )
+    hand_over.notify_hooks()
     state.apply(recovery_memory.restart_begun(procedure.timeout))
-    return HandOver(state, RESTART).restart(limit, task)
+    return hand_over.restart(limit, task)
 
 
 def _restart(procedure: RestartServer, state: LoopState, task: CriticalTask) -> bool:
-    restart(procedure, state, task)
+    with suppress(Refusal):  # it has been logged
+        restart(procedure, state, task)
     return True
 
 

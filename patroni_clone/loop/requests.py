@@ -30,6 +30,7 @@ from ..rules.startup.bootstrap import clone_sources
 from ..rules.steps import RestartServer, StartStandby
 from . import following, procedures
 from .feature import Feature
+from .hooks import Refusal
 from .log import logger
 from .long_action import LongAction
 from .state import LoopState
@@ -171,7 +172,7 @@ class RequestQueue:
         if leader_on_request.unmet_restart_condition(request.filters, snapshot):
             return pending.answer(503, "restart conditions are not satisfied")
         result, standby_reason = [StartResult.FAILED], [""]
-        procedure = RestartServer(request.timeout)
+        procedure = RestartServer(request.timeout, request.filters.get("hold", ""))
 
         def work(task: CriticalTask) -> bool:
             try:
@@ -179,7 +180,10 @@ class RequestQueue:
             except DcsError as error:
                 pending.answer(503, f"restart failed: cannot tell whether another member is the primary: {error}")
                 return False
-            result[0] = procedures.restart(procedure, self._state, task)
+            try:
+                result[0] = procedures.restart(procedure, self._state, task)
+            except Refusal as refusal:
+                pending.answer(503, f"restart refused, and the server was not stopped: {refusal}")
             return True
 
         def answer() -> None:
@@ -379,9 +383,11 @@ class RequestQueue:
             return pending.answer(503, "failed to write failover key into DCS")
         wanted = request.leader, request.candidate, request.scheduled_at
         for _ in range(2):  # the first attempt is skipped if another write has just timed out
-            written = self._parts.dcs.manual_failover(*wanted, site=request.site)
+            written = self._parts.dcs.manual_failover(*wanted, site=request.site, hold=request.hold)
             found = None if written else self._parts.dcs.get_cluster().failover  # only the answer may have been lost
-            if written or (found and replace(found, revision=None) == Failover(*wanted, site=request.site)):
+            if written or (
+                found and replace(found, revision=None) == Failover(*wanted, site=request.site, hold=request.hold)
+            ):
                 self._wake()
                 return pending.answer(200)
         return pending.answer(503, "failed to write failover key into DCS")

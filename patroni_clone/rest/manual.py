@@ -20,6 +20,7 @@ from ..config.finding import abridged
 from ..config.validation import validate_request
 from ..dcs import DcsError
 from ..domain.cluster import Cluster, Failover, Member
+from ..domain.cluster.view import HOLD_MODES, PREPARING, REFUSED
 from ..domain.demotion import PLANNED_HEADER
 from ..domain.dynamic import Dynamic
 from ..domain.model import PeerAnswer
@@ -53,6 +54,8 @@ CANDIDATE_WAIT_SECONDS = 5.0
 """How long a request waits for a candidate that is starting or reconnecting, as all standbys are after a failover."""
 POLL_SECONDS = 0.2
 """The interval for polling the DCS while the HA loop is busy stopping PostgreSQL and publishes nothing."""
+PREPARATION_SECONDS = 30.0
+"""A request waits this much longer if the leader delays its stop for a hook, for example to pause the poolers."""
 SETTLE_SECONDS = 1.0
 """A failover key that is still invisible this long after the write counts as cleared."""
 
@@ -206,8 +209,15 @@ def _check_filter(key: str, value: object) -> None:
         seconds = None if isinstance(value, bool) or value is None else parse_int(value, "s")
         if seconds is None or seconds <= 0:
             refuse(400, "Timeout should be a positive number of seconds")
+    elif key == "hold":
+        _check_hold(value)
     elif key != "restart_pending":
         refuse(400, f"Unknown filter for the scheduled restart: {key}")
+
+
+def _check_hold(value: object) -> None:
+    if value not in HOLD_MODES:
+        refuse(400, "hold should be must, try or off")
 
 
 def _check_version(version: str) -> None:
@@ -275,7 +285,7 @@ class Handover:
         self._write_failover_key()
         if self.scheduled_at is not None:
             return text(202, "Switchover scheduled")
-        return self._wait_for_outcome(cluster.leader_name, 2 * max(10, dynamic.timing.loop_wait), serial)
+        return self._wait_for_outcome(cluster, 2 * max(10, dynamic.timing.loop_wait), serial)
 
     # ---------------------------------------------------------------- checks, in this order
 
@@ -287,6 +297,8 @@ class Handover:
         if self.action == "failover" and self._schedule is not None:
             refuse(400, "Failover can't be scheduled")
         check_fields(self._content, fields.HANDOVER_WITH_SITE if self._node.status().site else fields.HANDOVER)
+        if self._content.get("hold") is not None:
+            _check_hold(self._content["hold"])
 
     def _check_schedule(self, dynamic: Dynamic) -> None:
         if self._schedule is not None:
@@ -380,16 +392,17 @@ class Handover:
     # ---------------------------------------------------------------- execution
 
     def _write_failover_key(self) -> None:
+        hold = self._content.get("hold") or ""
         try:
-            answer = self._waiter.ask(WriteFailover(self.leader, self.candidate, self.scheduled_at, self.site))
+            answer = self._waiter.ask(WriteFailover(self.leader, self.candidate, self.scheduled_at, self.site, hold))
         except Reply:
             refuse(503, "failed to write failover key into DCS")
         if answer.status != 200:
             refuse(503, "failed to write failover key into DCS")
 
-    def _wait_for_outcome(self, former: str | None, seconds: float, serial: int) -> Response:
+    def _wait_for_outcome(self, before: Cluster, seconds: float, serial: int) -> Response:
         """Wait for the outcome. Read the DCS after each status update, and at least every `POLL_SECONDS`."""
-        began = time.monotonic()
+        began, former, extended = time.monotonic(), before.leader_name, seconds + PREPARATION_SECONDS
         seen, waits = False, ""
         name = self.action.capitalize()
         while (elapsed := time.monotonic() - began) < seconds and not self._waiter.closing:
@@ -402,11 +415,16 @@ class Handover:
             leader = cluster.leader_name
             if leader and leader != former:
                 return self._success(leader, cluster)
+            if _leader_field(cluster, PREPARING):
+                seconds = extended
             stop = None if leader else cluster.status.clean_stop
             waits = f". No leader yet: waiting for {' or '.join(stop.members)} with all WAL" if stop else ""
             if cluster.failover is None or cluster.failover.empty:
                 if former and not leader:
                     continue  # The old primary has stopped, and an election will follow.
+                refusal = _leader_field(cluster, REFUSED)
+                if isinstance(refusal, Mapping) and refusal != _leader_field(before, REFUSED):
+                    return text(503, f"{name} failed, and no server was stopped: {refusal.get('reason')}")
                 if seen or time.monotonic() - began > SETTLE_SECONDS:
                     return text(503, f"{name} failed")
             else:
@@ -422,6 +440,10 @@ class Handover:
         if self.site and member is not None and member.site != self.site:
             return text(200, f'{past} over to "{leader}" instead of site {self.site}')
         return text(200, f'Successfully {past.lower()} over to "{leader}"')
+
+
+def _leader_field(cluster: Cluster, name: str) -> object:
+    return cluster.leader_member.data.get(name) if cluster.leader_member else None
 
 
 def _name(content: Mapping[str, Any], key: str) -> str | None:

@@ -100,10 +100,13 @@ HISTORY: Schema = {"type": "array", "items": {"type": "array", "minItems": 3, "m
 TEXTS: Schema = {"type": "array", "items": {"type": "string"}}
 CATALOGUE: Schema = {"type": "array", "items": {"type": "array", "minItems": 7, "maxItems": 7}}
 CONFIG: Schema = {"type": "object", "minProperties": 1, "examples": [{"ttl": 30}, {"pause": None}]}
+_HOLD: Schema = {"enum": ["must", "try", "off"]}
 _HANDOVER = {"leader": _NAME, "candidate": _NAME, "member": _NAME, "scheduled_at": _MOMENT}
 _CLOSED: Schema = {"additionalProperties": False}
 _SITE: Schema = {"type": ["string", "null"], "minLength": 1, "examples": ["dc2"]}
-SWITCHOVER = object_of({**_HANDOVER, "leader": {"type": "string", "examples": ["n0"]}, "site": _SITE}, "leader")
+SWITCHOVER = object_of(
+    {**_HANDOVER, "leader": {"type": "string", "examples": ["n0"]}, "site": _SITE, "hold": _HOLD}, "leader"
+)
 FAILOVER = object_of({**_HANDOVER, "candidate": {"type": "string", "examples": ["n1"]}}, "candidate")
 RESTART: Schema = {
     **object_of(
@@ -113,6 +116,7 @@ RESTART: Schema = {
             "postgres_version": {"type": "string", "examples": ["16.4"]},
             "timeout": {"type": ["integer", "string"], "examples": [30, "1min"]},
             "restart_pending": {},
+            "hold": _HOLD,
         }
     ),
     **_CLOSED,

@@ -472,9 +472,10 @@ class StartAfterDemotion(Procedure, frozen=True):
 
 
 class RestartServer(Procedure, frozen=True):
-    """Restart the server in its current role."""
+    """Restart the server in its current role. `hold` is that field of the request, or None if there is no request."""
 
     timeout: float | None
+    hold: str | None = None
 
 
 class CopySlots(Procedure, frozen=True):

@@ -18,7 +18,7 @@ from ..member import EMPTY, Member
 from ..upgrading import Upgrade
 from ..values import MAX_DEPTH, compact_json, nested_deeper, parse_int
 from .raw import RawKey, parse_json
-from .view import ClusterConfig, Failover, History, SyncState
+from .view import HOLD_MODES, ClusterConfig, Failover, History, SyncState
 
 _NO_POSITION = dict.fromkeys(("xlog_location", "receive_lsn", "replay_lsn"))
 
@@ -87,7 +87,8 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
                 return None, f"failover: scheduled_at {data['scheduled_at']!r} is no time stamp with zone, ignored"
         names = [data.get(k) if isinstance(data.get(k), str) else None for k in ("leader", "member", "site")]
         site = None if names[1] else names[2] or None
-        request = Failover(names[0] or None, names[1] or None, scheduled, raw.revision, site)
+        hold = data["hold"] if data.get("hold") in HOLD_MODES else ""
+        request = Failover(names[0] or None, names[1] or None, scheduled, raw.revision, site, hold)
         return (None if request.empty else request), None
     if data is None and ":" in text and not text.startswith(("{", "[", '"')):
         leader, _, candidate = text.partition(":")
@@ -97,10 +98,15 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
 
 
 def encode_failover(
-    leader: str | None, candidate: str | None, scheduled_at: datetime | None = None, site: str | None = None
+    leader: str | None,
+    candidate: str | None,
+    scheduled_at: datetime | None = None,
+    site: str | None = None,
+    hold: str = "",
 ) -> str:
     content = {"leader": leader, "member": candidate, "scheduled_at": scheduled_at and scheduled_at.isoformat()}
     content["site"] = None if candidate else site
+    content["hold"] = hold
     return compact_json({k: v for k, v in content.items() if v})
 
 

@@ -39,6 +39,12 @@ class ClusterConfig(Struct, frozen=True):
     valid: bool = True
 
 
+HOLD_MODES = ("must", "try", "off")
+PREPARING, REFUSED = "preparing_stop", "stop_refused"
+"""The fields of the leader's member key with which a hand-over hook reports that it delays the stop, and its last
+refusal as `{"at": Unix time, "reason": string}`."""
+
+
 class Failover(Struct, frozen=True):
     """A request for a switchover, which names the `leader`, or for a failover, which names only a `candidate`."""
 
@@ -48,6 +54,8 @@ class Failover(Struct, frozen=True):
     revision: int | None = None
     site: str | None = None
     """The site that the new leader must be in. It is None if there is a `candidate`."""
+    hold: str = ""
+    """One of `HOLD_MODES`, which overrides `poolers.mode`, or ''."""
 
     @property
     def empty(self) -> bool:

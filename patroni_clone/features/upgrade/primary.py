@@ -21,6 +21,7 @@ from ...domain.model import Role, ServerSnapshot, ShutdownLsns
 from ...domain.ports import CriticalTask
 from ...domain.upgrading import Examination, Phase, Upgrade
 from ...loop import catchup, following, handover
+from ...loop.hooks import Refusal
 from ...loop.log import DEFECT, logger
 from ...loop.state import LoopState
 from ...rules.failover import candidates
@@ -69,7 +70,7 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
         with task as guarded:  # refused if the lease is not fresh
             raise_if_cancelled(guarded)
             guarded.complete(None)
-    except (UpgradeError, DcsError) as error:
+    except (UpgradeError, DcsError, Refusal) as error:
         undo(state, CANCELLED if task.cancelled else str(error), task)  # not the killed program's last message
         return True
     except Exception:
@@ -173,7 +174,7 @@ def _write_phase(state: LoopState, key: Upgrade) -> Upgrade:
 
 def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
     """Stop the old server, wait up to `seconds` until a candidate has all its WAL, and return where it stopped."""
-    hand_over = handover.HandOver(state, handover.UPGRADE)
+    hand_over = handover.HandOver(state, handover.UPGRADE, withdrawn=lambda: task.cancelled)
     if not hand_over.stop() or hand_over.lsns is None:
         raise UpgradeError("the server did not stop cleanly")
     raise_if_cancelled(task)

@@ -68,7 +68,11 @@ def _clear_failover(loop: Context, step: s.ClearFailover, obs: m.Observation) ->
     if step.after_acquire:
         what = "Updating" if step.keep_candidate else "Cleaning up"
         logger.info("%s failover key after acquiring leader lock...", what)
-    removed = loop.parts.dcs.manual_failover(step.keep_leader, step.keep_candidate, None, step.revision, step.keep_site)
+    request = obs.cluster.failover
+    hold = request.hold if request and step.keep_leader else ""
+    removed = loop.parts.dcs.manual_failover(
+        step.keep_leader, step.keep_candidate, None, step.revision, step.keep_site, hold
+    )
     return answered(replace(obs, cluster=replace(obs.cluster, failover=None)), request_stays=not removed)
 
 

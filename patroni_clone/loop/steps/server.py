@@ -214,7 +214,7 @@ def _run_scheduled_restart(loop: Context, _: s.RunScheduledRestart, obs: m.Obser
         logger.info("Scheduled restart skipped: %s", unmet)
         return obs
     timeout = parse_int(scheduled.filters.get("timeout"), "s")  # stored as posted, such as `1min`
-    return _begin(loop, s.Begin("restart", s.RestartServer(timeout)), obs)
+    return _begin(loop, s.Begin("restart", s.RestartServer(timeout, scheduled.filters.get("hold", ""))), obs)
 
 
 @HANDLERS.add(s.DropScheduledRestart)
