@@ -40,11 +40,13 @@ listen stats
     stats uri /
 
 # shutdown-sessions disconnects the clients of a former primary.
+# The frequent checks let clients reach a new primary within half a second.
 listen leader
     bind *:5000
     option httpchk
     http-check send meth OPTIONS uri /primary
     http-check expect status 200
+    default-server inter 250ms fall 2 rise 1 on-marked-down shutdown-sessions
 {servers}
 
 # To exclude lagging standbys, use uri /replica?lag=100MB. To include the primary, use uri /read-only.
@@ -54,6 +56,7 @@ listen replicas
     option httpchk
     http-check send meth OPTIONS uri /replica
     http-check expect status 200
+    default-server inter 1s fall 2 rise 1 on-marked-down shutdown-sessions
 {servers}
 """
 
@@ -61,7 +64,6 @@ listen replicas
 def haproxy(plan: Plan) -> str:
     ca = f"/etc/haproxy/{plan.cluster}-ca.pem"
     servers = [
-        "default-server inter 1s fall 2 rise 1 on-marked-down shutdown-sessions",
         f"default-server check-ssl verify required ca-file {ca}",
         *(f"server {m.name} {m.ip}:{plan.ports.postgresql} check port {plan.ports.rest}" for m in plan.members),
     ]
