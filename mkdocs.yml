@@ -20,6 +20,7 @@ nav:
       - Configuration: configuration.md
       - Stores: dcs.md
       - Kubernetes: kubernetes.md
+      - Connecting applications: applications.md
       - Replication modes: replication.md
       - Member roles: member-roles.md
       - Several data centres: sites.md

@@ -42,10 +42,11 @@ def pass_session(command: Callable[..., None]) -> Callable[..., None]:
     @wraps(command)
     def with_session(**arguments: Any) -> None:
         from .cli.session import Session
+        from .features.poolers.cli import attachments as poolers
         from .features.upgrade.cli import attachments as upgrade
 
         context = click.get_current_context()
-        session = Session(*context.obj, features=(upgrade.UPGRADE,))
+        session = Session(*context.obj, features=(upgrade.UPGRADE, poolers.POOLERS))
         context.call_on_close(session.close)
         command(session, **arguments)
 
@@ -69,6 +70,11 @@ option_watch_every = click.option(
 )
 option_dry_run = click.option(
     "--dry-run", is_flag=True, help="Show which member would take over, without changing anything"
+)
+option_hold = click.option(
+    "--hold",
+    type=click.Choice(("must", "try", "off")),
+    help="Whether the connection poolers are paused; overrides poolers.mode",
 )
 option_wait = click.option("--wait", is_flag=True, help="Wait until the operation is completed on all members")
 
@@ -270,6 +276,18 @@ def doctor(session: Session, /, cluster_name: str | None, group: int | None, out
     sys.exit(run(session, cluster_name, group, output))
 
 
+@ctl.command("poolers", help="Show the connection poolers; exit code 1 if one of them could not hold its clients")
+@argument_default_cluster
+@option_group
+@click.option("--resume", is_flag=True, help="Resume the paused databases of this cluster")
+@click.option("-f", "--format", "output", type=click.Choice(("text", "json")), default="text", help="Output format")
+@pass_session
+def poolers(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
+    from .features.poolers.cli import command
+
+    sys.exit(command.run(session, cluster_name, group, **options))
+
+
 # ---------------------------------------------------------------- switchover and failover
 
 
@@ -281,6 +299,7 @@ def doctor(session: Session, /, cluster_name: str | None, group: int | None, out
 @click.option("--candidate", help="The name of the candidate")
 @option_site
 @text_option("--scheduled", help="Timestamp of a scheduled switchover in unambiguous format (e.g. ISO 8601)")
+@option_hold
 @option_dry_run
 @option_force
 @pass_session
@@ -320,6 +339,7 @@ def failover(session: Session, /, cluster_name: str | None, group: int | None, *
 @text_option("--pg-version", "version", help="Restart if the PostgreSQL version is less than provided (e.g. 9.5.2)")
 @click.option("--pending", is_flag=True, help="Restart if pending")
 @text_option("--timeout", help="Return error and fail over if necessary when restarting takes longer than this")
+@option_hold
 @option_force
 @pass_session
 def restart(

@@ -336,10 +336,12 @@ class _Daemon:
         self._known_peers = KnownPeers(config.effective["name"], Note(settings.data_dir, "members"), self._peers.ask)
 
     def _make_loop(self) -> None:
+        from .features.poolers.attachments import Poolers
         from .features.upgrade.postgresql import Upgrader
         from .postgresql.directory.kept_verdict import NotedVerdict
 
         config = self._config
+        self._poolers = Poolers(config, lambda: self._server.settings)
         parts = Parts(
             name=config.effective["name"],
             scope=config.effective["scope"],
@@ -361,10 +363,11 @@ class _Daemon:
             fitness=self._fitness,
             fellows=self._known_peers,
             verdict=NotedVerdict(lambda: self._server.settings.data_dir),
+            hooks=(self._poolers.hooks,),
         )
         self._loop = HaLoop(
             parts,
-            features=(UPGRADE,),
+            features=(UPGRADE, self._poolers.loop),
             on_reload=self._reload,
             on_cycle=self._after_cycle,
             on_decision=self._recorder.decided,
@@ -380,7 +383,7 @@ class _Daemon:
             self._recorder.noted,
             self._remarks,
             self._server.runtime.heartbeat.is_lost,
-            features=(upgrade_rest.UPGRADE,),
+            features=(upgrade_rest.UPGRADE, self._poolers.rest),
         )
 
     def _settings_after_upgrade(self, view: Cluster) -> PgSettings:

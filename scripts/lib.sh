@@ -174,19 +174,28 @@ need_unpacked() { # need_unpacked PROGRAM PACKAGE [SUITE]: the program alone, ou
     say "fetching $1"
     new=$(mktemp -d "$cache/new.XXXXXX")
     if ! (cd "$new" && { apt_candidate "$2" || { [ $# = 3 ] && debian_suites "$3"; }; } && apt-get "${apt[@]}" download "$2" &&
-        dpkg-deb --fsys-tarfile "$2"_*.deb | tar -xf - "./usr/bin/$1") >"$cache/$1.log" 2>&1; then
+        dpkg-deb --fsys-tarfile "$2"_*.deb | tar -xf - --wildcards "./usr/*bin/$1") >"$cache/$1.log" 2>&1; then
         tail -n 5 "$cache/$1.log" >&2
         rm -rf "$new"
         die "could not fetch $1: please install it by hand (log: $cache/$1.log)"
     fi
     mkdir -p "$cache/bin"
-    mv "$new/usr/bin/$1" "$cache/bin/$1"
+    mv "$new"/usr/*bin/"$1" "$cache/bin/$1"
     chmod 755 "$cache/bin/$1"
     rm -rf "$new"
 }
 
 need_consul() { # Ubuntu 22.04 has it, Debian had it last in bullseye
     need_unpacked consul consul bullseye
+}
+
+need_pgbouncer() { # Installing its package would start a service, so only the program and its libraries are taken.
+    [ -x /usr/sbin/pgbouncer ] && return 0
+    [ -x "$cache/bin/pgbouncer" ] || apt_first_of pgbouncer >/dev/null
+    need_unpacked pgbouncer pgbouncer
+    "$(command -v pgbouncer || echo "$cache/bin/pgbouncer")" --version >/dev/null 2>&1 && return 0
+    # shellcheck disable=SC2046 # a list
+    apt_install $(apt-cache depends pgbouncer | sed -n 's/^ *Depends: \(lib[^ ]*\)$/\1/p')
 }
 
 # -- Python

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from ..domain.parameter import Catalogue
 from ..domain.values import difference, patched, same_values
 from . import schema
-from .checks import dynamic, local
+from .checks import dynamic, local, poolers
 from .checks.parameters import NO_SERVER
 from .finding import Finding, ValidationResult
 from .keys.server import CONTROLLED_AT_START
@@ -32,6 +32,7 @@ DYNAMIC_CHECKS = (
     dynamic.storable_values,
     dynamic.wal_level,
     dynamic.server_parameters,
+    poolers.shared_entries,
 )
 
 LOCAL_CHECKS = (
@@ -40,6 +41,7 @@ LOCAL_CHECKS = (
     local.storable_values,
     local.names,
     local.tag_names,
+    poolers.local_entries,
 )
 
 

@@ -208,7 +208,7 @@ class Handlers:
 
     def hand_over(self, request: HttpRequest) -> Response:
         handover = manual.Handover(request, self.node, self.waiter)
-        return fields.report_ignored(request, fields.HANDOVER_WITH_SITE, handover.run)
+        return fields.report_ignored(request, (*fields.HANDOVER_WITH_SITE, "hold"), handover.run)
 
     def cancel_switchover(self, request: HttpRequest) -> Response:
         return manual.cancel_switchover(self.waiter)

@@ -127,8 +127,7 @@ _BEHAVIOUR = (
         scope="both"),
     Key("postgresql.upgrade", "mapping", {}, "commands run around the conversion to another major version, with the "
         "arguments scope, old and new version", scope="both"),
-    Key("postgresql.upgrade.before", "text", None, "command that must succeed before writes end, as one that pauses "
-        "connection poolers", scope="both"),
+    Key("postgresql.upgrade.before", "text", None, "command that must succeed before writes end", scope="both"),
     Key("postgresql.upgrade.after", "text", None, "command run when writes go on, also after a "
         "cancelled upgrade, whose last argument is the old version", scope="both"),
     Key("postgresql.upgrade.archive", "text", None, "command that prepares the archive for WAL of the new version, "

@@ -1,4 +1,4 @@
-"""The keys of the dynamic configuration: the settings of `domain.dynamic`, and the keys nested in some of them."""
+"""The keys of the dynamic configuration: the settings of `domain.dynamic`, their nested keys, and `poolers`."""
 
 from __future__ import annotations
 
@@ -44,4 +44,23 @@ _INSIDE = {
 }  # fmt: skip
 """Maps a setting to the keys under it, which follow it in the table."""
 
-KEYS = tuple(chain.from_iterable((key, *_INSIDE.get(key.path, ())) for key in dynamic.KEYS))
+_POOLERS = (
+    Key("poolers", "mapping", None, "connection poolers that are paused during a planned stop of the primary", "both"),
+    Key("poolers.list", "list", None, "the poolers: mappings with `name` and either `command`, or `conn` and "
+        "optionally `databases`, `via` and `target`. Both the dynamic list and each member's own list apply", "both"),
+    Key("poolers.mode", "text", "must", "what happens if a pooler cannot be paused. must: the operation is refused; "
+        "try: it goes ahead; off: no pooler is ever paused", "both", choices=("must", "try", "off", "false")),
+    Key("poolers.drain", "number", 2, "time that open transactions get after PAUSE; at most half of `poolers.hold`",
+        "both", minimum=0.1, maximum=30, unit="s"),
+    Key("poolers.hold", "integer", 15, "time after which a pause ends, even if there is no primary", "both",
+        minimum=5, maximum=60, unit="s"),
+    Key("poolers.upgrade_hold", "integer", None, "replaces `poolers.hold` for a major upgrade, which pauses no pooler "
+        "unless this is set", "both", minimum=30, maximum=3600, unit="s"),
+    Key("poolers.after_failover", "text", "free", "what is done after an unplanned failover. reconnect: the poolers "
+        "open new server connections; free: clients that are stuck on the failed server are also disconnected", "both",
+        choices=("free", "reconnect", "off", "false")),
+    Key("poolers.passfile", "text", "~/.pgpass", "password file for the poolers' admin consoles, in the format of "
+        "`.pgpass`"),
+)  # fmt: skip
+
+KEYS = (*chain.from_iterable((key, *_INSIDE.get(key.path, ())) for key in dynamic.KEYS), *_POOLERS)

@@ -1,0 +1,111 @@
+"""What this feature attaches to the daemon."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any
+
+from msgspec import to_builtins
+from msgspec.structs import replace
+
+from ...config import Config
+from ...loop.feature import Feature, RequestHandlers
+from ...loop.long_action import LongAction
+from ...loop.state import LoopState
+from ...postgresql import PgSettings
+from ...postgresql.server.connection import QueryError
+from ...rest.metrics import Metric
+from ...rules.cycle import FeatureRules
+from ...rules.model import Observation
+from ...system.worker_pool import map_in_parallel
+from . import rest
+from .context import Context
+from .coordinator import Coordinator
+from .events import Occasion, run_event
+from .failover import LeaderFollower
+from .inspection import inspect
+from .messages import HOLD, LOCAL_POOLERS, Inspection, Problem
+from .pgbouncer import TIMEOUT, Console
+from .settings import Pooler
+
+
+class Poolers:
+    """The feature on one member. The daemon passes on `hooks`, `loop` and `rest`."""
+
+    def __init__(self, config: Config, server: Callable[[], PgSettings]) -> None:
+        self._context = Context(config, server)
+        self._follower = LeaderFollower(self._context)
+        self._participant = self._follower.participant
+        self._coordinator = Coordinator(self._context, self._participant)
+        self._loaded = False
+        self.hooks = replace(self._coordinator.hooks, after_promote=self._follower.after_promote)
+        self.loop = Feature(
+            rules=FeatureRules(lambda obs: None),
+            requests=self._attach,
+            after_cycle=self._after_cycle,
+            member_fields=self._member_fields,
+        )
+        self.rest = rest.rest_feature(self._participant.carry_out, self._inspect, lambda facts: self._metrics())
+
+    def _attach(self, state: LoopState, action: LongAction, wake: Callable[[], None]) -> RequestHandlers:
+        """Receive the loop's state. No request of this feature runs on the loop's thread."""
+        self._context.state = state
+        return {}
+
+    def _after_cycle(self, state: LoopState, action: LongAction) -> None:
+        if not self._loaded and self._context.settings().poolers:
+            self._loaded = True
+            state.parts.runtime.spawn("saved hold", self._participant.fallback.load)
+        self._follower.wake()
+
+    def _member_fields(self, obs: Observation) -> dict[str, Any]:
+        fields = self._coordinator.member_fields()
+        if local := self._context.settings().local:
+            fields[LOCAL_POOLERS] = [pooler.name for pooler in local]
+        if self._participant.hold is not None:
+            fields[HOLD] = to_builtins(self._participant.hold)
+        return fields
+
+    def _metrics(self) -> Iterator[Metric]:
+        hold, counts = self._participant.hold, self._participant.counts
+        if not self._context.settings().poolers and not counts:
+            return
+        lasts = hold is not None and hold.lasts(self._context.state.parts.runtime.wall().timestamp())
+        yield "pooler_hold", "gauge", "1 while this member holds the clients of a pooler, else 0.", lasts
+        seconds = hold.seconds if hold is not None else None
+        yield "pooler_hold_seconds", "gauge", "Duration of this member's last hold, else 0.", seconds or 0
+        yield "pooler_holds_total", "counter", "Holds since the daemon was started.", counts["holds"]
+        yield "pooler_holds_expired_total", "counter", "Holds that their time limit has ended.", counts["expired"]
+        yield "pooler_refusals_total", "counter", "Planned stops that were refused for a pooler.", counts["refusals"]
+
+    def _inspect(self, shared: bool, resume: bool) -> list[Inspection]:
+        """Inspect the local poolers, and the `shared` ones if wanted. With `resume`, end their pauses first."""
+        context, settings = self._context, self._context.settings()
+        occasion = context.occasion("manual", "switchover")
+
+        def examine(pooler: Pooler) -> Inspection:
+            found = inspect(pooler, settings.passfile, occasion, max(settings.hold, settings.upgrade_hold or 0))
+            return _resume(pooler, settings.passfile, occasion, found) if resume and not pooler.mistake else found
+
+        return map_in_parallel(examine, settings.poolers if shared else settings.local, threads=64)
+
+
+def _resume(pooler: Pooler, passfile: str, occasion: Occasion, found: Inspection) -> Inspection:
+    """Resume the paused databases that route to this cluster or are listed in `databases`."""
+    members = {(address.host, address.port) for address in occasion.servers.members.values()}
+    ours = [db for db in found.databases if db.routing or (db.host, db.port) in members or pooler.databases]
+    names = [db.name for db in ours if db.paused and not db.foreign]
+    failure = ""
+    if pooler.command:
+        failure = run_event(pooler.command, "release", occasion.variables(0, occasion.servers.primary), TIMEOUT)
+    try:
+        with closing(Console(pooler, passfile)) as console:
+            for name in names:
+                console.resume(name)
+    except QueryError as error:
+        failure = str(error)
+    if failure:
+        return replace(found, problems=(*found.problems, Problem(pooler.name, f"it was not resumed: {failure}")))
+    databases = tuple(replace(db, paused=db.paused and db.name not in names) for db in found.databases)
+    return replace(found, databases=databases, resumed=tuple(names))

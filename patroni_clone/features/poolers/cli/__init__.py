@@ -1,0 +1,1 @@
+"""`patronictl poolers`, and what the poolers add to `list` and `doctor`."""

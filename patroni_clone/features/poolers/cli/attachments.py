@@ -1,0 +1,51 @@
+"""What the poolers add to `patronictl list` and `patronictl doctor`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from ....cli.doctor.results import CheckResult, error, hint, ok, warning
+from ....cli.feature import CliFeature
+from ....domain.cluster import Cluster
+from ..messages import hold_of
+
+if TYPE_CHECKING:
+    from ....cli.doctor.facts import MemberFacts
+    from ....cli.session import Store
+
+
+def notes(cluster: Cluster) -> Iterator[str]:
+    """Report a hold that is in progress."""
+    now = time.time()
+    begun = [hold.since for member in cluster.members if (hold := hold_of(member)) and hold.lasts(now)]
+    if begun:
+        yield f" Clients held for {max(0, now - min(begun)):.0f} s"
+
+
+def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
+    """Have every member check the poolers, because each of them may become the leader.
+
+    A problem that all members report is listed once."""
+    from .command import ask_members
+
+    reports, failures = ask_members(store, cluster, "check", everywhere=True)
+    for name, failure in failures.items():
+        yield hint("poolers", f"the poolers were not checked: {failure}", "", name)
+    problems = {name: [p for found in report for p in found.problems] for name, report in reports.items()}
+    for problem in dict.fromkeys(problem for found in problems.values() for problem in found):
+        members = [name for name, found in problems.items() if problem in found]
+        for member in [None] if len(members) == len(reports) > 1 else members:
+            report = error if problem.blocks else warning
+            yield report("poolers", f"pooler {problem.pooler}: {problem.text}", problem.remedy, member)
+    inspections = [found for report in reports.values() for found in report]
+    paused = {(found.name, db.name) for found in inspections for db in found.databases if db.paused and db.routing}
+    for pooler, database in sorted(paused) if not any(notes(cluster)) else ():
+        text = f"pooler {pooler}: database {database} is paused, so its clients wait"
+        yield warning("poolers", text, "If that is not intended: patronictl poolers --resume")
+    if inspections and not paused and not any(problems.values()):
+        yield ok("poolers", f"{', '.join(sorted({found.name for found in inspections}))} can hold the clients")
+
+
+POOLERS = CliFeature(notes=notes, checks=checks)

@@ -1,0 +1,37 @@
+"""The parts of the daemon that this feature uses."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from ...config import Config
+from ...domain.cluster import Cluster
+from ...loop.state import LoopState
+from ...postgresql import PgSettings
+from .events import Occasion
+from .probe import Servers, member_addresses
+from .settings import Settings, read_settings
+
+logger = logging.getLogger("patroni_clone.poolers")
+
+
+class Context:
+    """Any thread may use it. `state` is set when the loop is created."""
+
+    state: LoopState
+
+    def __init__(self, config: Config, server: Callable[[], PgSettings]) -> None:
+        self.config, self.server = config, server
+        self.name = str(config.effective["name"])
+
+    def settings(self) -> Settings:
+        return read_settings(self.config.local, self.state.dynamic(self.state.view).data)
+
+    def occasion(self, hold_id: str, reason: str, cluster: Cluster | None = None, old: str = "") -> Occasion:
+        """Describe the cluster's servers. The probes use the login of pg_rewind, which every member must admit."""
+        cluster, server = cluster or self.state.view, self.server()
+        leader = cluster.leader_name or self.name  # while paused, a primary may run without the lock
+        login = {**server.rewind.conn_kwargs(), "dbname": server.database}
+        servers = Servers(server.scope, cluster.initialize or "", leader, member_addresses(cluster), login)
+        return Occasion(hold_id, reason, old or leader, servers)

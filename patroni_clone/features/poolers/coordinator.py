@@ -1,0 +1,248 @@
+"""The leader's part in a hold: the hand-over hooks. It decides when to pause, and whether the stop may go ahead."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from typing import Any
+from urllib.parse import quote
+
+from msgspec import ValidationError, convert, to_builtins
+from msgspec.structs import replace
+
+from ...domain.cluster import Member
+from ...domain.cluster.view import PREPARING, REFUSED
+from ...domain.model import PgState
+from ...domain.timing import Deadline
+from ...loop.hooks import Hooks, Plan, Refusal
+from ...postgresql.server.connection import QueryError, run_once
+from ...rules.steps import Reason, done
+from ...system.httpclient import ADDRESSEE, CLUSTER, ApiClient, ApiUnreachable, endpoint_url
+from ...system.threads import try_start_thread
+from ...system.worker_pool import map_in_parallel
+from .context import Context, logger
+from .holder_process import STEP_SECONDS
+from .messages import LOCAL_POOLERS, Problem, Result, Step, StepName
+from .participant import Participant
+from .pgbouncer import TIMEOUT
+
+_LONG_TRANSACTION_SECONDS = 10.0
+"""The pause is delayed this long at most while a transaction is open that would outlast `drain`."""
+_RETRY_SECONDS = 3.0
+_POLL_SECONDS = 0.5
+_ANNOUNCE_SECONDS = 0.5
+_REFUSAL_SECONDS = 60.0
+_TRANSACTIONS = """
+SELECT pid, usename, EXTRACT(epoch FROM pg_catalog.clock_timestamp() - xact_start)::float8 AS age
+FROM pg_catalog.pg_stat_activity WHERE pid = ANY(%s) AND xact_start < pg_catalog.now() - %s * interval '1 s'
+ORDER BY age DESC LIMIT 5
+"""
+
+
+class Coordinator:
+    """Begins a `_Hold` for each planned stop of the primary."""
+
+    def __init__(self, context: Context, participant: Participant) -> None:
+        self._context, self._participant = context, participant
+        self._hold: _Hold | None = None
+        self._preparing = False
+        self._refusal: tuple[float, str] | None = None
+        self.hooks = Hooks(prepare=self._prepare, before_stop=self._before_stop, aborted=self._aborted)
+
+    def member_fields(self) -> dict[str, Any]:
+        """Return what the member that serves POST /switchover must know."""
+        fields: dict[str, Any] = {PREPARING: True} if self._preparing else {}
+        if self._refusal is not None and time.time() < self._refusal[0] + _REFUSAL_SECONDS:
+            fields[REFUSED] = {"at": self._refusal[0], "reason": self._refusal[1]}
+        return fields
+
+    def _prepare(self, plan: Plan) -> bool:
+        context, settings = self._context, self._context.settings()
+        self._hold = None
+        mode = plan.hold or settings.mode
+        seconds = settings.upgrade_hold if plan.name == "upgrade" else settings.hold
+        others = [member for member in context.state.view.members if member.name != context.name]
+        configured = settings.poolers or any(member.data.get(LOCAL_POOLERS) for member in others)
+        if not plan.planned or not configured or mode == "off" or not seconds or plan.name == "demote-cluster":
+            return False
+        step = convert({"id": os.urandom(8).hex(), "seconds": seconds, "reason": plan.name}, Step)
+        must = mode == "must" and plan.may_refuse
+        self._hold = _Hold(context, self._participant, plan, replace(step, drain=settings.drain), others, must=must)
+        self._preparing = True
+        context.state.touch()
+        self._run(self._hold.prepare)
+        return True
+
+    def _before_stop(self, name: str) -> None:
+        try:
+            if self._hold is not None:
+                self._run(self._hold.pause)
+        finally:
+            self._preparing = False
+
+    def _run(self, phase: Callable[[], None]) -> None:
+        try:
+            phase()
+        except Refusal as refusal:
+            self._refusal = round(time.time(), 3), str(refusal)
+            self._participant.counts.update(refusals=1)
+            raise
+        except Exception:
+            self._aborted("")  # the hand-over continues without this feature
+            raise
+
+    def _aborted(self, name: str) -> None:
+        """Resume the clients if the primary still runs. Otherwise the holders wait until it has started again."""
+        hold, self._hold, self._preparing = self._hold, None, False
+        if hold is not None and (not hold.paused or self._context.state.parts.server.current()[0] is PgState.RUNNING):
+            hold.cancel()
+
+
+class _Hold:
+    """One hold. The parties are this member, and the other members that have local poolers."""
+
+    def __init__(
+        self, context: Context, participant: Participant, plan: Plan, step: Step, others: list[Member], *, must: bool
+    ) -> None:
+        self._context, self._participant, self._plan, self._step, self._must = context, participant, plan, step, must
+        self._others = others
+        self._parties = [member for member in others if member.data.get(LOCAL_POOLERS)]
+        self._reported: set[Problem] = set()
+        self.paused = False
+
+    def prepare(self) -> None:
+        """Start the holders, and check the poolers. Raises Refusal."""
+        self._check([problem for result in self._ask_parties("prepare") for problem in result.problems])
+
+    def pause(self) -> None:
+        """Pause all poolers. Raises Refusal. A daemon that is shutting down neither waits nor retries."""
+        patient = self._plan.may_refuse
+        limit = Deadline(_LONG_TRANSACTION_SECONDS if patient else 0)
+        surveys = self._survey()
+        while not limit.passed and self._long_transactions(surveys):
+            self._sleep(_POLL_SECONDS)
+            surveys = self._survey()
+        problems = self._attempt(surveys, keep=not patient)
+        if problems and patient:
+            logger.info("Trying again to pause the poolers in %g s: %s", _RETRY_SECONDS, "; ".join(map(str, problems)))
+            self._ask_parties("resume")
+            self._sleep(_RETRY_SECONDS)
+            surveys = self._survey()
+            problems = self._attempt(surveys, keep=not self._must)
+        if problems:
+            if self._must:
+                self._ask_parties("resume")
+            self._check([*problems, *self._long_transactions(surveys)])
+        self.paused = True
+
+    def cancel(self) -> None:
+        self._ask_parties("cancel")
+
+    def _attempt(self, surveys: Sequence[Result], *, keep: bool) -> list[Problem]:
+        self._sleep(0)
+        step = replace(self._step, databases=surveys[0].databases)
+        self._announce(step, self._parties, wait=TIMEOUT)
+        self._participant.carry_out(step)
+        self._announce(step, [member for member in self._others if member not in self._parties])
+        return [problem for result in self._ask_parties("pause", keep=keep) for problem in result.problems]
+
+    def _survey(self) -> list[Result]:
+        surveys = self._ask_parties("survey")
+        self._check([problem for result in surveys for problem in result.problems])
+        return surveys
+
+    def _sleep(self, seconds: float) -> None:
+        """Wait, but raise Refusal as soon as the hand-over is cancelled."""
+        limit = Deadline(seconds)
+        while not (reason := self._plan.cancelled()):
+            if limit.passed:
+                return
+            time.sleep(min(0.05, limit.remaining()))
+        raise Refusal(reason)
+
+    def _check(self, problems: Sequence[Problem]) -> None:
+        """Raise Refusal if the mode is `must` and a pooler cannot hold its clients. Otherwise log each problem once."""
+        blocking = [problem for problem in problems if problem.blocks]
+        if blocking and self._must:
+            option = "set poolers.mode to try" if self._plan.name == "upgrade" else "use --hold try"
+            raise Refusal(f"{'; '.join(map(str, blocking))}. To accept client errors, {option}")
+        for problem in problems:
+            if problem not in self._reported:
+                self._reported.add(problem)
+                text = f"Clients may get errors during the {self._plan.name}: {problem}"
+                logger.warning("%s", text)
+                if problem.blocks:
+                    reasons = (Reason("poolers", text, warning=True),)
+                    self._context.state.note(done("went ahead without a pooler", reasons=reasons))
+
+    def _long_transactions(self, surveys: Sequence[Result]) -> list[Problem]:
+        """Describe the oldest transactions through the poolers that have been open for longer than `drain`."""
+        poolers = {pid: name for survey in surveys for name, pids in survey.backends.items() for pid in pids}
+        if not poolers:
+            return []
+        try:
+            conn = self._context.server().local_conn_kwargs()
+            rows = run_once(conn, _TRANSACTIONS, (list(poolers), self._step.drain), timeout=TIMEOUT)
+        except QueryError as error:
+            logger.info("Open transactions could not be listed: %s", error)
+            return []
+        return [
+            Problem(poolers[pid], f"the transaction of user {user} with pid {pid} has been open for {age:.0f} s")
+            for pid, user, age in rows
+        ]
+
+    # ---------------------------------------------------------------- messages to the members
+
+    def _ask_parties(self, name: StepName, *, keep: bool = False) -> list[Result]:
+        """Have all parties carry out a step in parallel. The first result is this member's."""
+        step = replace(self._step, step=name, keep=keep)
+
+        def ask(member: Member | None) -> Result:
+            if member is not None:
+                return self._ask_member(member, step)
+            if name == "prepare":
+                return self._participant.prepare(step, on_resumed=self._report_end)
+            return self._participant.carry_out(step) if self._context.settings().poolers else Result()
+
+        return map_in_parallel(ask, [None, *self._parties], threads=64)
+
+    def _ask_member(self, member: Member, step: Step) -> Result:
+        try:
+            result = self._post(member, step, STEP_SECONDS + step.drain if step.step == "prepare" else None)
+        except (ApiUnreachable, ValidationError) as error:
+            self._parties = [party for party in self._parties if party is not member]
+            text = f"the member did not carry out POST /hold: {error}"
+            return Result((Problem(f"on {member.name}", text, "Check its daemon, or stop it"),))
+        problems = tuple(replace(problem, pooler=f"{problem.pooler} on {member.name}") for problem in result.problems)
+        backends = {f"{name} on {member.name}": pids for name, pids in result.backends.items()}
+        return replace(result, problems=problems, backends=backends)
+
+    def _announce(self, step: Step, members: Sequence[Member], wait: float = _ANNOUNCE_SECONDS) -> None:
+        """Send an announcement, and wait briefly. A member that is down, or too old for it, does not delay the hold."""
+
+        def send(member: Member) -> None:
+            try:
+                self._post(member, step, TIMEOUT)
+            except (ApiUnreachable, ValidationError) as error:
+                logger.info("%s was not told about the hold: %s", member.name, error)
+
+        limit = Deadline(wait)
+        for thread in [try_start_thread("hold", send, member) for member in members]:
+            if thread is not None:
+                thread.join(limit.remaining())
+
+    def _report_end(self) -> None:
+        self._announce(replace(self._step, seconds=0), self._others)
+
+    def _post(self, member: Member, step: Step, timeout: float | None) -> Result:
+        """Raises ApiUnreachable or ValidationError. The default timeout covers a pause and its withdrawal."""
+        config = self._context.config.effective
+        headers = {ADDRESSEE: quote(member.name), CLUSTER: quote(str(config["scope"]))}
+        url, timeout = endpoint_url(member.api_url or "", "hold"), timeout or step.drain + 2 * TIMEOUT
+        with closing(ApiClient(config)) as client:
+            response = client.request("POST", url, to_builtins(step), timeout, headers, connect=TIMEOUT)
+        if response.status != 200:
+            raise ApiUnreachable(f"status {response.status}")
+        return convert(response.json(), Result)

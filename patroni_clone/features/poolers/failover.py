@@ -1,0 +1,223 @@
+"""Follows the leader: keeps the `target` files current, and frees the pools after an unplanned failover.
+
+All of it runs on threads of its own and after the promotion, so a pooler cannot delay a failover.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import Any
+
+from ...dcs import DcsError
+from ...domain.cluster import Cluster
+from ...domain.model import Role
+from ...domain.timing import Deadline
+from ...loop.log import logged
+from ...postgresql.server.connection import QueryError
+from ...rules.steps import Reason, done
+from ...system.log_once import LogOnce
+from ...system.threads import try_start_thread
+from . import target
+from .context import Context, logger
+from .events import Occasion, run_event
+from .inspection import inspect
+from .participant import Participant
+from .pgbouncer import TIMEOUT, Console
+from .probe import Address, connect, member_addresses
+from .settings import Pooler, Settings
+
+_POLL_SECONDS = 0.1
+_PROMOTION_SECONDS = 10.0
+"""The DCS is polled this long for a new leader's promotion. Afterwards each cycle checks again."""
+_ROUTE_SECONDS = 5.0
+"""The time that a load balancer gets to find the new primary."""
+_STALE_SECONDS = 1.0
+_COMMAND_SECONDS = 60.0
+_KILL_CLIENT_SINCE = (1, 24)
+
+
+class LeaderFollower:
+    """Compares the leader with the one for which it has last acted, whenever `wake` is called."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.participant = Participant(context, self.wake)
+        self._lock = threading.Lock()
+        self._running = self._wanted = self._promoted = False
+        self._leader = ""
+        self._reloaded: dict[str, Address] = {}
+        self._failures = LogOnce(logger)
+
+    def after_promote(self) -> None:
+        self._promoted = True
+        self.wake()
+
+    def wake(self) -> None:
+        """Start a comparison on another thread, if there are poolers. This does not block."""
+        if not self._context.settings().poolers:
+            self._leader, self._promoted = self._context.state.view.leader_name or self._leader, False
+            return
+        with self._lock:
+            self._wanted = True
+            if not self._running:
+                self._running = try_start_thread("poolers", self._run) is not None
+
+    def _run(self) -> None:
+        while True:
+            with self._lock:
+                self._running, self._wanted = self._wanted, False
+                if not self._running:
+                    return
+            with logged, suppress(DcsError):
+                self._follow()
+
+    def _follow(self) -> None:
+        context, settings = self._context, self._context.settings()
+        promoted, self._promoted = self._promoted, False
+        if (not promoted and self._is_current(settings)) or self.participant.fallback.holding:
+            return  # during a hold, only the holder may reload
+        cluster = self._wait_for_promotion(promoted)
+        leader = cluster.leader_name if cluster else None
+        if cluster is None or leader is None or self.participant.fallback.holding:
+            return
+        old, self._leader = self._leader, leader
+        planned = time.monotonic() < self.participant.planned_until or context.state.dynamic(cluster).pause
+        failed_over = old not in ("", leader) and not planned and settings.after_failover != "off"
+        occasion = context.occasion(os.urandom(8).hex(), "failover", cluster, old)
+        for pooler in settings.poolers:
+            if pooler.target is not None:
+                self._write_target(pooler, member_addresses(cluster).get(leader))
+        for pooler in settings.poolers:
+            redirect = failed_over and not pooler.mistake and (leader == context.name or not pooler.shared)
+            if redirect or self._needs_reload(pooler, occasion):
+                try_start_thread("pooler", self._update, pooler, settings, occasion, redirect)
+
+    def _is_current(self, settings: Settings) -> bool:
+        """Return True if the loop's view shows nothing to do, so that the DCS need not be read."""
+        view = self._context.state.view
+        primary = member_addresses(view).get(self._leader)
+        if view.leader_name != self._leader or primary is None:
+            return view.leader_name is None
+        return all(
+            pooler.target is None
+            or (self._reloaded.get(pooler.name) == primary and target.is_current(pooler.target, primary))
+            for pooler in settings.poolers
+        )
+
+    def _wait_for_promotion(self, promoted: bool) -> Cluster | None:
+        """Return a current view in which the leader accepts clients, or None. Raises DcsError."""
+        limit = Deadline(_PROMOTION_SECONDS)
+        while True:
+            cluster = self._context.state.parts.dcs.get_cluster()
+            leader = cluster.leader_member
+            if leader is None or limit.passed:
+                return None
+            if leader.role in (Role.PRIMARY, Role.STANDBY_LEADER) or (promoted and leader.name == self._context.name):
+                return cluster
+            time.sleep(_POLL_SECONDS)
+
+    def _write_target(self, pooler: Pooler, primary: Address | None) -> None:
+        assert pooler.target is not None
+        try:
+            if primary is not None and target.write(pooler.target, primary):
+                logger.info("%s now names the primary %s", pooler.target.file, primary)
+                self._reloaded.pop(pooler.name, None)
+            self._failures.forget((pooler.name, "file"))
+        except OSError as error:
+            text = "The target file of pooler %s could not be written: %s"
+            self._failures.log(logging.ERROR, text, pooler.name, error, topic=(pooler.name, "file"), key=error.errno)
+
+    def _needs_reload(self, pooler: Pooler, occasion: Occasion) -> bool:
+        primary = occasion.servers.members.get(occasion.servers.primary)
+        return pooler.target is not None and self._reloaded.get(pooler.name) != primary
+
+    def _update(self, pooler: Pooler, settings: Settings, occasion: Occasion, redirect: bool) -> None:
+        servers, failure = occasion.servers, ""
+        if pooler.command:
+            failure = run_event(pooler.command, "failover", occasion.variables(0, servers.primary), _COMMAND_SECONDS)
+        else:
+            with logged, closing(Console(pooler, settings.passfile)) as console:
+                failure = self._update_pgbouncer(pooler, console, settings, occasion, redirect)
+        if failure:
+            text = "Pooler %s could not be directed to the primary %s: %s"
+            self._failures.log(logging.WARNING, text, pooler.name, servers.primary, failure, topic=pooler.name)
+        else:
+            self._failures.forget(pooler.name)
+
+    def _update_pgbouncer(
+        self, pooler: Pooler, console: Console, settings: Settings, occasion: Occasion, redirect: bool
+    ) -> str:
+        """Return what has failed, or ''."""
+        try:
+            before = console.show("SERVERS") if redirect else []
+            if self._needs_reload(pooler, occasion):
+                console.reload()
+                self._reloaded[pooler.name] = occasion.servers.members[occasion.servers.primary]
+            for text in _redirect(pooler, console, settings, occasion, before) if redirect else ():
+                logger.warning("%s", text)
+                self._context.state.note(done("freed a pool", reasons=(Reason("poolers", text, warning=True),)))
+        except QueryError as error:
+            return str(error)
+        return ""
+
+
+def _redirect(pooler: Pooler, console: Console, settings: Settings, occasion: Occasion, before: list[Any]) -> list[str]:
+    """Move the databases that route to the primary off the failed server. Return a message for each disconnection.
+
+    `before` lists the server connections at the promotion. Paused databases belong to an operator and are skipped."""
+    stale_at, limit = Deadline(_STALE_SECONDS), Deadline(_ROUTE_SECONDS)
+    handled: set[str] = set()
+    messages: list[str] = []
+    while True:
+        databases = inspect(pooler, settings.passfile, occasion, settings.hold).databases
+        ours = [db for db in databases if db.routing and not db.paused and db.name not in handled]
+        for database in ours:
+            handled.add(database.name)
+            if database.routing != "target":  # RELOAD has the same effect
+                console.reconnect(database.name)
+        if ours and settings.after_failover == "free":
+            time.sleep(stale_at.remaining())
+            for database in ours:
+                if what := _free(console, database.name, _stale(console, occasion, database.name, before)):
+                    messages.append(f"Pooler {pooler.name} disconnected {what} of database {database.name}, because "
+                                    "its connections to the failed primary were stuck")  # fmt: skip
+        if limit.passed or not any(db.unknown and db.name not in handled for db in databases):
+            return messages
+        time.sleep(5 * _POLL_SECONDS)
+
+
+def _stale(console: Console, occasion: Occasion, database: str, before: list[Any]) -> list[Any]:
+    """Return the server connections that have existed since the promotion, but do not lead to the new primary."""
+    earlier = {(row.ptr, row.connect_time) for row in before}
+    rows = [r for r in console.show("SERVERS") if r.database == database and (r.ptr, r.connect_time) in earlier]
+    if not rows:
+        return []
+    servers = occasion.servers
+    with closing(connect(servers.members[servers.primary], servers.login)) as primary:
+        alive = {pid for (pid,) in primary.query("SELECT pid FROM pg_catalog.pg_stat_activity", timeout=TIMEOUT)}
+    return [row for row in rows if row.remote_pid not in alive]
+
+
+def _free(console: Console, database: str, stale: Sequence[Any]) -> str:
+    """Disconnect the clients that wait for stale connections. Return which clients those were, or ''.
+
+    KILL disconnects every client, so it is used only if the stale connections keep other clients waiting. A connection
+    that is still logging in has no client to kill, and PgBouncer opens no other one meanwhile."""
+    if not stale:
+        return ""
+    if console.version() >= _KILL_CLIENT_SINCE and all(row.link for row in stale):
+        links = {row.link for row in stale}
+        clients = [client for client in console.show("CLIENTS") if client.ptr in links]
+        for client in clients:
+            with suppress(QueryError):  # it may have disconnected meanwhile
+                console.kill_client(int(client.id))
+        return f"{len(clients)} clients" if clients else ""
+    if any(pool.database == database and pool.cl_waiting and not pool.sv_idle for pool in console.show("POOLS")):
+        console.kill(database)
+        return "all clients"
+    return ""

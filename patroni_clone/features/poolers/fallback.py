@@ -1,0 +1,140 @@
+"""Resumes the poolers of a hold whose end was never reported, because its holder or that machine has died."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+
+from msgspec import DecodeError, Struct, json
+from msgspec.structs import replace
+
+from ...postgresql.directory.sidecar_notes import Note
+from ...postgresql.server.connection import QueryError
+from ...rules.steps import Reason, done
+from ...system.log_once import LogOnce
+from ...system.threads import start_thread
+from ...system.worker_pool import map_in_parallel
+from .context import Context, logger
+from .events import run_event
+from .messages import HOLD, Step
+from .pgbouncer import TIMEOUT, Console
+from .settings import Pooler
+
+_GRACE_SECONDS = 1.5
+"""The holder's own limit comes first. Clients must not wait more than 2 s beyond it."""
+_REPEAT_SECONDS = 1.0
+_GIVE_UP_SECONDS = 600.0
+"""After this time, a pause is more likely to be an operator's than the rest of a hold."""
+
+
+class _Saved(Struct):
+    until: float
+    step: Step
+
+
+class Fallback:
+    """Remembers each announced hold until it is reported to be over."""
+
+    def __init__(self, context: Context, on_expiry: Callable[[], None]) -> None:
+        """`on_expiry` is called when a hold has expired, so that the `target` files are current before RESUME."""
+        self._context, self._on_expiry = context, on_expiry
+        self._changed = threading.Condition()
+        self._pending: dict[tuple[str, str], tuple[float, Step]] = {}
+        """The monotonic deadline and the announcement, by pooler and database. A command has the database ''."""
+        self._running = False
+        self._failures = LogOnce(logger)
+
+    @property
+    def holding(self) -> bool:
+        """True while an announced hold lasts."""
+        with self._changed:
+            return any(time.monotonic() < until for until, _ in self._pending.values())
+
+    def announce(self, step: Step) -> None:
+        """Expect the end of a hold. For each database, this replaces an earlier announcement."""
+        until = time.monotonic() + step.seconds
+        known = {pooler.name for pooler in self._context.settings().poolers}
+        with self._changed:
+            for pooler, databases in step.databases.items():
+                self._pending |= {(pooler, name): (until, step) for name in databases or ("",) if pooler in known}
+            if self._pending and not self._running:
+                start_thread("hold fallback", self._run)
+                self._running = True
+            self._changed.notify()
+
+    def forget(self, hold_id: str, poolers: set[str]) -> None:
+        """Note that a holder has resumed these poolers."""
+        with self._changed:
+            self._pending = {k: v for k, v in self._pending.items() if v[1].id != hold_id or k[0] not in poolers}
+            self._changed.notify()
+
+    def save(self, step: Step) -> None:
+        """Save an announcement for the next daemon, because no other member can resume a local pooler."""
+        try:
+            self._note().write(json.encode(_Saved(time.time() + step.seconds, step)).decode())
+        except OSError as error:
+            logger.warning("The hold could not be saved for the next daemon: %s", error)
+
+    def load(self) -> None:
+        """Take over a hold that the previous daemon has saved and its holder has not finished."""
+        with suppress(OSError, DecodeError):
+            if (text := self._note().read()) is not None:
+                self._note().remove()
+                saved = json.decode(text, type=_Saved)
+                if (left := saved.until - time.time()) > -_GIVE_UP_SECONDS:
+                    self.announce(replace(saved.step, seconds=min(left, saved.step.seconds)))
+
+    def _note(self) -> Note:
+        return Note(self._context.server().data_dir, HOLD)
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                if not self._pending:
+                    self._running = False
+                    return
+                now, first = time.monotonic(), min(until for until, _ in self._pending.values())
+                if now < first:
+                    self._changed.wait(first - now)
+                    continue
+            self._on_expiry()
+            time.sleep(max(0.0, first + _GRACE_SECONDS - time.monotonic()))
+            with self._changed:
+                due = [item for item in self._pending.items() if item[1][0] + _GRACE_SECONDS <= time.monotonic()]
+            if not all(map_in_parallel(lambda item: self._settle(*item), due, threads=64)):
+                time.sleep(_REPEAT_SECONDS)
+
+    def _settle(self, key: tuple[str, str], entry: tuple[float, Step]) -> bool:
+        """Resume one database, and forget it. Return False if that must be repeated."""
+        (name, database), (until, step) = key, entry
+        pooler = next((pooler for pooler in self._context.settings().poolers if pooler.name == name), None)
+        failure = self._resume(pooler, database, step) if pooler else ""
+        if failure:
+            text = "Pooler %s may still be paused: %s. Run: patronictl poolers --resume"
+            self._failures.log(logging.ERROR, text, name, failure, topic=name, key=step.id)
+            if time.monotonic() < until + _GIVE_UP_SECONDS and database:
+                return False
+        with self._changed:
+            if self._pending.get(key) == entry:
+                del self._pending[key]
+        return True
+
+    def _resume(self, pooler: Pooler, database: str, step: Step) -> str:
+        if pooler.command:
+            occasion = self._context.occasion(step.id, step.reason)
+            variables = occasion.variables(0, self._context.state.view.leader_name or "")
+            return run_event(pooler.command, "release", variables, TIMEOUT)
+        try:
+            with closing(Console(pooler, self._context.settings().passfile)) as console:
+                if not getattr(console.databases().get(database), "paused", False):
+                    return ""
+                console.resume(database)
+        except QueryError as error:
+            return str(error)
+        text = f"Resumed database {database} of pooler {pooler.name}, because the holder of the {step.reason} did not"
+        logger.warning("%s", text)
+        self._context.state.note(done("resumed a pooler", reasons=(Reason("poolers", text, warning=True),)))
+        return ""

@@ -1,0 +1,214 @@
+"""The holder: the only process that pauses poolers. It outlives its daemon, so that every pause ends by itself.
+
+It reads an `Order` and then `Step`s from standard input, one per line, and answers each step with a `Result`. Its last
+line is an `Outcome`. It never touches the DCS or the leader lock.
+
+A running daemon starts this module by its name, even after a package upgrade, so keep the name and the messages.
+"""
+
+from __future__ import annotations
+
+import os
+import queue
+import signal
+import sys
+import time
+from contextlib import suppress
+
+from msgspec import Struct, json
+
+from ...postgresql.directory.sidecar_notes import Note
+from ...postgresql.server.connection import QueryError
+from ...system.threads import start_thread
+from ...system.worker_pool import map_in_parallel
+from .events import Occasion
+from .inspection import inspect_all
+from .messages import HOLD, Outcome, Problem, Result, Step
+from .pause import Pause, Unit
+from .probe import identify
+from .settings import Pooler
+
+_POLL_SECONDS = 0.02
+_IDLE_SECONDS = 600.0
+"""Without a step for this long, the leader is assumed to have failed. The wait includes its checkpoint."""
+_ORPHAN_SECONDS = 1.0
+"""After the daemon's death, HAProxy needs this long to close the sessions of a primary that is still running."""
+
+
+class Order(Struct, frozen=True):
+    """The poolers of one holder. It contains passwords, so it is sent through a pipe."""
+
+    poolers: tuple[Pooler, ...]
+    passfile: str
+    occasion: Occasion
+    data_dir: str
+
+
+class Holder:
+    def __init__(self, order: Order) -> None:
+        self._order = order
+        self._units: list[Unit] = []
+        self._chosen: list[Unit] = []
+        self._pauses: list[Pause] = []
+        self._started = ""
+        self.terminated = False
+
+    def run(self, steps: queue.SimpleQueue[Step | None]) -> Outcome:
+        """Carry out steps until the hold is over. None means that the daemon has died."""
+        idle_since = time.monotonic()
+        while not self.terminated:
+            current = self._pauses[-1] if self._pauses and not self._pauses[-1].withdrawn else None
+            if current.finished if current else time.monotonic() > idle_since + _IDLE_SECONDS:
+                break
+            try:
+                step = steps.get(timeout=_POLL_SECONDS)
+            except queue.Empty:
+                continue
+            if step is None and current is not None:
+                current.accept_old_primary_from = time.monotonic() + _ORPHAN_SECONDS
+            elif step is None or not step.seconds:
+                break
+            else:
+                _send(self._carry_out(step))
+                idle_since = time.monotonic()
+        return self._finish()
+
+    def resume_all(self) -> None:
+        for pause in self._pauses:
+            pause.withdraw()
+
+    def _finish(self) -> Outcome:
+        self.resume_all()
+        while not self.terminated and not all(pause.finished for pause in self._pauses):
+            time.sleep(_POLL_SECONDS)
+        return Outcome(
+            round(max((pause.seconds for pause in self._pauses), default=0.0), 2),
+            tuple(sorted({unit.pooler.name for pause in self._pauses for unit in pause.units})),
+            any(pause.expired for pause in self._pauses),
+            tuple(sorted({unit.pooler.name for unit in self._units if unit.paused})),
+        )
+
+    def _carry_out(self, step: Step) -> Result:
+        if step.step == "prepare":
+            return self._prepare(step)
+        if step.step == "survey":
+            return self._survey()
+        if step.step == "pause":
+            return self._pause(step)
+        self.resume_all()
+        return Result()
+
+    def _prepare(self, step: Step) -> Result:
+        order = self._order
+        problems: list[Problem] = []
+        inspections = inspect_all(order.poolers, order.passfile, order.occasion, step.seconds)
+        for pooler, found in zip(order.poolers, inspections, strict=True):
+            problems += found.problems
+            if pooler.command and not found.problems:
+                self._units.append(Unit(pooler, None, order.passfile))
+            for database in found.databases:
+                if database.routing and database.pool_mode != "session":
+                    self._units.append(Unit(pooler, database, order.passfile))
+                    self._started = self._started or database.started
+        direct = [unit for unit in self._units if unit.database is None or unit.database.routing != "probe"]
+        if direct and (failure := self._check_members()):
+            remedy = "Admit the login of postgresql.authentication.rewind, or else of the superuser, in pg_hba"
+            problems += [Problem(name, failure, remedy) for name in sorted({unit.pooler.name for unit in direct})]
+            self._units = [unit for unit in self._units if unit not in direct]
+        return Result(tuple(problems))
+
+    def _check_members(self) -> str:
+        """Return why the new primary could not be found by probing the members, or ''."""
+        occasion = self._order.occasion
+        servers, started, failures = occasion.servers, {}, {}
+
+        def probe(name: str) -> None:
+            try:
+                started[name] = identify(servers.members[name], servers.login).started
+            except QueryError as error:
+                failures[name] = f"cannot log in to the server of {name}: {error}"
+
+        map_in_parallel(
+            probe, servers.members if occasion.reason == "switchover" else {occasion.old} & {*servers.members}
+        )
+        if occasion.old not in started:
+            return failures.get(occasion.old, "the primary has not published its address")
+        self._started = started[occasion.old]
+        return next(iter(failures.values()), "") if len(started) == 1 else ""
+
+    def _survey(self) -> Result:
+        """Open the session of each unit, and choose those to pause. A database that is already paused is left alone."""
+        problems: list[Problem] = []
+        backends: dict[str, tuple[int, ...]] = {}
+
+        def survey(unit: Unit) -> bool:
+            name = unit.pooler.name
+            if unit.paused:
+                problems.append(Problem(name, "it has not confirmed the end of the previous pause"))
+                return False
+            if unit.database is None:
+                return True
+            try:
+                row = unit.console.databases().get(unit.database.name)
+                pids = [s.remote_pid for s in unit.console.show("SERVERS") if s.database == unit.database.name]
+            except QueryError as error:
+                problems.append(Problem(name, f"cannot use the admin console: {error}"))
+                return False
+            served[unit] = tuple(pids)
+            return row is not None and not row.paused
+
+        served: dict[Unit, tuple[int, ...]] = {}
+        usable = map_in_parallel(survey, self._units, threads=64)
+        self._chosen = [unit for unit, chosen in zip(self._units, usable, strict=True) if chosen]
+        databases: dict[str, tuple[str, ...]] = {}
+        for unit in self._chosen:
+            name = unit.pooler.name
+            databases[name] = (*databases.get(name, ()), *([unit.database.name] if unit.database else ()))
+            backends[name] = (*backends.get(name, ()), *served.get(unit, ()))
+        return Result(tuple(dict.fromkeys(problems)), databases, backends)
+
+    def _pause(self, step: Step) -> Result:
+        if not self._chosen:
+            return Result()
+        pause = Pause(self._chosen, self._order.occasion, self._started, step.seconds, step.drain)
+        self._chosen = []
+        self._pauses.append(pause)
+        problems = pause.wait_until_drained()
+        if problems and not step.keep:
+            pause.withdraw()
+        return Result(problems)
+
+
+def _send(message: Result | Outcome) -> None:
+    with suppress(OSError):  # the daemon may have died
+        data = json.encode(message) + b"\n"
+        while data:
+            data = data[os.write(sys.stdout.fileno(), data) :]
+
+
+def main() -> None:
+    lines = os.fdopen(os.dup(sys.stdin.fileno()), "rb")  # a thread that reads sys.stdin would block the exit
+    first = lines.readline()
+    if not first:
+        return
+    order = json.decode(first, type=Order)
+    holder, steps = Holder(order), queue.SimpleQueue[Step | None]()
+
+    def read() -> None:
+        try:
+            for line in lines:
+                steps.put(json.decode(line, type=Step))
+        finally:
+            steps.put(None)
+
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, lambda *_: setattr(holder, "terminated", True))
+    start_thread("steps", read)
+    try:
+        outcome = holder.run(steps)
+    finally:
+        holder.resume_all()
+    if not outcome.stuck:
+        with suppress(OSError):
+            Note(order.data_dir, HOLD).remove()
+    _send(outcome)

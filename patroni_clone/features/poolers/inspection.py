@@ -1,0 +1,199 @@
+"""Finds out where the databases of a pooler route, and what would prevent a hold. It changes nothing."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from ...config.checks.poolers import PASSWORD_REMEDY, has_password
+from ...domain.values import parse_real, split_host_port
+from ...postgresql.server.connection import QueryError
+from ...system.worker_pool import map_in_parallel
+from . import target
+from .events import Occasion, run_event
+from .messages import ANOTHER_CLUSTER, Database, Inspection, Problem
+from .pgbouncer import TIMEOUT, Console
+from .probe import IN_A_ROW, Address, Identity, Servers, accepts_connections, identify, is_local
+from .settings import Pooler
+
+_LONGEST_LOGIN_RETRY = 1.0
+_WAIT_MARGIN = 5
+_PRIMARY, _UNREACHABLE = "the primary", "an address that this member cannot reach"
+_ONLY_THERE = "an address that is valid only on the pooler's machine"
+
+
+def inspect_all(poolers: Sequence[Pooler], passfile: str, occasion: Occasion, seconds: float) -> list[Inspection]:
+    """Inspect the poolers in parallel, for a hold of at most `seconds`."""
+    return map_in_parallel(lambda pooler: inspect(pooler, passfile, occasion, seconds), poolers, threads=64)
+
+
+def inspect(pooler: Pooler, passfile: str, occasion: Occasion, seconds: float) -> Inspection:
+    found = Inspection(pooler.name, pooler.shared)
+    if pooler.mistake:
+        return replace(found, problems=(Problem(pooler.name, f"the entry is not usable: {pooler.mistake}"),))
+    if pooler.command:
+        failure = run_event(pooler.command, "check", occasion.variables(seconds, None), TIMEOUT)
+        return replace(found, version="command", problems=(Problem(pooler.name, failure),) if failure else ())
+    with closing(Console(pooler, passfile)) as console:
+        try:
+            return _Inspector(pooler, console, occasion.servers).run(seconds)
+        except QueryError as error:
+            remedy = (
+                f"Check that PgBouncer runs, that the user in conn is one of its admin_users, and that {passfile} has "
+                "that user's password and mode 0600"
+            )
+            return replace(found, problems=(Problem(pooler.name, f"cannot use the admin console: {error}", remedy),))
+
+
+class _Inspector:
+    """Inspects one PgBouncer. The constructor and `run` raise QueryError."""
+
+    def __init__(self, pooler: Pooler, console: Console, servers: Servers) -> None:
+        self._pooler, self._console, self._servers = pooler, console, servers
+        self._version = ".".join(map(str, console.version()))
+        self._config = {row.key: row.value for row in console.show("CONFIG")}
+        self._problems: list[Problem] = []
+
+    def run(self, seconds: float) -> Inspection:
+        rows, named = self._console.databases(), self._pooler.databases
+        for name in sorted(set(named or ()) - set(rows)):
+            self._report(f"it has no database {name}", "Correct databases")
+        rows = {name: row for name, row in rows.items() if named is None or name in named}
+        if self._pooler.via and named is None and len({(row.host, row.port) for row in rows.values()}) > 1:
+            self._report("its databases have different addresses", "List those that via applies to in databases")
+            rows = {}
+        databases = self._classify(rows)
+        self._check_databases(databases)
+        self._problems += self._warnings(seconds)
+        return Inspection(self._pooler.name, self._pooler.shared, self._version, databases, tuple(self._problems))
+
+    def _report(self, text: str, remedy: str) -> None:
+        self._problems.append(Problem(self._pooler.name, text, remedy))
+
+    def _classify(self, rows: Mapping[str, Any]) -> tuple[Database, ...]:
+        generated = self._generated_databases()
+        session = {pool.database for pool in self._console.show("POOLS") if pool.pool_mode == "session"}
+        addresses = list(dict.fromkeys(self._address(row) for row in rows.values()))
+        routes = dict(zip(addresses, map_in_parallel(self._trace, addresses), strict=True))
+        databases = []
+        for name, row in rows.items():
+            address = self._address(row)
+            leads_to, server = routes[address]
+            mode = "session" if name in session else row.pool_mode or self._config.get("pool_mode", "")
+            found = Database(name, mode, bool(row.paused), address.host, address.port, leads_to, unknown=server is None)
+            if server is not None and leads_to == _PRIMARY:
+                is_member = Address(row.host or "", row.port) in self._servers.members.values()
+                by_file = name in generated or ("*" in generated and is_member)
+                found = replace(found, routing="target" if by_file else "probe", started=server.started)
+            elif leads_to == _UNREACHABLE and self._pooler.databases and not self._pooler.via:
+                found = replace(found, routing="delay")  # the operator has stated that it belongs to this cluster
+            databases.append(found)
+        return tuple(databases)
+
+    def _address(self, row: Any) -> Address:
+        if self._pooler.via:
+            return Address(*split_host_port(self._pooler.via, 5432))
+        return Address(row.host or "", row.port)
+
+    def _trace(self, address: Address) -> tuple[str, Identity | None]:
+        """Return what an address leads to, in words and as the last server's answer."""
+        published = address in self._servers.members.values()
+        if not self._pooler.via and is_local(address.host) and not is_local(self._console.host) and not published:
+            return _ONLY_THERE, None
+        try:
+            for _ in range(1 if published else IN_A_ROW):
+                server = identify(address, self._servers.login)
+                if server.system_identifier != self._servers.system_identifier:
+                    return ANOTHER_CLUSTER, server
+                if server.in_recovery:
+                    return "a standby", server
+        except QueryError as error:
+            if not accepts_connections(address):
+                return _UNREACHABLE, None
+            return f"a server that refuses the daemon's login ({error})", None
+        return _PRIMARY, server
+
+    def _generated_databases(self) -> set[str]:
+        """Return the databases that get their address from the `target` file."""
+        paths = self._pooler.target
+        if paths is None:
+            return set()
+        try:
+            names = {name for name, value in target.definitions(paths.template).items() if "{host}" in value}
+        except OSError as error:
+            self._report(f"cannot read {paths.template}: {error.strerror}", "Correct target.template")
+            return set()
+        if not names:
+            self._report(f"{paths.template} defines no database with {{host}}", "Write: app = host={host} port={port}")
+        directory = os.path.dirname(os.path.realpath(paths.file))
+        if not os.access(directory, os.W_OK):
+            self._report(f"cannot replace {paths.file}", f"Let the daemon's OS user write to {directory}")
+        return names
+
+    def _check_databases(self, databases: Sequence[Database]) -> None:
+        none_is_ours = not any(database.routing for database in databases)
+        for database in databases:
+            address = Address(database.host, database.port)
+            if not database.routing and (none_is_ours or self._pooler.databases):
+                self._report(f"database {database.name} routes to {database.leads_to} at {address}", _remedy(database))
+            elif not database.routing and database.unknown:
+                text = f"database {database.name} is not paused, because it routes to {database.leads_to} at {address}"
+                self._problems.append(Problem(self._pooler.name, text, _remedy(database), blocks=False))
+            elif database.routing and database.pool_mode == "session":
+                text = (
+                    f"database {database.name} uses session pooling, so PAUSE would wait until all clients disconnect"
+                )
+                self._report(text, "Set pool_mode = transaction, or list only the other databases in databases")
+            elif database.routing == "probe" and self._is_fixed(address):
+                text = f"database {database.name} routes to one member, {address}, and will not follow a switchover"
+                remedy = "Route it through HAProxy, or define it in the template of target"
+                self._problems.append(Problem(self._pooler.name, text, remedy, blocks=False))
+
+    def _is_fixed(self, address: Address) -> bool:
+        return len(self._servers.members) > 1 and address in self._servers.members.values()
+
+    def _warnings(self, seconds: float) -> Iterator[Problem]:
+        def warning(text: str, remedy: str) -> Problem:
+            return Problem(self._pooler.name, text, remedy, blocks=False)
+
+        retry, wait = (parse_real(self._config.get(key)) or 0 for key in ("server_login_retry", "query_wait_timeout"))
+        if retry > _LONGEST_LOGIN_RETRY:
+            text = f"server_login_retry is {retry:g}, so clients may wait that long after a change of the primary"
+            yield warning(text, "Set server_login_retry = 0.5")
+        remedy = f"Set query_wait_timeout to {seconds + _WAIT_MARGIN:g} or more"
+        if not wait:
+            yield warning("query_wait_timeout is 0, so clients wait forever if no member can resume them", remedy)
+        elif wait < seconds + _WAIT_MARGIN:
+            text = f"query_wait_timeout is {wait:g}, which is too short for a hold of {seconds:g} s"
+            yield warning(text, remedy)
+        if has_password(self._pooler.conn):
+            yield warning("conn contains a password", PASSWORD_REMEDY)
+        if self._has_wildcard():
+            text = "a * entry creates databases on demand, and those that are not in use yet are not paused"
+            yield warning(text, "Define each database by name")
+        hosts = {address.host for address in self._servers.members.values() if not is_local(address.host)}
+        if self._pooler.shared and is_local(self._console.host) and len(hosts) > 1:
+            text = "conn is a local address, so only the pooler on the leader's machine is paused"
+            yield warning(text, "Move the entry from the dynamic configuration to each member's file")
+
+    def _has_wildcard(self) -> bool:
+        """The console does not show a `*` entry, so it is found only in files on this machine."""
+        paths = [self._pooler.target.template] if self._pooler.target else []
+        paths += [self._config.get("conffile") or ""] if is_local(self._console.host) else []
+        for path in paths:
+            with suppress(OSError):
+                if "*" in target.definitions(path):
+                    return True
+        return False
+
+
+def _remedy(database: Database) -> str:
+    if database.leads_to in (_ONLY_THERE, _UNREACHABLE):
+        return "Set via to an address at which the members reach the same servers"
+    if database.unknown:
+        return "If it belongs to this cluster, admit that login in pg_hba. Otherwise leave it out of poolers.list"
+    return "Correct its address in PgBouncer, or leave it out of poolers.list"

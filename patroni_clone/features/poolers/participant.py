@@ -1,0 +1,146 @@
+"""One member's part in a hold: it runs the holder for its poolers, and records the outcome."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from math import inf
+
+from msgspec.structs import replace
+
+from ...loop.log import logged
+from ...rules.steps import Reason, done
+from .context import Context, logger
+from .fallback import Fallback
+from .holder import Order
+from .holder_process import HolderError, HolderProcess
+from .messages import Hold, Outcome, Problem, Result, Step
+
+_EXIT_SECONDS = 3.0
+_NOTICE_SECONDS = 5.0
+"""After a hold, this member has seen the new leader within this time. A later change is a failover."""
+
+
+class Participant:
+    """Carries out the steps of a hold. They come from the leader, which may be this member."""
+
+    def __init__(self, context: Context, wake: Callable[[], None]) -> None:
+        """`wake` is called when a hold has ended or expired."""
+        self._context, self._wake = context, wake
+        self.fallback = Fallback(context, wake)
+        self._lock = threading.Lock()
+        self._holder: HolderProcess | None = None
+        self._poolers: set[str] = set()
+        self._surveyed: Mapping[str, tuple[str, ...]] = {}
+        self._on_resumed: Callable[[], None] = lambda: None
+        self.hold: Hold | None = None
+        self.counts: Counter[str] = Counter()
+        self.planned_until = -inf
+        """Until this monotonic time, a change of the leader is taken to be the announced one."""
+
+    def prepare(self, step: Step, *, on_resumed: Callable[[], None] | None = None) -> Result:
+        """Start a holder for the local poolers. The leader passes `on_resumed`, and holds the shared poolers too."""
+        context, settings = self._context, self._context.settings()
+        poolers = settings.local if on_resumed is None else settings.poolers
+        if previous := self._holder:
+            previous.end()
+            previous.exited.wait(_EXIT_SECONDS)
+        if not poolers:
+            return Result()
+        order = Order(poolers, settings.passfile, context.occasion(step.id, step.reason), context.server().data_dir)
+        with self._lock:
+            self._poolers, self._surveyed = {pooler.name for pooler in poolers}, {}
+            self._on_resumed = on_resumed or (lambda: None)
+            try:
+                self._holder = HolderProcess(order, self._holder_exited)
+            except HolderError as error:
+                return self._failure(str(error))
+        return self._ask(step)
+
+    def carry_out(self, step: Step) -> Result:
+        if step.step == "prepare":
+            return self.prepare(step)
+        if step.step not in ("announce", "cancel"):
+            return self._ask(step)
+        if step.step == "cancel":
+            self._cancel(step.id)
+        elif step.seconds:
+            self._expect(step)
+        else:
+            self.fallback.forget(step.id, {pooler.name for pooler in self._context.settings().poolers if pooler.shared})
+            self._hold_ended()
+        return Result()
+
+    def _cancel(self, hold_id: str) -> None:
+        """Resume the poolers at once, and wait for the holder to exit."""
+        self.planned_until = -inf
+        if (holder := self._holder) and holder.occasion.id == hold_id:
+            holder.end()
+            holder.exited.wait(_EXIT_SECONDS)
+
+    def _expect(self, step: Step) -> None:
+        """Prepare for a pause that may never be ended by its holder. This precedes the pause, so no client waits."""
+        self.planned_until = time.monotonic() + step.seconds
+        shared = {pooler.name for pooler in self._context.settings().poolers if pooler.shared}
+        own = self._surveyed if self._holder and self._holder.occasion.id == step.id else {}
+        step = replace(step, databases={**{k: v for k, v in step.databases.items() if k in shared}, **own})
+        self.fallback.announce(step)
+        if own:
+            self.fallback.save(step)
+            now = round(time.time(), 1)
+            self.hold = Hold(step.reason, tuple(sorted(own)), now, now + step.seconds)
+            with logged:
+                self._context.state.touch()
+
+    def _ask(self, step: Step) -> Result:
+        holder = self._holder
+        if holder is None or holder.occasion.id != step.id:
+            return self._failure("no holder process runs for this hold")
+        try:
+            result = holder.ask(step)
+        except HolderError as error:
+            return self._failure(str(error))
+        if step.step == "survey":
+            self._surveyed = result.databases
+        return result
+
+    def _failure(self, text: str) -> Result:
+        return Result(tuple(Problem(name, text) for name in sorted(self._poolers)))
+
+    def _holder_exited(self, holder: HolderProcess, outcome: Outcome | None) -> None:
+        occasion = holder.occasion
+        with self._lock:
+            current = self._holder is holder
+            if current:
+                self._holder = None
+        if outcome is None:
+            logger.error("The holder process has died. The members resume its poolers when the hold expires")
+            return
+        names = {pooler.name for pooler in self._context.settings().poolers}
+        self.fallback.forget(occasion.id, names - set(outcome.stuck))
+        if current and self.hold is not None and self.hold.seconds is None:
+            self.hold = replace(self.hold, seconds=outcome.seconds)
+            self._context.state.wake()
+        if current and not outcome.stuck:
+            self._on_resumed()
+        self._hold_ended()
+        if outcome.poolers:
+            self._record(occasion.reason, outcome)
+
+    def _hold_ended(self) -> None:
+        self.planned_until = min(self.planned_until, time.monotonic() + _NOTICE_SECONDS)
+        self._wake()
+
+    def _record(self, reason: str, outcome: Outcome) -> None:
+        self.counts.update(holds=1, expired=int(outcome.expired))
+        text = f"Clients were held for {outcome.seconds:.2f} s by {', '.join(outcome.poolers)} for the {reason}"
+        if outcome.expired:
+            text += ". The time limit ended the hold before a primary was reachable"
+        if outcome.stuck:
+            text += f". {', '.join(outcome.stuck)} may still be paused. Run: patronictl poolers --resume"
+        bad = outcome.expired or bool(outcome.stuck)
+        (logger.warning if bad else logger.info)("%s", text)
+        reasons = (Reason("poolers", text, value=outcome.seconds, warning=bad),)
+        self._context.state.note(done("held the clients", reasons=reasons))

@@ -1,0 +1,186 @@
+"""One pause of the poolers, from `PAUSE` to `RESUME`. It runs in the holder process."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+
+from ...domain.timing import Deadline
+from ...postgresql.server.connection import QueryError
+from ...system.threads import start_thread
+from . import target
+from .events import Occasion, run_event
+from .messages import Database, Problem
+from .pgbouncer import TIMEOUT, Console
+from .probe import Address, Identity, wait_for_server
+from .settings import Pooler
+
+_POLL_SECONDS = 0.005
+_RELOAD_SECONDS = 0.1
+_REPEAT_SECONDS = 1.0
+_ROUTE_SECONDS = 2.5
+"""The time that a route which cannot be probed gets to follow a promotion."""
+_OVERTIME_SECONDS = 60.0
+"""RESUME is repeated this long after the hold, because a frozen PgBouncer runs its PAUSE when it continues."""
+
+
+class Unit:
+    """What is paused as a whole: one database of a PgBouncer, with its own session, or a pooler with a command."""
+
+    def __init__(self, pooler: Pooler, database: Database | None, passfile: str) -> None:
+        self.pooler, self.database = pooler, database
+        self.console = Console(pooler, passfile)
+        self.paused = False
+        """True from just before `PAUSE` until `RESUME` has succeeded."""
+
+
+class Pause:
+    """Pauses the units at once, each on its own thread. A thread resumes its unit when the new primary is reachable,
+    when `withdraw` is called, or after `seconds`, whichever comes first."""
+
+    def __init__(self, units: Sequence[Unit], occasion: Occasion, started: str, seconds: float, drain: float) -> None:
+        """`started` is the start time of the old primary."""
+        self.units, self._occasion, self._started, self._drain = units, occasion, started, drain
+        self._began, self._deadline = time.monotonic(), Deadline(seconds)
+        self.withdrawn = self.expired = False
+        self.seconds = 0.0
+        self.accept_old_primary_from = inf
+        self._new_primary, self._promoted_at = "", inf
+        self._routes: set[Address] = set()
+        self._reload_lock = threading.Lock()
+        self._problems: list[Problem] = []
+        self._drained = threading.Semaphore(0)
+        self._threads = [start_thread("pause", self._run, unit) for unit in units]
+
+    def wait_until_drained(self) -> tuple[Problem, ...]:
+        """Return what has failed, once each unit is paused or has used up `drain`. Then look for the new primary."""
+        limit = Deadline(self._drain + TIMEOUT)
+        for _ in self.units:
+            self._drained.acquire(timeout=limit.remaining())
+        databases = [unit.database for unit in self.units]
+        for address in {Address(db.host, db.port) for db in databases if db and db.routing == "probe"}:
+            start_thread("route", self._watch_route, address)
+        if any(db is None or db.routing != "probe" for db in databases):
+            for name in self._occasion.servers.members:
+                start_thread("member", self._watch_member, name)
+        return tuple(self._problems)
+
+    def withdraw(self) -> None:
+        """Resume all units now, and wait briefly until that is done."""
+        self.withdrawn = True
+        limit = Deadline(TIMEOUT)
+        for thread in self._threads:
+            thread.join(limit.remaining())
+
+    @property
+    def finished(self) -> bool:
+        return not any(thread.is_alive() for thread in self._threads)
+
+    # ---------------------------------------------------------------- finding the new primary
+
+    def _is_new_primary(self, server: Identity) -> bool:
+        """A major upgrade changes the system identifier. The addresses were verified before it."""
+        ours = (
+            self._occasion.reason == "upgrade" or server.system_identifier == self._occasion.servers.system_identifier
+        )
+        new = server.started != self._started or time.monotonic() >= self.accept_old_primary_from
+        return ours and new and not server.in_recovery
+
+    def _is_over(self) -> bool:
+        return self.withdrawn or self._deadline.passed
+
+    def _watch_route(self, address: Address) -> None:
+        if wait_for_server(address, self._occasion.servers.login, self._is_new_primary, self._is_over, balanced=True):
+            self._routes.add(address)
+
+    def _watch_member(self, name: str) -> None:
+        def give_up() -> bool:
+            return self._is_over() or bool(self._new_primary)
+
+        servers = self._occasion.servers
+        if wait_for_server(servers.members[name], servers.login, self._is_new_primary, give_up, balanced=False):
+            self._new_primary, self._promoted_at = name, time.monotonic()
+
+    # ---------------------------------------------------------------- the thread of a unit
+
+    def _run(self, unit: Unit) -> None:
+        unit.paused = True
+        try:
+            self._pause(unit)
+            self._drained.release()
+            while not self._is_over() and not self._is_ready(unit):
+                time.sleep(_POLL_SECONDS)
+            self.expired |= self._deadline.passed
+        finally:
+            self._resume(unit)
+
+    def _pause(self, unit: Unit) -> None:
+        if unit.database is None:
+            failure = run_event(unit.pooler.command, "hold", self._variables(None), self._drain)
+        else:
+            failure = _failure(partial(unit.console.pause, unit.database.name, self._drain))
+            if failure:
+                late = time.monotonic() >= self._began + self._drain
+                why = f"did not become idle within {self._drain:g} s" if late else f"was not paused: {failure}"
+                failure = f"database {unit.database.name} {why}"
+        if failure:
+            self._problems.append(Problem(unit.pooler.name, failure))
+
+    def _is_ready(self, unit: Unit) -> bool:
+        database = unit.database
+        if database is None:
+            return bool(self._new_primary)
+        if database.routing == "probe":
+            return Address(database.host, database.port) in self._routes
+        if database.routing == "delay":
+            return time.monotonic() >= self._promoted_at + _ROUTE_SECONDS
+        return bool(self._new_primary) and self._retarget(unit, database)
+
+    def _retarget(self, unit: Unit, database: Database) -> bool:
+        """Point the database at the new primary, and return True if PgBouncer shows that address.
+
+        The reload comes this late because PgBouncer 1.13 refuses new clients after a reload during a pause."""
+        assert unit.pooler.target is not None
+        primary = self._occasion.servers.members[self._new_primary]
+
+        def is_current() -> bool:
+            row = unit.console.databases().get(database.name)
+            return row is None or Address(row.host, row.port) == primary
+
+        with suppress(OSError, QueryError):
+            with self._reload_lock:
+                target.write(unit.pooler.target, primary)
+            if not is_current():
+                unit.console.reload()
+            if is_current():
+                return True
+        time.sleep(_RELOAD_SECONDS)
+        return False
+
+    def _resume(self, unit: Unit) -> None:
+        while True:
+            if unit.database is None:
+                new = self._new_primary or (self._occasion.old if self.withdrawn else "")
+                failure, overtime = run_event(unit.pooler.command, "release", self._variables(new), TIMEOUT), 0.0
+            else:
+                failure, overtime = _failure(partial(unit.console.resume, unit.database.name)), _OVERTIME_SECONDS
+            if not failure or time.monotonic() >= self._deadline.at + overtime:
+                break
+            time.sleep(_REPEAT_SECONDS)
+        unit.paused = bool(failure)
+        self.seconds = max(self.seconds, time.monotonic() - self._began)
+
+    def _variables(self, new: str | None) -> dict[str, str]:
+        return self._occasion.variables(self._deadline.remaining(), new)
+
+
+def _failure(command: Callable[[], None]) -> str:
+    try:
+        command()
+    except QueryError as error:
+        return str(error)
+    return ""

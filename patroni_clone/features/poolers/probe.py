@@ -1,0 +1,124 @@
+"""Finds out which server is behind an address."""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from ipaddress import ip_address
+
+from msgspec import Struct
+
+from ...domain.cluster import Cluster
+from ...domain.values import join_host_port
+from ...postgresql.server.connection import Connection, QueryError
+from .pgbouncer import APPLICATION, TIMEOUT
+
+IN_A_ROW = 3
+"""The number of consecutive probes that must agree, because a load balancer may alternate between servers."""
+_INTERVAL = 0.02
+_FIRST_TIMEOUT = 0.25
+"""Short, because HAProxy keeps a connection to a stopped server waiting. It grows for slow networks."""
+_QUERY = (
+    "SELECT system_identifier::text, pg_catalog.pg_is_in_recovery(), "
+    "EXTRACT(epoch FROM pg_catalog.pg_postmaster_start_time())::text FROM pg_catalog.pg_control_system()"
+)
+
+
+class Address(Struct, frozen=True):
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return join_host_port(self.host, self.port)
+
+
+class Servers(Struct, frozen=True):
+    """The servers of this cluster, and the libpq parameters with which to log in to them."""
+
+    scope: str
+    system_identifier: str
+    primary: str
+    members: Mapping[str, Address]
+    login: Mapping[str, str]
+
+    def __repr__(self) -> str:
+        return f"Servers({self.scope!r})"  # without the password
+
+
+class Identity(Struct, frozen=True):
+    """A server's answer to a probe. `started` distinguishes the members, and the runs of one member."""
+
+    system_identifier: str
+    in_recovery: bool
+    started: str
+
+
+def member_addresses(cluster: Cluster) -> dict[str, Address]:
+    """Return the address that each member has published for its server."""
+    published = {member.name: member.conn_kwargs for member in cluster.members}
+    return {
+        name: Address(str(conn["host"]).partition(",")[0], int(conn.get("port") or 5432))
+        for name, conn in published.items()
+        if conn.get("host")
+    }
+
+
+def is_local(host: str) -> bool:
+    """Return True for a Unix socket or a loopback address, whose meaning depends on the machine."""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host in ("", "localhost") or host.startswith(("/", "@"))
+
+
+def connect(address: Address, login: Mapping[str, str]) -> Connection:
+    host = {"host": address.host} if address.host else {}
+    return Connection(lambda: {**login, **host, "port": address.port}, APPLICATION)
+
+
+def identify(address: Address, login: Mapping[str, str]) -> Identity:
+    """Probe an address with a new connection. Raises QueryError."""
+    with closing(connect(address, login)) as connection:
+        return Identity(*connection.query(_QUERY, timeout=TIMEOUT)[0])
+
+
+def accepts_connections(address: Address) -> bool:
+    """Return True if the address accepts a TCP connection, even if it then refuses the login."""
+    try:
+        socket.create_connection((address.host, address.port), TIMEOUT).close()
+    except (OSError, UnicodeError):
+        return False
+    return True
+
+
+def wait_for_server(
+    address: Address,
+    login: Mapping[str, str],
+    accept: Callable[[Identity], bool],
+    give_up: Callable[[], bool],
+    *,
+    balanced: bool,
+) -> bool:
+    """Probe an address until `accept` is true for its server. Return False as soon as `give_up` is true.
+
+    If the address is `balanced`, each connection may reach another server, so several must agree."""
+    timeout, accepted = _FIRST_TIMEOUT, 0
+    with closing(connect(address, login)) as connection:
+        while not give_up():
+            began, server = time.monotonic(), None
+            try:
+                server = Identity(*connection.query(_QUERY, timeout=timeout)[0])
+            except QueryError:
+                if time.monotonic() - began >= timeout:
+                    timeout = min(1.5 * timeout, TIMEOUT)
+            accepted = accepted + 1 if server is not None and accept(server) else 0
+            if accepted >= (IN_A_ROW if balanced else 1):
+                return True
+            # A session with the old primary is kept, because new ones would load the server that is about to stop.
+            if balanced and server is not None and (accepted or server.in_recovery):
+                connection.close()
+            if not accepted:
+                time.sleep(_INTERVAL)
+    return False

@@ -1,0 +1,91 @@
+"""The endpoints `POST /hold` and `POST /poolers`, and the lines of `explain`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Literal, TypeVar, get_args
+
+from msgspec import Struct, ValidationError, convert, to_builtins
+from msgspec.structs import replace
+
+from ...rest.endpoint import FORWARD, Answer, Body, Endpoint, Handler, text
+from ...rest.feature import RestFeature
+from ...rest.handlers import Handlers
+from ...rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
+from ...rest.metrics import MetricSource
+from ...rest.schemas import OBJECT, TEXT, object_of
+from ...rules.reporting import explain
+from .messages import LONGEST_HOLD, Inspection, Result, Step, StepName, hold_of
+
+T = TypeVar("T")
+_HOLD = object_of(
+    {
+        "id": {"type": "string", "examples": ["5f3a"]},
+        "seconds": {"type": "number", "minimum": 0, "maximum": LONGEST_HOLD},
+        "databases": {"type": "object", "additionalProperties": {"type": "array", "items": TEXT}},
+        "step": {"enum": list(get_args(StepName))},
+    },
+    "id",
+    "seconds",
+)
+_POOLERS = object_of({"action": {"enum": ["check", "resume"]}, "shared": {"type": "boolean"}}, "action")
+
+
+class _PoolersRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    action: Literal["check", "resume"]
+    shared: bool = True
+
+
+def _unattached(handlers: Handlers, request: HttpRequest) -> Response:
+    return error_page(501)
+
+
+ENDPOINTS = (
+    Endpoint(
+        "POST", "/poolers", _unattached, "Check the connection poolers, or resume them", FORWARD,
+        guarded=True, forwarded=True, body=Body(_POOLERS),
+        answers={
+            200: Answer("the state of each pooler", {"type": "array", "items": OBJECT}),
+            400: text("the request is invalid"),
+        },
+    ),
+    Endpoint(
+        "POST", "/hold", _unattached, "The leader announces a pause of the poolers, or one of its steps", FORWARD,
+        guarded=True, forwarded=True, body=Body(_HOLD),
+        answers={200: Answer("the result of the step", OBJECT), 400: text("the request is invalid")},
+    ),
+)  # fmt: skip
+"""`rest_feature` adds the handlers. They run on the largest pool, because they wait for other servers."""
+
+
+def rest_feature(
+    carry_out: Callable[[Step], Result], inspect: Callable[[bool, bool], Sequence[Inspection]], metrics: MetricSource
+) -> RestFeature:
+    def post_poolers(handlers: Handlers, request: HttpRequest) -> Response:
+        wanted = _parse(request, _PoolersRequest)
+        return json_response(200, to_builtins(inspect(wanted.shared, wanted.action == "resume")))
+
+    def post_hold(handlers: Handlers, request: HttpRequest) -> Response:
+        return json_response(200, to_builtins(carry_out(_parse(request, Step))))
+
+    handlers: dict[str, Handler] = {"/poolers": post_poolers, "/hold": post_hold}
+    endpoints = [replace(endpoint, handler=handlers[endpoint.path]) for endpoint in ENDPOINTS]
+    return RestFeature(endpoints=endpoints, metrics=metrics, awaited=awaited)
+
+
+def _parse(request: HttpRequest, kind: type[T]) -> T:
+    try:
+        return convert(json_object(request, required=True), kind)
+    except ValidationError as error:
+        refuse(400, f"The request is invalid: {error}")
+
+
+def awaited(facts: explain.Facts) -> Iterator[str]:
+    """Describe each hold that is in progress."""
+    now = facts.wall.timestamp()
+    for member in facts.cluster.members:
+        if (hold := hold_of(member)) and hold.lasts(now):
+            yield (
+                f"the end of the {hold.reason}: {member.name} has held the clients of {', '.join(hold.poolers)} for "
+                f"{max(0, now - hold.since):.0f} s, and resumes them in {hold.until - now:.0f} s at the latest"
+            )

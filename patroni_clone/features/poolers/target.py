@@ -1,0 +1,48 @@
+"""The file through which PgBouncer learns the primary's address."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from pathlib import Path
+
+from ...system.files import replace_file
+from .probe import Address
+from .settings import Target
+
+_HOST = re.compile(r"[\w.:%/-]+")
+_DATABASE = re.compile(r'^[ \t]*(?:"((?:[^"\n]|"")+)"|([^\s=;#%]+))[ \t]*=(.*)$', re.MULTILINE)
+
+
+def definitions(path: str) -> dict[str, str]:
+    """Return the settings in a file of PgBouncer by name. Raises OSError."""
+    text = Path(path).read_text(encoding="utf-8", errors="replace")
+    return {quoted.replace('""', '"') or plain: value for quoted, plain, value in _DATABASE.findall(text)}
+
+
+def _content(target: Target, primary: Address) -> bytes:
+    if not _HOST.fullmatch(primary.host):
+        raise OSError(f"{primary.host!r} is not a host name")
+    template = Path(target.template).read_bytes()
+    return template.replace(b"{host}", primary.host.encode()).replace(b"{port}", b"%d" % primary.port)
+
+
+def is_current(target: Target, primary: Address) -> bool:
+    """Return True if the file matches the template and names this primary."""
+    try:
+        return Path(target.file).read_bytes() == _content(target, primary)
+    except OSError:
+        return False
+
+
+def write(target: Target, primary: Address) -> bool:
+    """Make the file name this primary, and return True if that has changed it. Raises OSError.
+
+    A new file gets the permissions of the template, which may contain passwords."""
+    if is_current(target, primary):
+        return False
+    content, file = _content(target, primary), os.path.realpath(target.file)
+    mode = stat.S_IMODE(os.stat(file if os.path.exists(file) else target.template).st_mode)
+    replace_file(file, content, mode=mode)
+    return True

@@ -1,0 +1,113 @@
+"""Planned stops behind a real PgBouncer and HAProxy. tests/acceptance/test_poolers.py has the long scenarios."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support import poolers as p
+from tests.support.cluster import TestCluster, running_cluster
+from tests.support.ports import free_ports
+
+PATIENT = {"drain": 20, "hold": 60}
+"""Limits that a loaded machine does not reach."""
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[TestCluster]:
+    with running_cluster(etcd=True, change=p.with_passfile) as cluster:
+        cluster.bootstrap()
+        p.create_application(cluster)
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def pooler(cluster: TestCluster) -> Iterator[p.PgBouncer]:
+    with p.pgbouncer(cluster, "by-file") as pooler:
+        p.configure(cluster, pooler.entry)
+        p.until_routed(cluster, pooler)
+        yield pooler
+
+
+def test_a_switchover_and_a_restart_cause_no_error(cluster: TestCluster, pooler: p.PgBouncer) -> None:
+    events, script = cluster.where / "events", cluster.where / "other pooler"
+    script.write_text(f'#!/bin/sh\necho "$1 $HOLD_REASON $HOLD_SCOPE $HOLD_OLD ${{HOLD_NEW-none}}" >>{events}\n')
+    script.chmod(0o755)
+    with p.haproxy(cluster) as port, p.pgbouncer(cluster, "by-proxy", port) as behind:
+        p.configure(cluster, pooler.entry, behind.entry, {"name": "other", "command": f"'{script}'"}, **PATIENT)
+        old, before = cluster.settle(), p.rows(cluster)
+        with p.pgbench(cluster, pooler.port, clients=5) as one, p.pgbench(cluster, behind.port, clients=5) as two:
+            assert p.switch_over(cluster)[0] == 200
+            cluster.until_logged(old, "Clients were held for", "by-file, by-proxy, other for the switchover")
+            new = cluster.leader(other_than=old)
+            assert cluster.rest(new, "POST", "/restart", {"hold": "must"}, 120) == (200, "restarted successfully")
+            cluster.until_logged(new, "Clients were held for", "for the restart")
+            assert (pooler.paused, behind.paused) == (False, False)
+    assert (one.errors, two.errors) == (0, 0), one.output + two.output
+    assert p.rows(cluster) - before >= len(one.finished_at) + len(two.finished_at) > 0
+    assert "time limit" not in old.log_text() + new.log_text()
+    assert events.read_text().splitlines() == [
+        *(f"{event} switchover batman {old.name} none" for event in ("check", "hold")),
+        f"release switchover batman {old.name} {new.name}",
+        *(f"{event} restart batman {new.name} none" for event in ("check", "hold")),
+        f"release restart batman {new.name} {new.name}",
+    ]
+    assert f'patroni_pooler_holds_total{{scope="batman",name="{new.name}"}} 1' in new.rest("GET", "/metrics")[1]
+
+
+def test_unusable_poolers_are_named_and_refuse_the_stop(cluster: TestCluster, pooler: p.PgBouncer) -> None:
+    leader = cluster.settle()
+    started = cluster.value(leader, "SELECT pg_postmaster_start_time()")
+    with (
+        p.pgbouncer(cluster, "locked", leader.pg_port, admin_password="another") as locked,
+        p.pgbouncer(cluster, "sessions", leader.pg_port, pool_mode="session", server_login_retry="15") as sessions,
+    ):
+        down = {"name": "down", "conn": f"host=127.0.0.1 port={free_ports(1)[0]} user=holder"}
+        p.configure(cluster, pooler.entry, locked.entry, sessions.entry, down)
+        pauses = pooler.log.count("PAUSE")
+        status, switchover = p.switch_over(cluster, asked=cluster.replicas()[0])
+        assert status == 503
+        status, restart = cluster.rest(leader, "POST", "/restart", {}, 120)
+        assert status == 503
+        (doctor_code, doctor), (code, table) = p.ctl(cluster, "doctor"), p.ctl(cluster, "poolers")
+    assert (doctor_code, code) == (2, 1)
+    for text in (switchover, restart, doctor, table):
+        assert "pooler locked: cannot use the admin console" in text
+        assert "authentication failed" in text
+        assert "pooler down: cannot use the admin console" in text
+        assert "pooler sessions: database app uses session pooling" in text
+        assert "pooler by-file" not in text
+        assert p.ADMIN[1] not in text
+    assert "server_login_retry is 15" in doctor
+    assert cluster.value(leader, "SELECT pg_postmaster_start_time()") == started
+    assert pooler.log.count("PAUSE") == pauses
+    assert p.switch_over(cluster, hold="maybe") == (400, "hold should be must, try or off")
+
+    assert "Successfully switched over" in cluster.ctl("switchover", "--force", "--hold", "try")
+    cluster.until_logged(leader, "Clients may get errors during the switchover: pooler down")
+    p.until_routed(cluster, pooler)
+
+
+def test_a_manual_pause_stays_until_it_is_resumed(cluster: TestCluster, pooler: p.PgBouncer) -> None:
+    p.configure(cluster, pooler.entry, **PATIENT)
+    leader = cluster.settle()
+    pooler.admin("PAUSE app")
+    assert cluster.rest(leader, "POST", "/restart", {}, 120)[0] == 200
+    (shown,) = json.loads(cluster.ctl("poolers", "-f", "json"))["poolers"]
+    assert [(db["name"], db["routing"], db["paused"]) for db in shown["databases"]] == [("app", "target", True)]
+    assert "Resumed database app of pooler by-file" in cluster.ctl("poolers", "--resume")
+    assert not pooler.paused
+
+
+def test_a_member_resumes_an_announced_hold_that_never_ends(cluster: TestCluster, pooler: p.PgBouncer) -> None:
+    p.configure(cluster, pooler.entry)
+    standby = cluster.replicas()[0]
+    pooler.admin("PAUSE app")
+    announcement = {"id": "lost", "seconds": 0.1, "databases": {"by-file": ["app"], "unknown": ["app"]}}
+    assert standby.rest("POST", "/hold", announcement)[0] == 401
+    assert cluster.rest(standby, "POST", "/hold", {**announcement, "seconds": -1})[0] == 400
+    assert cluster.rest(standby, "POST", "/hold", announcement)[0] == 200
+    cluster.until_logged(standby, "Resumed database app of pooler by-file")
+    assert not pooler.paused
