@@ -18,9 +18,14 @@ from . import cascade
 OWN_SITE = "site"
 
 
+def has_choice(obs: Observation) -> bool:
+    """Return True if the tag leaves the upstream to this member, instead of naming a single one."""
+    return _entries(obs) is not None
+
+
 def own_tags(obs: Observation) -> Tags:
     """Return this member's tags with the chosen name, if any, in place of a list in `replicatefrom`."""
-    if _entries(obs) is None:
+    if not has_choice(obs):
         return obs.tags
     return Tags({**obs.tags.raw, "replicatefrom": obs.memory.replication.chosen_upstream})
 

@@ -52,6 +52,8 @@ def role_for(obs: Observation, target: Upstream | None) -> Role:
 
 def _member_to_follow(obs: Observation) -> Upstream | None:
     named = cascade.source(obs.cluster, obs.name, fallbacks.own_tags(obs)) or obs.cluster.leader_member
+    if fallbacks.has_choice(obs) and _furthest(obs) is not None:
+        named = None  # The chosen member may lack the WAL that the election waits for.
     vote = obs.memory.election.vote
     if vote is not None and obs.now < vote.binding_until and obs.cluster.leader_name != vote.candidate:
         named = None  # The view may still show the former primary.

@@ -214,6 +214,13 @@ def test_a_standby_falls_back_and_returns_after_ttl(entries: object) -> None:
     assert seen == "dbbbda"
 
 
+def test_without_a_leader_missing_wal_is_fetched_from_any_member() -> None:
+    obs = choose(standby("c", ["d"]))
+    free = replace(obs, cluster=replace(obs.cluster, leader=None), memory=memory_with(obs.memory, unlocked_since=0.0))
+    assert following.choose_upstream(answered(free, peers=peers(peer("b"), peer("d")))).name == "d"
+    assert following.choose_upstream(answered(free, peers=peers(peer("b", POSITION + 8), peer("d")))).name == "b"
+
+
 def test_the_entry_site_leaves_one_link_between_the_sites() -> None:
     assert upstream(choose(standby("b", "site"))) == "a"
     c, d = choose(standby("c", "site")), choose(standby("d", "site"))
