@@ -88,7 +88,8 @@ def test_a_hold_is_shown_and_a_scheduled_switchover_keeps_its_mode(cluster: Test
         assert p.switch_over(cluster, scheduled_at=soon, hold="must")[0] == 202
         cluster.wait(lambda: pooler.paused, 60, "PAUSE")
         assert "Clients held for" in p.ctl(cluster, "list")[1]
-        assert f"{old.name} has held the clients of by-file for" in cluster.ctl("explain")
+        line = f"{old.name} has held the clients of by-file for"
+        cluster.wait(lambda: line in cluster.ctl("explain"), 30, "the hold in explain")
         assert f'patroni_pooler_hold{{scope="batman",name="{old.name}"}} 1' in old.rest("GET", "/metrics")[1]
     finally:
         gate.unlink()

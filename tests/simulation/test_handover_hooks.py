@@ -117,7 +117,7 @@ def test_a_failover_replaces_a_switchover_that_a_hook_delays() -> None:
         return plan.planned
 
     cluster.install(cluster.primary, Hooks(prepare=prepare))
-    cluster.request(cluster.primary, WriteFailover(cluster.primary.name, cluster.standby.name, None, "try"))
+    cluster.request(cluster.primary, WriteFailover(cluster.primary.name, cluster.standby.name, hold="try"))
     assert plans == [(True, "try"), (False, "")]
     assert cluster.standby.server.writable
 

@@ -93,6 +93,7 @@ class Participant:
             self.hold = Hold(step.reason, tuple(sorted(own)), now, now + step.seconds)
             with logged:
                 self._context.state.touch()
+            self._context.state.wake()  # `explain` uses the view of the last cycle
 
     def _ask(self, step: Step) -> Result:
         holder = self._holder
