@@ -31,7 +31,7 @@ _OVERSLEEP = 1e-5  # In seconds. A wait ends after its deadline in spite of roun
 
 
 def _host() -> Host:
-    host: Host = getcurrent().host  # type: ignore[attr-defined]
+    host: Host = getcurrent().host
     return host
 
 
