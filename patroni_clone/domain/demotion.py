@@ -16,6 +16,8 @@ DISCARD_KEY = "discard_commits"
 YIELDS_KEY, YIELDS_TO_KEY = "yields", "yields_to"
 """The keys of `standby_cluster` by which `patronictl swap-cluster` records that another cluster is promoted, and its
 name. Members ignore both."""
+SWAP_ID_KEY = "swap_id"
+"""The key of `standby_cluster` that has the same value in two clusters only while a swap between them is under way."""
 PLANNED_HEADER = "x-patroni-planned-demotion"
 """The request header by which `patronictl demote-cluster` marks its change of the configuration."""
 

@@ -200,22 +200,7 @@ class Peers:
             return PeerAnswer(member.name, error=str(error))
         self._failures.forget(member.name)
         logger.log(level, "Got response from %s %s: %s", member.name, url, response.text)
-        document = response.json()
-        if other := self._other_responder(member, document):
-            return PeerAnswer(member.name, error=f"its address now belongs to {other}")
-        return parse_answer(member.name, response.status, document)
-
-    def _other_responder(self, member: Member, document: object) -> str:
-        """Return a description of the member that answered if it is not `member`, and an empty string otherwise.
-
-        A container can get the address of a stopped one within seconds. If the WAL position of another cluster were
-        taken for that of a member, the election would choose the wrong primary, or none.
-        """
-        about = document.get("patroni") if isinstance(document, Mapping) else None
-        if self._scope is None or not isinstance(about, Mapping):
-            return ""
-        name, scope = (str(about.get(key, own)) for key, own in (("name", member.name), ("scope", self._scope)))
-        return "" if (name, scope) == (member.name, self._scope) else f"member {name} of cluster {scope}"
+        return verified_answer(member.name, self._scope, response.status, response.json())
 
     def _log_failure(self, name: str, what: str, *, repeated: bool) -> None:
         again_after = inf if repeated else _REPEAT_SECONDS
@@ -301,6 +286,20 @@ def _request_consent(
         return Consent(member.name, error=f"it answered {response.status} {response.text[:100]!r}")
     logger.warning("Request failed to %s: POST %s (%s)", member.name, url, why)
     return Consent(member.name, error=why)
+
+
+def verified_answer(name: str, scope: str | None, status: int, document: object) -> PeerAnswer:
+    """Like `parse_answer`, but return an error if the document is not from this member of the cluster `scope`.
+
+    A container can get the address of a stopped one within seconds. If the WAL position of another cluster were taken
+    for that of a member, the election would choose the wrong primary, or none.
+    """
+    about = document.get("patroni") if isinstance(document, Mapping) else None
+    if scope is not None and isinstance(about, Mapping):
+        found = str(about.get("name", name)), str(about.get("scope", scope))
+        if found != (name, scope):
+            return PeerAnswer(name, error=f"its address now belongs to member {found[0]} of cluster {found[1]}")
+    return parse_answer(name, status, document)
 
 
 def parse_answer(name: str, status: int, document: object) -> PeerAnswer:

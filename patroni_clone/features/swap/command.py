@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing
@@ -85,8 +86,8 @@ class _Swap:
         ]
         if problems:
             raise click.ClickException("\n  ".join(("The clusters cannot be swapped. Nothing was changed.", *problems)))
-        for side, seen in ((self._old, old), (self._new, new)):
-            click.echo(side.store.table(seen.cluster))
+        click.echo(self._old.store.table(old.cluster))
+        click.echo(self._new.store.table(new.cluster))
         if promoted:
             click.echo(f"Cluster {new.name} is the primary cluster.")
         elif begun:
@@ -131,9 +132,8 @@ class _Swap:
     def _demote(self, checked: ClusterConfig, section: handshake.Section) -> None:
         if handshake.section_of(checked) is not None:
             raise handshake.Conflict
-        handshake.stop_yielding(self._new)  # An earlier swap may have left the mark.
         try:
-            handshake.demote(self._old, checked, self._new, section)
+            handshake.demote(self._old, checked, self._new, section, f"swap-{secrets.token_hex(8)}")
         except StoreUnreachable as error:
             raise click.ClickException(f"{error.message}\nThe demotion may have begun. {_REPEAT}") from error
         _report(f"demoting cluster {self._old.name}: writes stop")

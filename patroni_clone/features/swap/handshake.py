@@ -8,6 +8,9 @@ Every write is a compare-and-set, and every read is linearizable. A run removes 
 
 If two opposite runs both pass 1 and 2, one of the keys has got `yields` after its own run has read it, so that run
 fails at 3.
+
+`yields` outlasts the swap, so it does not show that a swap is under way. `swap_id` does: the demoted cluster gets a copy
+of the standby cluster's value, and a promotion removes one of the two copies together with its section.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 from ...domain.cluster import ClusterConfig
-from ...domain.demotion import YIELDS_KEY, YIELDS_TO_KEY
+from ...domain.demotion import SWAP_ID_KEY, YIELDS_KEY, YIELDS_TO_KEY
 from ...domain.dynamic import Dynamic
 from ...domain.timing import NOTHING_SET
 from ...domain.values import is_true
@@ -48,20 +51,21 @@ def section_of(config: ClusterConfig | None) -> Section | None:
     return Dynamic(config.data).standby_cluster if config else None
 
 
-def demote(old: ConfigKey, checked: ClusterConfig, new: ConfigKey, section: Section) -> None:
-    """Add the section to the primary cluster, provided that its configuration is still the one that was `checked`."""
-    if not old.write_config({**checked.data, "standby_cluster": _yielding(section, new)}, checked.revision):
+def demote(old: ConfigKey, checked: ClusterConfig, new: ConfigKey, section: Section, unused_id: str) -> None:
+    """Add the section to the primary cluster, provided that its configuration is still the one that was `checked`.
+
+    The standby cluster first gets `unused_id` if it has no `swap_id`, and loses the `yields` of an earlier swap."""
+    _change_section(new, lambda own: {SWAP_ID_KEY: unused_id, **_not_yielding(own)})
+    swap_id = (section_of(new.read_config()) or {}).get(SWAP_ID_KEY)
+    demoted = {**checked.data, "standby_cluster": {**_yielding(section, new), SWAP_ID_KEY: swap_id}}
+    if swap_id is None or not old.write_config(demoted, checked.revision):
         raise Conflict
 
 
 def claim(target: ConfigKey, other: ConfigKey) -> None:
     """Record in both sections that `target` is to be promoted."""
     _change_section(other, lambda section: _yielding(section, target))
-    stop_yielding(target)
-
-
-def stop_yielding(target: ConfigKey) -> None:
-    _change_section(target, lambda section: _without(section, YIELDS_KEY, YIELDS_TO_KEY))
+    _change_section(target, _not_yielding)
 
 
 def promote(target: ConfigKey, other: ConfigKey, has_all_wal: Callable[[], bool]) -> bool:
@@ -119,6 +123,10 @@ def _change_section(key: ConfigKey, change: Callable[[Section], Section]) -> boo
 
 def _yielding(section: Section, target: ConfigKey) -> Section:
     return {**section, YIELDS_KEY: True, YIELDS_TO_KEY: target.name}
+
+
+def _not_yielding(section: Section) -> Section:
+    return _without(section, YIELDS_KEY, YIELDS_TO_KEY)
 
 
 def _without(data: Mapping[str, Any], *names: str) -> dict[str, Any]:

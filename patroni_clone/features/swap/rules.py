@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import cycle
 from typing import Any, NamedTuple
 
 from msgspec import Struct
 
 from ...domain.cluster import Cluster, Member
-from ...domain.demotion import YIELDS_TO_KEY
+from ...domain.demotion import SWAP_ID_KEY
 from ...domain.dynamic import Dynamic, kind_of_slot
 from ...domain.model import PeerAnswer, Role
+from ...domain.syncnames import standby_name
 from ...domain.values import format_lsn, slot_name
 
 _MAY_HAVE_WRITTEN = (Role.PRIMARY, Role.PROMOTED, Role.DEMOTED)
@@ -22,6 +24,8 @@ class Snapshot(Struct, frozen=True):
     name: str
     cluster: Cluster
     answers: Mapping[str, PeerAnswer]
+    receivers: frozenset[str] = frozenset()
+    """The application names of the replication connections to its members."""
 
     @property
     def settings(self) -> Dynamic:
@@ -78,23 +82,24 @@ def unrelated(new: Snapshot, old: Snapshot) -> Iterator[str]:
             f"Both clusters have a member named {', '.join(common)}. Give -c and --with the files of different "
             "clusters, and give all members different names"
         )
-    if mine is not None and theirs is not None and not _follow_each_other(new, old):
+    if mine is not None and theirs is not None and not _is_midway(new, old):
         yield (
             "Both clusters are standby clusters, but no swap between them has begun, so a third cluster may accept "
             "writes. Give --with a file of the primary cluster"
         )
 
 
-def _follow_each_other(new: Snapshot, old: Snapshot) -> bool:
-    pairs = [(one.settings.standby_cluster or {}, other) for one, other in ((new, old), (old, new))]
-    yielding = [section[YIELDS_TO_KEY] == other.name for section, other in pairs if YIELDS_TO_KEY in section]
-    return all(yielding) if yielding else all(_names_member(section, other) for section, other in pairs)
+def _is_midway(new: Snapshot, old: Snapshot) -> bool:
+    """Return True if this command, or `demote-cluster`, has made two standby clusters wait for each other."""
+    mine, theirs = new.settings.standby_cluster or {}, old.settings.standby_cluster or {}
+    same_swap = bool(mine.get(SWAP_ID_KEY)) and mine[SWAP_ID_KEY] == theirs.get(SWAP_ID_KEY)
+    return same_swap or (_names_only_members(mine, old) and _names_only_members(theirs, new))
 
 
-def _names_member(section: Mapping[str, Any], other: Snapshot) -> bool:
+def _names_only_members(section: Mapping[str, Any], other: Snapshot) -> bool:
     hosts, ports = (str(section.get(key) or default).split(",") for key, default in (("host", ""), ("port", 5432)))
-    named = {(host.strip(), port.strip()) for host in hosts for port in ports}
-    return any((m.conn_kwargs.get("host"), str(m.conn_kwargs.get("port"))) in named for m in other.cluster.members)
+    named = {(host.strip(), port.strip()) for host, port in zip(hosts, cycle(ports))}
+    return named <= {(m.conn_kwargs.get("host"), str(m.conn_kwargs.get("port"))) for m in other.cluster.members}
 
 
 def obstacles(new: Snapshot, old: Snapshot) -> Iterator[str]:
@@ -115,6 +120,11 @@ def obstacles(new: Snapshot, old: Snapshot) -> Iterator[str]:
         yield f"A promotion or demotion has not finished: {old.describe()}, and {new.describe()}. Try again later"
     elif not follows(new, old):
         yield f"The leader {new.leader.name} does not stream on timeline {old.leader.timeline}. See its log"
+    elif not old.receivers & {new.leader.name, standby_name(new.leader.name)}:
+        yield (
+            f"The leader {new.leader.name} streams from no member of cluster {old.name}, so a third cluster may accept "
+            "writes. Give --with a file of the cluster that it follows"
+        )
     elif lag > limit:
         yield (
             f"The leader {new.leader.name} has {lag} bytes of WAL to replay, more than maximum_lag_on_failover "
@@ -155,6 +165,10 @@ def wal_end(demoted: Snapshot) -> WalEnd | str:
     """Return the end of a cluster's WAL if no member can write any more, or else what must happen first."""
     if demoted.leader is None:
         return demoted.describe()
+    holder = demoted.cluster.leader_member
+    if holder is None or holder.role != Role.STANDBY_LEADER:
+        # A standby that has won an election just before the demotion may be about to be promoted.
+        return f"{demoted.leader.name} is not the standby leader of cluster {demoted.name} yet"
     ends = [WalEnd(demoted.leader.timeline, demoted.leader.position, demoted.leader.replayed)]
     for member in demoted.cluster.members:
         answer = demoted.answers.get(member.name) or PeerAnswer(member.name, "it was not asked")

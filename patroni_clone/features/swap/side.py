@@ -10,7 +10,7 @@ import click
 from ...cli.session import ApiError, Store
 from ...domain.cluster import ClusterConfig, Member
 from ...domain.model import PeerAnswer
-from ...system.peers import parse_answer
+from ...system.peers import verified_answer
 from ...system.worker_pool import map_in_parallel
 from .rules import Snapshot
 
@@ -38,12 +38,18 @@ class Side:
     def look(self) -> Snapshot:
         """Read the cluster's keys, and ask all its members for their WAL positions."""
         cluster = self.store.read()
-        answers = map_in_parallel(self._ask, cluster.members)
-        return Snapshot(self.name, cluster, {answer.name: answer for answer in answers})
+        replies = map_in_parallel(self._ask, cluster.members)
+        answers = {answer.name: answer for answer, _ in replies}
+        return Snapshot(self.name, cluster, answers, frozenset(name for _, names in replies for name in names))
 
-    def _ask(self, member: Member) -> PeerAnswer:
+    def _ask(self, member: Member) -> tuple[PeerAnswer, list[str]]:
+        """Return the member's answer, and the application names of the servers that stream from it."""
         try:
             response = self.store.session.request(member, "GET", "/patroni", seconds=_ANSWER_SECONDS)
         except ApiError as error:
-            return PeerAnswer(member.name, str(error))
-        return parse_answer(member.name, response.status, response.json())
+            return PeerAnswer(member.name, str(error)), []
+        document = response.json()
+        answer = verified_answer(member.name, self.name, response.status, document)
+        senders = None if answer.error else document.get("replication")
+        rows = senders if isinstance(senders, list) else []
+        return answer, [str(row.get("application_name")) for row in rows if isinstance(row, Mapping)]

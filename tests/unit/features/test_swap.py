@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.cli.session import Session, Store
 from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.features.swap import handshake, rules
 from patroni_clone.features.swap.rules import Snapshot, WalEnd
+from patroni_clone.features.swap.side import Side
 from tests.support.rules import POSITION, cluster, member, peer, peers, switchover
 
 SECTION = {"host": "elsewhere"}
@@ -54,8 +60,7 @@ def one_run(target: Key, other: Key) -> None:
     """The writes of the command, including a second attempt."""
     checked = other.read_config()
     if handshake.section_of(checked) is None:
-        handshake.stop_yielding(target)
-        handshake.demote(other, checked, target, SECTION)
+        handshake.demote(other, checked, target, SECTION, target.name)
     handshake.claim(target, other)
     _ = handshake.promote(target, other, lambda: True) or handshake.promote(target, other, lambda: True)
 
@@ -96,10 +101,29 @@ def test_the_model_detects_a_promotion_that_ignores_the_other_cluster(monkeypatc
 
 
 def side(name: str, section: Mapping[str, Any] | None, *answers, role: str = "replica", **more: Any) -> Snapshot:
+    leader = member(f"{name}1", role=more.pop("leader_role", "standby_leader" if section else "primary"))
     names, data = (f"{name}1", f"{name}2"), {"standby_cluster": section, **more.pop("dynamic", {})}
-    view = cluster(names[0], member(names[0]), member(names[1], role=role), config=ClusterConfig(data, 1), **more)
+    view = cluster(names[0], leader, member(names[1], role=role), config=ClusterConfig(data, 1), **more)
     usual = [peer(n, in_recovery=bool(section) or n != names[0], streaming=True, replayed=POSITION) for n in names]
-    return Snapshot(name, view, peers(*usual, *answers))
+    return Snapshot(name, view, peers(*usual, *answers), frozenset({"new1"}))
+
+
+class Config:
+    """A key `/config` in memory."""
+
+    def __init__(self, name: str, data: Mapping[str, Any]) -> None:
+        self.name, self._config = name, ClusterConfig(data, 1)
+
+    def read_config(self) -> ClusterConfig:
+        return self._config
+
+    def write_config(self, data: Mapping[str, Any], revision: int) -> bool:
+        assert revision == self._config.revision
+        self._config = ClusterConfig(data, revision + 1)
+        return True
+
+    def look(self) -> Snapshot:
+        return side(self.name, handshake.section_of(self._config))
 
 
 NEW, OLD = side("new", {"host": "old1"}), side("old", None)
@@ -113,6 +137,9 @@ NEW, OLD = side("new", {"host": "old1"}), side("old", None)
         (side("old", SECTION), OLD, "a member named old1"),
         (NEW, side("old", SECTION), "a third cluster"),
         (NEW, side("old", {**YIELDING, "yields_to": "third"}), "a third cluster"),
+        (side("new", SECTION), side("old", {**YIELDING, "yields_to": "new", "swap_id": "over"}), "a third cluster"),
+        (side("new", {"host": "old1,third1"}), side("old", {"host": "new1,third1"}), "a third cluster"),
+        (NEW, replace(OLD, receivers=frozenset({"old2"})), "streams from no member of cluster old"),
         (NEW, side("old", None, peer("old1", error="down")), "A running leader is needed"),
         (NEW, side("old", None, dynamic={"pause": True}), "is paused"),
         (NEW, side("old", None, failover=switchover()), "pending switchover"),
@@ -129,7 +156,17 @@ def test_a_swap_is_refused(new: Snapshot, old: Snapshot, expected: str) -> None:
 def test_a_swap_may_begin_or_continue() -> None:
     assert [*rules.unrelated(NEW, OLD), *rules.obstacles(NEW, OLD)] == []
     assert list(rules.unrelated(NEW, side("old", {"host": "new1,new2"}))) == []
-    assert list(rules.unrelated(NEW, side("old", {**YIELDING, "yields_to": "new"}))) == []
+    new, old = Config("new", {"standby_cluster": SECTION}), Config("old", {"ttl": 30})
+    handshake.demote(old, old.read_config(), new, {"host": "balancer"}, "first")
+    assert list(rules.unrelated(new.look(), old.look())) == list(rules.unrelated(old.look(), new.look())) == []
+
+
+def test_a_finished_swap_is_not_continued_after_a_third_cluster_has_been_promoted() -> None:
+    new, old = Config("new", {"standby_cluster": SECTION}), Config("old", {"ttl": 30})
+    handshake.demote(old, old.read_config(), new, {"host": "new1"}, "first")
+    assert handshake.promote(new, old, lambda: True)
+    assert new.write_config({"standby_cluster": {"host": "third1"}}, new.read_config().revision)
+    assert "a third cluster" in next(rules.unrelated(new.look(), old.look()), "")
 
 
 def test_the_end_of_the_wal_is_known_only_when_no_member_can_write() -> None:
@@ -137,6 +174,38 @@ def test_the_end_of_the_wal_is_known_only_when_no_member_can_write() -> None:
     assert rules.wal_end(side("old", SECTION, peer("old2", error="down"))) == WalEnd(1, POSITION, POSITION)
     for answer in (peer("old2", in_recovery=False), peer("old2", error="down"), peer("old2", replaying=True)):
         assert "old2" in rules.wal_end(side("old", SECTION, answer, role="primary"))
+
+
+@pytest.mark.parametrize("role", ["replica", "promoted"])
+def test_the_end_of_the_wal_is_unknown_while_a_new_leader_may_still_be_promoted(role: str) -> None:
+    assert "old1 is not the standby leader" in rules.wal_end(side("old", SECTION, leader_role=role))
+
+
+def test_a_position_counts_only_if_the_member_itself_has_reported_it(tmp_path: Path) -> None:
+    """Two clusters in separate private networks can use the same addresses."""
+    status = {"xlog": {"replayed_location": POSITION}, "replication": [{"application_name": "new1"}]}
+    body = json.dumps({**status, "patroni": {"name": "old1", "scope": "old"}}).encode()
+
+    (tmp_path / "ctl.yml").write_text("scope: old")
+
+    class Api(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Api) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        url, session = f"http://127.0.0.1:{server.server_port}/patroni", Session(str(tmp_path), features=())
+        try:
+            (own, receivers), (other, none) = (
+                Side(Store(name, None, None, session))._ask(member(f"{name}1", api_url=url)) for name in ("old", "new")
+            )
+        finally:
+            server.shutdown()
+    assert (own.position, receivers) == (POSITION, ["new1"])
+    assert (other.error, none) == ("its address now belongs to member old1 of cluster old", [])
 
 
 def test_the_leader_and_one_standby_need_all_wal() -> None:
