@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from ...dcs import section_of
 from ...domain.cluster import Cluster
 from ...domain.values import split_host_port
+from ...rules.replication import cross_site
 from ..members import dynamic
 from .cluster import dcs_servers
 from .results import CheckResult, hint, ok, warning
@@ -95,7 +96,7 @@ def _synchronous_standbys(cluster: Cluster) -> Iterator[CheckResult]:
     if leader is None or home is None:
         return
     standbys = [m for m in cluster.members if m.name != leader.name and m.site and m.running and not m.tags.nosync]
-    if mode.endswith("_only") and not any((m.site == home) == (mode == "local_only") for m in standbys):
+    if mode.endswith("_only") and not any(cross_site.permits(mode, home, m.site) for m in standbys):
         effect = "writes wait" if settings.synchronous_mode_strict else "commits are not replicated"
         text = f"no running standby qualifies for synchronous_cross_site {mode}, so {effect}"
         yield warning("sites", text, f"Start such a standby, or run: {_SET}prefer_{mode.partition('_')[0]}")

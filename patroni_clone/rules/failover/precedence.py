@@ -128,11 +128,11 @@ def _site_rank(obs: Observation, site: str | None) -> int:
     """Return the rank of a site, of which the lowest goes first.
 
     The primary normally stays in the home site. A switchover to a site is meant to move it away, so the home site then
-    comes last."""
+    comes last. No member waits for one without a site, which may run an older version and wait for it in turn."""
     target, at_home = _target_site(obs), site is not None and site == obs.cluster.status.current_site
     if target is None:
         return 0 if at_home else 1
-    return 0 if site == target else 2 if at_home else 1
+    return 0 if site == target else 2 if at_home or site is None else 1
 
 
 def _target_site(obs: Observation) -> str | None:

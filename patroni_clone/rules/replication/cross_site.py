@@ -21,6 +21,11 @@ def mode(obs: Observation) -> CrossSiteMode:
     return obs.dynamic.synchronous_cross_site if obs.site else "any"
 
 
+def permits(current: CrossSiteMode, home: str | None, site: str | None) -> bool:
+    """Return True if a leader in the site `home` may choose a standby in `site`."""
+    return home is None or current not in _ONLY or _in_named_group(current, home, site)
+
+
 def excluded(obs: Observation, names: Iterable[str]) -> frozenset[str]:
     """Return the members that must not confirm commits because of their site."""
     if mode(obs) not in _ONLY:
@@ -75,5 +80,8 @@ def _is_preferred(obs: Observation, name: str) -> bool:
     A standby whose member key has expired was chosen earlier, and is given up by the same rules as without sites."""
     if name not in obs.cluster.by_name:
         return True
-    site = _site_of(obs, name)
-    return site is not None and (site == obs.site) == (mode(obs) in ("local_only", "prefer_local"))
+    return _in_named_group(mode(obs), obs.site, _site_of(obs, name))
+
+
+def _in_named_group(current: CrossSiteMode, home: str | None, site: str | None) -> bool:
+    return site is not None and (site == home) == (current in ("local_only", "prefer_local"))

@@ -49,7 +49,9 @@ def update_choice(obs: Observation) -> tuple[Step, ...]:
 def _entries(obs: Observation) -> tuple[str, ...] | None:
     """Return the entries of the tag, or None if it is absent or names a single member."""
     value = obs.tags.raw.get("replicatefrom")
-    if isinstance(value, str) and ("," in value or (value == OWN_SITE and obs.site)):
+    if isinstance(value, str) and (
+        ("," in value and value not in obs.cluster.by_name) or (value == OWN_SITE and obs.site)
+    ):
         value = value.split(",")
     return tuple(str(entry).strip() for entry in value) if isinstance(value, list) else None
 

@@ -374,20 +374,9 @@ def _require(obs: Observation, required: Required) -> Decision | None:
             return done(DEAF)
         if not (memory.mark or memory.absent):
             return None
-        fresh = replace(
-            memory,
-            mark=None,
-            absent={},
-            owing={},
-            silent_since={},
-            warned=False,
-            asked=None,
-            retry_at=0.0,
-            streaming_since={},
-        )
-        return ask(
-            replication_memory.sync_changed(fresh)
-        )  # The notes on standbys date from an earlier time as the primary.
+        # What is known about the standbys dates from an earlier time as the primary.
+        fresh = replace(memory, mark=None, absent={}, owing={}, silent_since={}, streaming_since={})
+        return ask(replication_memory.sync_changed(replace(fresh, warned=False, asked=None, retry_at=0.0)))
     if obs.answers.sync_set:
         return done("Postponing promotion because PostgreSQL does not apply synchronous_standby_names")
     return ask(SetSyncNames(text))

@@ -7,6 +7,7 @@ import shlex
 from msgspec.structs import replace
 
 from ...domain.model import PeerAnswer
+from ..replication import cross_site
 from .explain import Facts, SiteLoss, explain
 
 
@@ -16,7 +17,8 @@ def outcomes(facts: Facts) -> tuple[SiteLoss, ...]:
     if leader is None or facts.silent or facts.request is not None:
         return ()
     return tuple(
-        (_with_leader if site == leader.site else _without_leader)(facts, site) for site in facts.cluster.sites
+        (_loss_of_home_site if site == leader.site else _loss_of_other_site)(facts, site)
+        for site in facts.cluster.sites
     )
 
 
@@ -24,7 +26,7 @@ def _members(facts: Facts, site: str) -> tuple[str, ...]:
     return tuple(member.name for member in facts.cluster.sites[site])
 
 
-def _with_leader(facts: Facts, site: str) -> SiteLoss:
+def _loss_of_home_site(facts: Facts, site: str) -> SiteLoss:
     lost = _members(facts, site)
     # The leader's answer is kept to measure the lag. The election assumes anyway that the leader has failed.
     down = {name: PeerAnswer(name, "its site is lost") for name in lost if name != facts.cluster.leader_name}
@@ -48,18 +50,17 @@ def _with_leader(facts: Facts, site: str) -> SiteLoss:
     return SiteLoss(site, lost, (), None, text)
 
 
-def _without_leader(facts: Facts, site: str) -> SiteLoss:
+def _loss_of_other_site(facts: Facts, site: str) -> SiteLoss:
     dynamic, leader = facts.dynamic, facts.cluster.leader_member
     assert leader is not None
     lost, text = _members(facts, site), f"{leader.name} remains the leader, and no commit is lost"
-    mode = dynamic.synchronous_cross_site if leader.site else "any"
     standbys = [
         member
         for member in facts.cluster.members
         if member.name not in (leader.name, *lost)
         and member.running
         and not (member.tags.nosync or member.tags.nostream)
-        if not mode.endswith("_only") or (member.site and (member.site == leader.site) == (mode == "local_only"))
+        and cross_site.permits(dynamic.synchronous_cross_site, leader.site, member.site)
     ]
     if dynamic.synchronous_mode != "off" and not standbys:
         strict = dynamic.synchronous_mode_strict

@@ -83,6 +83,13 @@ def test_a_switchover_ranks_the_target_site_first_and_the_home_site_last() -> No
     assert winners("bcd", failover=switchover(leader="a")) == "b"
 
 
+def test_no_member_waits_for_an_older_version_that_waits_for_it() -> None:
+    """The member `old` ignores sites, and lets b go first because of its priority."""
+    view = cluster(None, *members("b"), member("old"), status=HOME, failover=switchover(leader="a", site="dc2"))
+    obs = observation(STANDBY, view, name="b", site="dc1", tags=view.member("b").tags)
+    assert election.evaluate(answered(obs, peers=peers(peer("old", obs.server.position)))).ok
+
+
 def leader(request, *answers, **tags: dict[str, Any]) -> Observation:
     view = cluster("a", *members("abcd", **tags), status=HOME, failover=request)
     known = peers(*(peer(n, streaming=True) for n in "bcd"), *answers)
@@ -219,6 +226,11 @@ def test_without_a_leader_missing_wal_is_fetched_from_any_member() -> None:
     free = replace(obs, cluster=replace(obs.cluster, leader=None), memory=memory_with(obs.memory, unlocked_since=0.0))
     assert following.choose_upstream(answered(free, peers=peers(peer("b"), peer("d")))).name == "d"
     assert following.choose_upstream(answered(free, peers=peers(peer("b", POSITION + 8), peer("d")))).name == "b"
+
+
+def test_a_member_name_with_a_comma_is_not_a_list() -> None:
+    obs = replace(standby("c", "rack 1, top"), cluster=cluster("a", *members("ac"), member("rack 1, top")))
+    assert upstream(obs) == "rack 1, top"
 
 
 def test_the_entry_site_leaves_one_link_between_the_sites() -> None:
