@@ -146,7 +146,7 @@ def test_a_leader_is_killed(clusters: Pair, moment: str) -> None:
 @pytest.mark.parametrize("direction", ["forward", "back"])
 @pytest.mark.parametrize("step", range(1, 8))
 def test_the_command_is_killed(clusters: Pair, step: int, direction: str) -> None:
-    """A swap has seven steps, or eight if it first changes the standby cluster's section. The last prints the result."""
+    """A swap has seven steps, or eight if it first changes the standby cluster's section. The last is a message."""
     new, old, _ = by_role(clusters)
     killed = new.attempt(*swap(old, "--force"), program=("-c", KILLED_AT, str(step)))
     assert killed.returncode == -signal.SIGKILL, killed.stdout

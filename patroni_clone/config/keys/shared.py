@@ -38,8 +38,8 @@ _INSIDE = {
             "about to be, the primary cluster", "dynamic"),
         Key("standby_cluster.yields_to", "text", None, "set by `patronictl swap-cluster`: the name of that cluster",
             "dynamic", privileged=False),
-        Key("standby_cluster.swap_id", "text", None, "set by `patronictl swap-cluster`: equal in both clusters until one "
-            "of them is promoted", "dynamic", privileged=False),
+        Key("standby_cluster.swap_id", "text", None, "set by `patronictl swap-cluster`: equal in both clusters until "
+            "one of them is promoted", "dynamic", privileged=False),
         Key("standby_cluster.usual_upstream", "mapping", None, "set by `patronictl swap-cluster` while it has replaced "
             "`host` and `port`: their usual values", "dynamic", open=True, privileged=True),
     ),

@@ -9,8 +9,8 @@ Every write is a compare-and-set, and every read is linearizable. A run removes 
 If two opposite runs both pass 1 and 2, one of the keys has got `yields` after its own run has read it, so that run
 fails at 3.
 
-`yields` outlasts the swap, so it does not show that a swap is under way. `swap_id` does: the demoted cluster gets a copy
-of the standby cluster's value, and a promotion removes one of the two copies together with its section.
+`yields` outlasts the swap, so it does not show that a swap is under way. `swap_id` does: the demoted cluster gets a
+copy of the standby cluster's value, and a promotion removes one of the two copies together with its section.
 """
 
 from __future__ import annotations
