@@ -184,6 +184,8 @@ class HaLoop:
         stop = state.view.status.clean_stop
         if self._dynamic.standby_cluster is not None:
             refusal: str | None = "this is a standby cluster, which has no primary"
+        elif failsafe.replaced(state.view, ping):
+            refusal = f"a member with another address has taken the name {ping.name}"
         else:
             refusal = state.failsafe.promise(ping, self._dynamic.timing.ttl, self._leads, stop)
             told = ping.slots.get(slot_name(ping.name), 0)
@@ -248,6 +250,9 @@ class HaLoop:
         about to stop."""
         if kind == "moved":
             return False
+        promised = self._state.failsafe.leader()
+        if kind == "created" and promised is not None and promised.name == name:
+            return True  # The leader may have been replaced; see `failsafe.replaced`.
         if kind == "created" or self._state.view.sync.lists(name):
             return self._published.is_leader(self._parts.runtime.monotonic())
         leader = self._published.cluster.leader_name if self._published.cluster else None

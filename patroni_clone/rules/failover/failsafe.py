@@ -136,6 +136,16 @@ def _check_listed_members(obs: Observation, listed: Mapping[str, str], why: str)
     return None
 
 
+def replaced(view: Cluster, ping: FailsafePing) -> bool:
+    """Return True if another daemon has published the leader's member key since the leader wrote `/failsafe`.
+
+    The leader does not ask a member with its own name, such as the pod that has replaced its own. That member will
+    acquire the lock when it expires, so the others must refuse their consent."""
+    member = view.member(ping.name)
+    listed = (view.failsafe or {}).get(ping.name) == ping.api_url
+    return listed and member is not None and bool(member.api_url) and member.api_url != ping.api_url
+
+
 def led_by(view: Cluster, ping: FailsafePing | None) -> Cluster:
     """Return the view with the member that this one has promised to follow as its leader, if the lock is free."""
     if ping is None or not view.unlocked:

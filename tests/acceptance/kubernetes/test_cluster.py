@@ -199,3 +199,31 @@ def test_a_replaced_pod_is_no_second_primary(use_endpoints: bool) -> None:
             cluster.wait(lambda: not first.running, 120, "the exit of the first daemon")
             assert "The pod n1 has been deleted or replaced" in first.log_text()
             assert first.postmaster() is None
+
+
+def test_a_replaced_pod_gets_no_consent_in_failsafe_mode(use_endpoints: bool) -> None:
+    """The first daemon has lost the API server but not the standby, and its pod is deleted by force."""
+    with kubernetes_cluster(use_endpoints=use_endpoints, proxied=True, dynamic={"failsafe_mode": True}) as cluster:
+        namespace, (first, standby, successor) = cluster.namespace, cluster.members
+        cluster.start("n1")
+        cluster.leader()
+        cluster.start("n2")
+        cluster.start("n3")
+        cluster.settle()
+        cluster.stop_daemon(successor)  # Its data directory serves as the volume of the new pod n1.
+        namespace.delete_pod("n3")
+        cluster.wait(lambda: "n3" not in namespace.annotations("leader")["failsafe"], 60, "/failsafe without n3")
+        successor.config = {**successor.config, "name": "n1"}
+        successor.write_config()
+
+        def writable(member: Member) -> bool:
+            return cluster.value(member, "SELECT pg_is_in_recovery()") is False
+
+        with cluster.proxies["n1"].frozen():
+            cluster.until_logged(standby, "n1 has lost the", "failsafe mode")
+            namespace.delete_pod("n1")
+            namespace.create_pod("n1")
+            successor.start()
+            cluster.wait(lambda: writable(successor) or writable(standby), 120, "a new primary")
+            assert not writable(first)
+            assert "has taken the name n1" in standby.log_text()

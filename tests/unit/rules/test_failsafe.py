@@ -67,6 +67,16 @@ ALL = (Consent("n2", None, 5), Consent("n3", None, 6))
 # ------------------------------------------------------------------------------------------------ the primary
 
 
+@pytest.mark.parametrize(
+    ("published", "listed", "refused"),
+    [("old", "old", False), ("new", "old", True), ("", "old", False), ("other", "other", False)],
+    ids=["same daemon", "replaced pod", "new pod without a daemon", "leader has changed its address"],
+)
+def test_a_leader_whose_name_was_taken_gets_no_consent(published: str, listed: str, refused: bool) -> None:
+    view = cluster("n2", member("n2", api_url=published), failsafe={"n2": listed})
+    assert failsafe.replaced(view, FailsafePing("n2", "", "old", {}, 30)) is refused
+
+
 def test_the_others_of_the_list_are_asked() -> None:
     decision = decide(outage())
     (step,) = steps(decision, AskConsent)
