@@ -139,7 +139,8 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
                 yield error(f"{name}.{key}", None, "is not defined.")
     given = [name for name in KNOWN if isinstance(local.get(name), Mapping)]
     for name in given[1:]:
-        yield warning(name, local[name], f"is not used: {given[0]} comes first in the alphabet", "name one store")
+        reason = "takes precedence" if name == "kubernetes" else "comes first in the alphabet"
+        yield warning(name, local[name], f"is not used: {given[0]} {reason}", "name one store")
 
 
 def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:

@@ -20,7 +20,7 @@ SHOWN_IMPLEMENTATIONS = ", ".join(sorted(KNOWN))
 
 
 def section_of(config: Mapping[str, Any]) -> str:
-    """Which store the configuration names: the first known section in alphabetical order. Raises DcsConfigError."""
+    """Return the first DCS type of `KNOWN` that has a section in the configuration. Raises DcsConfigError."""
     for name in BACK_ENDS:
         if isinstance(config.get(name), Mapping):
             return name
