@@ -179,15 +179,15 @@ class Cache:
         news += [change for change in found if change[0] not in own]
 
     def _update_key(self, key: str, part: Part | None, resource: Resource | None) -> _News:
-        """Update a key. Its revision is the version of the object in which this process first saw its value."""
+        """Update a key. Its revision is the version of the object in which this process first saw its last write."""
         if codec.PART_OF[key] != part:
             return []
         before, value = self._keys.get(key), codec.read(key, resource.annotations) if resource else None
         if resource is None or value is None:
             self._keys.pop(key, None)
             return [(key, "deleted")] if before else []
-        # The leader writes the same value to `/sync` again in order to void an earlier write.
-        identity = value, resource.metadata.uid, key == keys.SYNC and resource.annotations.get(codec.SERIAL)
+        # As in the other DCS types, a write changes the revision even if it repeats or restores a value.
+        identity = value, resource.metadata.uid, resource.annotations.get(codec.serial_name(key))
         if before is None or self._identities[key] != identity:
             self._keys[key], self._identities[key] = RawKey(value, resource.version), identity
         return [] if before and before.value == value else [(key, "changed" if before else "created")]

@@ -44,6 +44,11 @@ _FIELDS = {
 _RENAMED = {keys.UPGRADE: "patroni-clone/upgrade"}
 
 
+def serial_name(key: str) -> str:
+    """Return the annotation that identifies the last write of a key. Keys that share an object each have their own."""
+    return SERIAL if PART_OF[key] == key else f"{SERIAL}-{key}"
+
+
 def read(key: str, annotations: Mapping[str, str]) -> str | None:
     """Return the value of a key, or None if its annotations are missing."""
     if key not in _FIELDS:

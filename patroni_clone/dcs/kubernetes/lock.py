@@ -9,6 +9,7 @@ because its write names an old version of the object.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime, timedelta
 from math import inf
 
@@ -68,11 +69,12 @@ class LockObserver:
         """Take note of the leader object's current record. None means that the object or the record does not exist.
 
         Deleting the object does not release the lock, because the leader may still rely on its lease. The last renewal
-        may have been missed, so the time starts again."""
-        if record is None and self.holder(now, default_ttl) is not None and not self.is_mine(self.record):
+        may have been missed, so the time starts again, even if the last known record has expired."""
+        if record is None and self.record is not None and self.record.leader and not self.is_mine(self.record):
             if not self._vanished:
                 self._vanished, self.seen_at = True, now
-            return
+            if now < self.expires_at(default_ttl):
+                return
         if record != self.record or self._vanished:
             self.record, self.seen_at, self._vanished = record, now, False
 
@@ -108,11 +110,13 @@ class LockObserver:
     def next_record(self, wall: datetime, ttl: int, *, acquire: bool) -> Record:
         """Return the record that acquires or renews the lock.
 
-        A new `renewTime` is the leader's only sign of life, so it changes even if the wall clock stands still."""
+        A new `renewTime` is the leader's only sign of life, so it increases even if the wall clock does not. A member
+        that has missed some renewals could otherwise see the same record twice."""
         before = self.record or Record()
+        if before.holder == _holder(self.uid, before.renew_time):
+            with suppress(ValueError, TypeError, OverflowError):
+                wall = max(wall, datetime.fromisoformat(before.renew_time) + timedelta(microseconds=1))
         stamp = wall.isoformat(timespec="microseconds")
-        if stamp == before.renew_time:
-            stamp = (wall + timedelta(microseconds=1)).isoformat(timespec="microseconds")
         transitions = parse_int(before.transitions)
         if transitions is not None and before.leader != self.name:
             transitions += 1

@@ -82,10 +82,14 @@ class Reader:
         return self._client.request(request, budget).decode(ResourceList)
 
     def read(self, part: Part, budget: Budget) -> None:
-        """Read one object by its name, whatever labels it has."""
+        """Read one object by its name, whatever labels it has.
+
+        It may be ahead of the watch, so the next `load` lists all objects. An election must not see a newly released
+        lock together with an old `/sync`."""
         kind, asked_at = self._layout.kind, time.monotonic()
         request = Request("GET", self._layout.object_url(part), metadata_only=self.metadata_only(kind))
         reply = self._client.request(request, budget, (404,))
+        self.invalidate()
         self._cache.store_read(kind, self._layout.name(part), reply.decode(Resource) if reply.ok else None, asked_at)
 
     # ---------------------------------------------------------------- watching

@@ -82,15 +82,15 @@ class Writer:
         """Set a key, or delete it if `value` is None, provided that `condition` accepts its current state.
 
         Return the new revision, or None if the write was refused. Raises DcsError."""
-        serial = secrets.token_hex(8)
+        serial_name, serial = codec.serial_name(key), secrets.token_hex(8)
 
         def plan(current: Resource) -> Patch | bool:
             present = self._cache.key(key)
-            if current.annotations.get(codec.SERIAL) == serial or (value is None and present is None):
+            if current.annotations.get(serial_name) == serial or (value is None and present is None):
                 return True
             if not condition(present):
                 return False
-            changes = {**codec.write(key, value, current.annotations), codec.SERIAL: serial}
+            changes = {**codec.write(key, value, current.annotations), serial_name: serial}
             return Patch(codec.fit(changes, current.annotations), (key,))
 
         written = self.update(codec.PART_OF[key], plan, budget)

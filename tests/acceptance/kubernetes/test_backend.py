@@ -302,3 +302,40 @@ def test_foreign_metadata_and_a_start_of_the_controller_manager_do_no_harm(
         metadata = namespace.get(kind, name)["metadata"]
         assert (metadata["labels"]["team"], metadata["annotations"]["note"]) == ("a", "b")
         assert metadata["ownerReferences"] == [owner]
+
+
+def test_a_leader_object_that_was_deleted_while_a_member_was_away_is_still_held(store: KubernetesStore) -> None:
+    namespace = store.namespace()
+    namespace.annotate("leader", {"leader": "n1", "ttl": "1", "renewTime": "first"})
+    standby = store.client("n2", timing=Timing(60, 10, 10))  # It has no watch, so it misses the next renewal.
+    wait_until(lambda: standby.get_cluster().unlocked)
+    namespace.annotate("leader", {"ttl": "60", "renewTime": "second"})
+    namespace.delete(namespace.kind, namespace.object_name("leader"))
+    assert standby.acquire_lock() is None
+    assert leads(standby, "n1")
+
+
+def test_a_view_never_combines_a_new_lock_with_an_old_sync_key(store: KubernetesStore) -> None:
+    proxy, namespace = store.proxy(), store.namespace()
+    namespace.annotate("leader", {"renewTime": "released by n1"})
+    namespace.annotate("sync", {"leader": "n1", "sync_standby": "n2,n3"})
+    standby = store.client("n2", timing=Timing(200, 60, 60), on_change=Changes(), proxy=proxy)
+    wait_until(lambda: len(proxy.open_watches()) == 2)
+    assert standby.get_cluster().sync.voters == ("n2", "n3")
+    proxy.silence_watches()
+    namespace.annotate("sync", {"leader": "n3", "sync_standby": "n1"})
+    namespace.annotate("leader", {"renewTime": "released by n3", "optime": "7"})
+    assert standby.acquire_lock() is None
+    view = standby.get_cluster()
+    assert (view.status.optime, view.sync.voters) == (7, ("n1",))
+
+
+def test_a_configuration_that_was_changed_and_restored_has_a_new_revision(store: KubernetesStore) -> None:
+    other, tool = store.client("n1"), store.client("", ctl=True)
+    assert other.set_config_value({"round": 0})
+    config = tool.get_cluster().config
+    assert config is not None
+    assert other.set_config_value({"round": 1})
+    assert other.set_config_value({"round": 0})
+    assert other.set_history_value([[1, 100, "reason"]])
+    assert not tool.set_config_value({"round": 2}, config.revision)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.config import environment
+from patroni_clone.config.checks.fatal import local_errors
 from patroni_clone.config.checks.unused import unused_keys
 from patroni_clone.dcs import DcsConfigError, TooLarge, section_of
 from patroni_clone.dcs.kubernetes import codec, members
@@ -50,6 +51,14 @@ def test_a_renewal_restarts_the_time_whatever_the_wall_clock_does(step: timedelt
     assert (standby.holder(134.9, TTL), standby.holder(135.0, TTL)) == ("n1", None)
     assert (second.acquire_time, second.transitions) == (first.acquire_time, "0")
     assert standby.next_record(WALL, 20, acquire=True).transitions == "1"
+
+
+def test_no_renewal_repeats_an_earlier_record_while_the_wall_clock_stands_still() -> None:
+    leader, records = observer("n1", "a", lock_of("n1", "a")), set()
+    for _ in range(4):
+        records.add(leader.record)
+        leader.observe(leader.next_record(WALL, 20, acquire=False), 100.0, TTL)
+    assert len(records) == 4
 
 
 def test_a_deleted_record_is_held_for_others_and_free_for_its_owner() -> None:
@@ -136,6 +145,15 @@ def test_further_keys_are_no_mistake_and_another_dcs_keeps_precedence() -> None:
     config = {"kubernetes": {"labels": {}, "service_host": "10.0.0.1", "port": "tcp://10.0.0.1:443"}}
     assert list(unused_keys(config)) == []
     assert section_of({**config, "raft": {}}) == "raft"
+
+
+def test_an_invalid_section_prevents_the_start_only_if_it_is_used() -> None:
+    def refused(**stores: Any) -> list[str]:
+        return [error.path for error in local_errors(stores) if error.path.startswith("kubernetes")]
+
+    assert refused(kubernetes={"labels": "a=b", "ports": 5432}) == ["kubernetes.labels", "kubernetes.ports"]
+    assert refused(kubernetes={"labels": "a=b", "ports": 5432}, raft={}) == []
+    assert refused(kubernetes="unused", raft={}) == []
 
 
 @pytest.mark.parametrize(
