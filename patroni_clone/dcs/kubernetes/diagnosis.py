@@ -17,7 +17,7 @@ from .layout import PARTS, PODS
 from .lock import Record
 from .pod import find_pod
 from .resources import Resource
-from .settings import DNS_NAME, KubernetesSettings
+from .settings import KubernetesSettings
 
 _SHORTEST_GRACE_SECONDS = 30
 _FULL = 0.8
@@ -64,7 +64,7 @@ class Examination:
             yield Diagnosis("error", f"no pod in namespace {layout.namespace} has the labels {layout.selector}", remedy)
         if not name:
             return
-        pod = find_pod(self._client, layout.url(PODS), name, self._budget()) if DNS_NAME.fullmatch(name) else None
+        pod = find_pod(self._client, layout.url(PODS), name, self._budget())
         if pod is None:
             yield Diagnosis("error", "there is no pod of this name", "Set name to the pod's metadata.name", name)
         elif missing := layout.missing_labels(pod.metadata.labels):

@@ -21,7 +21,7 @@ from .client import Client, Reply, Request
 from .codec import Changes
 from .layout import PODS
 from .resources import Resource, ResourceList
-from .settings import KubernetesSettings
+from .settings import DNS_NAME, KubernetesSettings
 
 logger = logging.getLogger(__name__)
 
@@ -127,5 +127,7 @@ class OwnPod:
 
 def find_pod(client: Client, pods_url: str, name: str, budget: Budget) -> Resource | None:
     """Read a whole pod, whatever labels it has. This is a list, because members need not have the right to get pods."""
+    if not DNS_NAME.fullmatch(name):  # No pod has such a name, and it could change the meaning of the selector.
+        return None
     request = Request("GET", pods_url, query={"fieldSelector": f"metadata.name={name}"})
     return next(iter(client.request(request, budget).decode(ResourceList).items or ()), None)

@@ -20,7 +20,7 @@ from .layout import PODS, Layout
 from .lock import LockObserver, Record
 from .pod import OwnPod, find_pod
 from .resources import Resource
-from .settings import DNS_NAME, KubernetesSettings
+from .settings import KubernetesSettings
 from .watch import Reader
 
 logger = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ class Startup:
 
     def find_own_pod(self, name: str) -> Resource:
         layout, settings = self._layout, self._settings
-        pod = find_pod(self._client, layout.url(PODS), name, self._budget()) if DNS_NAME.fullmatch(name) else None
+        pod = find_pod(self._client, layout.url(PODS), name, self._budget())
         if pod is None:
             raise DcsConfigError(
                 f"name: there is no pod {name!r} in namespace {layout.namespace!r}. Set PATRONI_NAME to the pod's "
