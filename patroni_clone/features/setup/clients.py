@@ -40,7 +40,8 @@ listen stats
     stats uri /
 
 # shutdown-sessions disconnects the clients of a former primary.
-# The frequent checks let clients reach a new primary within half a second.
+# A TLS handshake must complete within the check interval, so the line with check-ssl raises that to 1 s.
+# To reach a new primary sooner, remove the setting there, but only if the members always have spare CPU time.
 listen leader
     bind *:5000
     option httpchk
@@ -64,7 +65,7 @@ listen replicas
 def haproxy(plan: Plan) -> str:
     ca = f"/etc/haproxy/{plan.cluster}-ca.pem"
     servers = [
-        f"default-server check-ssl verify required ca-file {ca}",
+        f"default-server check-ssl verify required ca-file {ca} inter 1s",
         *(f"server {m.name} {m.ip}:{plan.ports.postgresql} check port {plan.ports.rest}" for m in plan.members),
     ]
     return _HAPROXY.format(cluster=plan.cluster, ca=ca, servers="\n".join(f"    {line}" for line in servers))
