@@ -43,7 +43,7 @@ def _mistakes(entry: Mapping[str, Any]) -> Iterator[str]:
         if field not in _FIELDS:
             meant = similar(str(field)[:100], _FIELDS)
             remedy = f"Did you mean {meant}?" if meant else f"The fields are {', '.join(_FIELDS)}"
-            yield f"the field {str(field)[:100]!r} is unknown. {remedy}"
+            yield f"the field {without_secrets(str(field))[:100]!r} is unknown. {remedy}"
     if not isinstance(entry.get("name"), str) or not _NAME.fullmatch(entry["name"]):
         yield "name must be a string of at most 63 letters, digits, dots, hyphens and underscores"
     if ("conn" in entry) == ("command" in entry):
@@ -91,8 +91,8 @@ def shared_entries(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[F
     for index, mistake in entry_mistakes(entries):
         yield Finding(f"poolers.list.{index}", None, f"poolers.list.{index}: {mistake}", "is not usable", mistake)
     for index, entry in enumerate(entries):
-        if isinstance(entry, Mapping) and has_password(entry.get("conn")):
-            path, message = f"poolers.list.{index}.conn", "contains a password, which every REST client could read"
+        if isinstance(entry, Mapping) and ("password" in entry or any(map(has_password, (entry.get("conn"), *entry)))):
+            path, message = f"poolers.list.{index}", "contains a password, which every REST client could read"
             yield Finding(path, None, f"{path} {message}. {PASSWORD_REMEDY}", message, PASSWORD_REMEDY, forcible=False)
 
 

@@ -43,8 +43,13 @@ class Settings(Struct, frozen=True):
     hold: float
     upgrade_hold: float | None
     after_failover: str
-    passfile: str
+    given_passfile: str
     poolers: tuple[Pooler, ...]
+
+    @property
+    def passfile(self) -> str:
+        """The path without `~`. The loop's thread must not read it, because a lookup of the OS user may hang."""
+        return os.path.expanduser(self.given_passfile)
 
     @property
     def local(self) -> tuple[Pooler, ...]:
@@ -67,7 +72,7 @@ def read_settings(local: Mapping[str, Any], dynamic: Mapping[str, Any]) -> Setti
         hold=values["hold"],
         upgrade_hold=values["upgrade_hold"],
         after_failover=_choice(values["after_failover"]),
-        passfile=os.path.expanduser(values["passfile"]),
+        given_passfile=values["passfile"],
         poolers=tuple(poolers),
     )
 

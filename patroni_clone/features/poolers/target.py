@@ -39,10 +39,10 @@ def is_current(target: Target, primary: Address) -> bool:
 def write(target: Target, primary: Address) -> bool:
     """Make the file name this primary, and return True if that has changed it. Raises OSError.
 
-    A new file gets the permissions of the template, which may contain passwords."""
+    The file gets the permissions of the template, which may contain passwords."""
     if is_current(target, primary):
         return False
     content, file = _content(target, primary), os.path.realpath(target.file)
-    mode = stat.S_IMODE(os.stat(file if os.path.exists(file) else target.template).st_mode)
+    mode = stat.S_IMODE(os.stat(target.template).st_mode)
     replace_file(file, content, mode=mode)
     return True

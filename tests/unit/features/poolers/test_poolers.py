@@ -69,6 +69,21 @@ def test_a_password_cannot_be_forced_into_the_dynamic_configuration(conn: str) -
     assert "secret1" not in finding.text + finding.line()
 
 
+@pytest.mark.parametrize("field", ["password: secret1", "password=secret1"])
+def test_a_misplaced_password_is_neither_shown_nor_stored(field: str) -> None:
+    config = listed(yaml.safe_load(f"{{name: a, conn: host=a, {field}}}"))
+    refused = validate_dynamic(config).refused
+    assert not all(finding.forcible for finding in refused)
+    assert "secret1" not in "".join(f.text + f.line() for f in refused) + read_settings(config, {}).poolers[0].mistake
+
+
+def test_reading_the_settings_asks_no_user_database(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The loop reads them in every cycle, and a directory server may hang."""
+    monkeypatch.delenv("HOME", raising=False)
+    monkeypatch.setattr("pwd.getpwuid", lambda uid: pytest.fail("the user database was asked"))
+    assert read_settings({}, {}).poolers == ()
+
+
 def test_both_lists_apply_and_local_values_win() -> None:
     local, dynamic = listed({**GOOD, "name": "b"}, GOOD, hold="20s"), listed(GOOD, hold=5, drain=30, passfile="/x")
     settings = read_settings(local, dynamic)
@@ -119,6 +134,8 @@ def test_the_target_file(tmp_path: Path) -> None:
     template, file = tmp_path / "leader.tpl", tmp_path / "leader.ini"
     template.write_text('; x = 1\napp = host={host} port={port} password={x}\n"my ""db""" = host={host}\n')
     template.chmod(0o640)
+    file.touch()  # as the manual says
+    file.chmod(0o644)
     paths = Target(str(template), str(file))
     assert [target.write(paths, Address("db1", 5433)) for _ in range(2)] == [True, False]
     assert target.definitions(str(file)) == {"app": " host=db1 port=5433 password={x}", 'my "db"': " host=db1"}
