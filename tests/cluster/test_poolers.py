@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
+from contextlib import closing, suppress
 
+import psutil
 import pytest
 
+from patroni_clone.features.poolers.pgbouncer import TIMEOUT, Console
+from patroni_clone.features.poolers.settings import Pooler
+from patroni_clone.postgresql.server.connection import QueryError
 from tests.support import poolers as p
 from tests.support.cluster import TestCluster, running_cluster
+from tests.support.etcd import etcdctl
 from tests.support.ports import free_ports
 
 PATIENT = {"drain": 20, "hold": 60}
@@ -111,3 +118,88 @@ def test_a_member_resumes_an_announced_hold_that_never_ends(cluster: TestCluster
     assert cluster.rest(standby, "POST", "/hold", announcement)[0] == 200
     cluster.until_logged(standby, "Resumed database app of pooler by-file")
     assert not pooler.paused
+
+
+def test_a_route_to_one_member_refuses_a_switchover(cluster: TestCluster) -> None:
+    with p.pgbouncer(cluster, "fixed", cluster.settle().pg_port) as fixed:
+        p.configure(cluster, fixed.entry, **PATIENT)
+        status, text = p.switch_over(cluster)
+        assert (status, "pooler fixed: database app routes to one member" in text) == (503, True)
+        assert cluster.rest(cluster.leader(), "POST", "/restart", {}, 120)[0] == 200
+        cluster.until_logged(cluster.leader(), "Clients were held for", "by fixed for the restart")
+
+
+def test_the_hold_of_another_pooler_does_not_keep_a_target_stale(cluster: TestCluster, pooler: p.PgBouncer) -> None:
+    """A leader that shuts down never reports the end of its hold."""
+    p.configure(cluster, pooler.entry, {"name": "other", "command": "true"}, mode="off")
+    cluster.settle()
+
+    def announce(seconds: int) -> None:
+        for member in cluster.members:
+            body = {"id": "unreported", "seconds": seconds, "databases": {"other": []}}
+            assert cluster.rest(member, "POST", "/hold", body)[0] == 200
+
+    announce(600)
+    try:
+        assert p.switch_over(cluster)[0] == 200
+        p.until_routed(cluster, pooler)
+    finally:
+        announce(0)
+
+
+def test_a_member_that_does_not_confirm_its_pause_refuses_the_stop(cluster: TestCluster) -> None:
+    p.configure(cluster)
+    leader = cluster.settle()
+    with p.faulty_member(cluster, lambda step: 500 if step == "pause" else 200) as steps:
+        status, text = cluster.rest(leader, "POST", "/restart", {}, 120)
+        assert (status, "pooler on faulty: the member did not carry out POST /hold" in text) == (503, True)
+        cluster.wait(lambda: "cancel" in steps, 60, "the cancellation, because the member may have paused")
+
+
+def test_a_cancelled_switchover_does_not_wait_for_a_silent_member(cluster: TestCluster) -> None:
+    p.configure(cluster, **PATIENT)
+    leader, over = cluster.settle(), threading.Event()
+    assert cluster.etcd
+    key, request = f"/service/{cluster.scope}/failover", {"leader": leader.name, "member": cluster.replicas()[0].name}
+    with p.faulty_member(cluster, lambda step: 200 if over.wait(120) else 500) as steps:
+        try:
+            etcdctl(cluster.etcd, "put", key, json.dumps(request))
+            cluster.wait(lambda: "prepare" in steps, 60, "the preparation")
+            etcdctl(cluster.etcd, "put", key, "{}")
+            cluster.until_logged(leader, "The switchover is refused", "the request was cancelled or replaced")
+        finally:
+            over.set()
+
+
+def test_a_late_kill_leaves_no_pause(cluster: TestCluster, pooler: p.PgBouncer) -> None:
+    p.configure(cluster, pooler.entry)
+    p.until_routed(cluster, pooler)
+    with closing(Console(Pooler("late", pooler.local_entry["conn"]), "")) as console:
+        console.version()  # PgBouncer finds the command in this session when it continues
+
+        def kill() -> None:
+            with suppress(QueryError):
+                console.kill("app")
+
+        thread = threading.Thread(target=kill)
+        with p.frozen(lambda: [psutil.Process(pooler.process.pid)]):
+            thread.start()
+            thread.join(3.5 * TIMEOUT)  # KILL, RESUME and the check of its result time out
+        thread.join()
+    cluster.wait(lambda: "KILL" in pooler.log, 60, "KILL")
+    assert not pooler.paused
+
+
+def test_a_standby_that_was_promoted_by_hand_is_not_the_new_primary(cluster: TestCluster) -> None:
+    events = cluster.where / "released"
+    command = f"sh -c 'test $0 != release || echo $HOLD_NEW >>{events}'"
+    p.configure(cluster, {"name": "other", "command": command}, **PATIENT)
+    leader, standby = cluster.settle(), cluster.replicas()[0]
+    cluster.ctl("pause", "--wait")
+    try:
+        assert cluster.value(standby, "SELECT pg_promote()")
+        assert cluster.rest(leader, "POST", "/restart", {}, 120)[0] == 200
+        assert cluster.wait(lambda: events.exists() and events.read_text(), 60, "release").split()[0] == leader.name
+    finally:
+        cluster.ctl("resume")
+    cluster.settle()

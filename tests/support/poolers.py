@@ -9,10 +9,12 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +25,7 @@ from psycopg2.extras import RealDictCursor
 from patroni_clone.demo.members import Member, wait_until
 
 from .cluster import TestCluster
+from .etcd import etcdctl
 from .ports import free_ports
 from .postgres import SUPERUSER, bin_dir
 
@@ -275,3 +278,37 @@ def set_local_list(cluster: TestCluster, member: Member, *entries: dict[str, Any
     member.send(signal.SIGHUP)
     key = f"members/{member.name}"
     cluster.wait(lambda: ("poolers" in json.loads(cluster.stored(key).value)) == bool(entries), 60, "the local poolers")
+
+
+@contextmanager
+def faulty_member(cluster: TestCluster, status: Callable[[str], int]) -> Iterator[list[str]]:
+    """Add the member `faulty` with a local pooler. `status` answers each step of a hold. Yield the steps received."""
+    steps: list[str] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            step = json.loads(self.rfile.read(int(self.headers["Content-Length"]))).get("step")
+            steps.append(step)
+            with suppress(OSError):
+                self.send_response(status(step))
+                self.send_header("Content-Length", "2")
+                self.end_headers()
+                self.wfile.write(b"{}")
+
+    def is_listed() -> bool:
+        return "faulty" in json.dumps(cluster.leader().get("/cluster?view=last"))
+
+    assert cluster.etcd
+    key = f"/service/{cluster.scope}/members/faulty"
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}/patroni"
+        tags = {"nofailover": True, "nostream": True}
+        etcdctl(cluster.etcd, "put", key, json.dumps({"api_url": url, "poolers": ["own"], "tags": tags}))
+        try:
+            cluster.wait(is_listed, 60, "the member faulty")
+            yield steps
+        finally:
+            etcdctl(cluster.etcd, "del", key)
+            server.shutdown()
+    cluster.wait(lambda: not is_listed(), 60, "the removal of the member faulty")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from contextlib import closing
 from typing import Any
 from urllib.parse import quote
@@ -32,6 +33,7 @@ _LONG_TRANSACTION_SECONDS = 10.0
 """The pause is delayed this long at most while a transaction is open that would outlast `drain`."""
 _RETRY_SECONDS = 3.0
 _POLL_SECONDS = 0.5
+_CANCEL_POLL_SECONDS = 0.05
 _ANNOUNCE_SECONDS = 0.5
 _REFUSAL_SECONDS = 60.0
 _TRANSACTIONS = """
@@ -109,6 +111,8 @@ class _Hold:
         self._context, self._participant, self._plan, self._step, self._must = context, participant, plan, step, must
         self._others = others
         self._parties = [member for member in others if member.data.get(LOCAL_POOLERS)]
+        self._lost: dict[str, Result] = {}
+        """The failure of each party that has missed a step. It is not asked again, and fails all later steps."""
         self._reported: set[Problem] = set()
         self.paused = False
 
@@ -138,15 +142,21 @@ class _Hold:
         self.paused = True
 
     def cancel(self) -> None:
-        self._ask_parties("cancel")
+        """Have all parties resume their poolers, including lost ones, which may have paused them."""
+        step = replace(self._step, step="cancel")
+        self._participant.carry_out(step)
+        self._announce(step, self._parties)
 
     def _attempt(self, surveys: Sequence[Result], *, keep: bool) -> list[Problem]:
-        self._sleep(0)
+        """Announce the hold and pause the poolers. Return the problems that have not been accepted before."""
+        self._raise_if_cancelled()
         step = replace(self._step, databases=surveys[0].databases)
-        self._announce(step, self._parties, wait=TIMEOUT)
+        pausing = [member for member in self._parties if member.name not in self._lost]
+        self._announce(step, pausing, wait=TIMEOUT)
         self._participant.carry_out(step)
-        self._announce(step, [member for member in self._others if member not in self._parties])
-        return [problem for result in self._ask_parties("pause", keep=keep) for problem in result.problems]
+        self._announce(step, [member for member in self._others if member not in pausing])
+        results = self._ask_parties("pause", keep=keep)
+        return [problem for result in results for problem in result.problems if problem not in self._reported]
 
     def _survey(self) -> list[Result]:
         surveys = self._ask_parties("survey")
@@ -156,11 +166,13 @@ class _Hold:
     def _sleep(self, seconds: float) -> None:
         """Wait, but raise Refusal as soon as the hand-over is cancelled."""
         limit = Deadline(seconds)
-        while not (reason := self._plan.cancelled()):
-            if limit.passed:
-                return
-            time.sleep(min(0.05, limit.remaining()))
-        raise Refusal(reason)
+        while not limit.passed:
+            self._raise_if_cancelled()
+            time.sleep(min(_CANCEL_POLL_SECONDS, limit.remaining()))
+
+    def _raise_if_cancelled(self) -> None:
+        if reason := self._plan.cancelled():
+            raise Refusal(reason)
 
     def _check(self, problems: Sequence[Problem]) -> None:
         """Raise Refusal if the mode is `must` and a pooler cannot hold its clients. Otherwise log each problem once."""
@@ -196,31 +208,44 @@ class _Hold:
     # ---------------------------------------------------------------- messages to the members
 
     def _ask_parties(self, name: StepName, *, keep: bool = False) -> list[Result]:
-        """Have all parties carry out a step in parallel. The first result is this member's."""
-        step = replace(self._step, step=name, keep=keep)
+        """Have all parties carry out a step in parallel. The first result is this member's.
+
+        Raise Refusal as soon as the hand-over is cancelled, so that a silent party cannot delay a failover."""
+        step, results = replace(self._step, step=name, keep=keep), Future[list[Result]]()
 
         def ask(member: Member | None) -> Result:
             if member is not None:
-                return self._ask_member(member, step)
+                return self._lost.get(member.name) or self._ask_member(member, step)
             if name == "prepare":
                 return self._participant.prepare(step, on_resumed=self._report_end)
             return self._participant.carry_out(step) if self._context.settings().poolers else Result()
 
-        return map_in_parallel(ask, [None, *self._parties], threads=64)
+        def ask_all() -> None:
+            try:
+                results.set_result(map_in_parallel(ask, [None, *self._parties], threads=64))
+            except Exception as error:
+                results.set_exception(error)
+
+        if (thread := try_start_thread("hold", ask_all)) is None:
+            ask_all()
+        while thread is not None and thread.is_alive():
+            self._raise_if_cancelled()
+            thread.join(_CANCEL_POLL_SECONDS)
+        return results.result(0)
 
     def _ask_member(self, member: Member, step: Step) -> Result:
         try:
             result = self._post(member, step, STEP_SECONDS + step.drain if step.step == "prepare" else None)
         except (ApiUnreachable, ValidationError) as error:
-            self._parties = [party for party in self._parties if party is not member]
             text = f"the member did not carry out POST /hold: {error}"
-            return Result((Problem(f"on {member.name}", text, "Check its daemon, or stop it"),))
+            self._lost[member.name] = Result((Problem(f"on {member.name}", text, "Check its daemon"),))
+            return self._lost[member.name]
         problems = tuple(replace(problem, pooler=f"{problem.pooler} on {member.name}") for problem in result.problems)
         backends = {f"{name} on {member.name}": pids for name, pids in result.backends.items()}
         return replace(result, problems=problems, backends=backends)
 
     def _announce(self, step: Step, members: Sequence[Member], wait: float = _ANNOUNCE_SECONDS) -> None:
-        """Send an announcement, and wait briefly. A member that is down, or too old for it, does not delay the hold."""
+        """Send a step whose result is not needed, and wait briefly, so that a member that is down delays little."""
 
         def send(member: Member) -> None:
             try:

@@ -79,11 +79,11 @@ class LeaderFollower:
     def _follow(self) -> None:
         context, settings = self._context, self._context.settings()
         promoted, self._promoted = self._promoted, False
-        if (not promoted and self._is_current(settings)) or self.participant.fallback.holding:
+        if (not promoted and self._is_current(settings)) or self.participant.fallback.holds_target:
             return  # during a hold, only the holder may reload
         cluster = self._wait_for_promotion(promoted)
         leader = cluster.leader_name if cluster else None
-        if cluster is None or leader is None or self.participant.fallback.holding:
+        if cluster is None or leader is None or self.participant.fallback.holds_target:
             return
         old, self._leader = self._leader, leader
         planned = time.monotonic() < self.participant.planned_until or context.state.dynamic(cluster).pause

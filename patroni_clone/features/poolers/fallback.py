@@ -27,7 +27,7 @@ _GRACE_SECONDS = 1.5
 """The holder's own limit comes first. Clients must not wait more than 2 s beyond it."""
 _REPEAT_SECONDS = 1.0
 _GIVE_UP_SECONDS = 600.0
-"""After this time, a pause is more likely to be an operator's than the rest of a hold."""
+"""After this time, a pause is more likely to be an operator's than left over from a hold."""
 
 
 class _Saved(Struct):
@@ -48,10 +48,11 @@ class Fallback:
         self._failures = LogOnce(logger)
 
     @property
-    def holding(self) -> bool:
-        """True while an announced hold lasts."""
+    def holds_target(self) -> bool:
+        """True while an announced hold lasts for a pooler with a `target` file."""
+        names = {pooler.name for pooler in self._context.settings().poolers if pooler.target is not None}
         with self._changed:
-            return any(time.monotonic() < until for until, _ in self._pending.values())
+            return any(name in names and time.monotonic() < until for (name, _), (until, _) in self._pending.items())
 
     def announce(self, step: Step) -> None:
         """Expect the end of a hold. For each database, this replaces an earlier announcement."""

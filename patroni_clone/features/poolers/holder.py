@@ -16,6 +16,7 @@ import time
 from contextlib import suppress
 
 from msgspec import Struct, json
+from msgspec.structs import replace
 
 from ...postgresql.directory.sidecar_notes import Note
 from ...postgresql.server.connection import QueryError
@@ -25,7 +26,7 @@ from .events import Occasion
 from .inspection import inspect_all
 from .messages import HOLD, Outcome, Problem, Result, Step
 from .pause import Pause, Unit
-from .probe import identify
+from .probe import Identity, identify
 from .settings import Pooler
 
 _POLL_SECONDS = 0.02
@@ -46,7 +47,7 @@ class Order(Struct, frozen=True):
 
 class Holder:
     def __init__(self, order: Order) -> None:
-        self._order = order
+        self._order, self._occasion = order, order.occasion
         self._units: list[Unit] = []
         self._chosen: list[Unit] = []
         self._pauses: list[Pause] = []
@@ -118,23 +119,28 @@ class Holder:
         return Result(tuple(problems))
 
     def _check_members(self) -> str:
-        """Return why the new primary could not be found by probing the members, or ''."""
-        occasion = self._order.occasion
-        servers, started, failures = occasion.servers, {}, {}
+        """Return why the new primary could not be found by probing the members, or ''.
+
+        A standby that was promoted by hand is left out of the search, because it would pass for the new primary."""
+        servers, old = self._occasion.servers, self._occasion.old
+        found: dict[str, Identity] = {}
+        failures: dict[str, str] = {}
 
         def probe(name: str) -> None:
             try:
-                started[name] = identify(servers.members[name], servers.login).started
+                found[name] = identify(servers.members[name], servers.login)
             except QueryError as error:
                 failures[name] = f"cannot log in to the server of {name}: {error}"
 
-        map_in_parallel(
-            probe, servers.members if occasion.reason == "switchover" else {occasion.old} & {*servers.members}
-        )
-        if occasion.old not in started:
-            return failures.get(occasion.old, "the primary has not published its address")
-        self._started = started[occasion.old]
-        return next(iter(failures.values()), "") if len(started) == 1 else ""
+        map_in_parallel(probe, servers.members)
+        if old not in found:
+            return failures.get(old, "the primary has not published its address")
+        self._started = found.pop(old).started
+        promoted = {name for name, server in found.items() if not server.in_recovery}
+        members = {name: address for name, address in servers.members.items() if name not in promoted}
+        self._occasion = replace(self._occasion, servers=replace(servers, members=members))
+        needs_standby = self._occasion.reason == "switchover"
+        return next(iter(failures.values()), "") if needs_standby and not found else ""
 
     def _survey(self) -> Result:
         """Open the session of each unit, and choose those to pause. A database that is already paused is left alone."""
@@ -170,7 +176,7 @@ class Holder:
     def _pause(self, step: Step) -> Result:
         if not self._chosen:
             return Result()
-        pause = Pause(self._chosen, self._order.occasion, self._started, step.seconds, step.drain)
+        pause = Pause(self._chosen, self._occasion, self._started, step.seconds, step.drain)
         self._chosen = []
         self._pauses.append(pause)
         problems = pause.wait_until_drained()

@@ -17,7 +17,7 @@ from . import target
 from .events import Occasion, run_event
 from .messages import ANOTHER_CLUSTER, Database, Inspection, Problem
 from .pgbouncer import TIMEOUT, Console
-from .probe import IN_A_ROW, Address, Identity, Servers, accepts_connections, identify, is_local
+from .probe import IN_A_ROW, Address, Identity, accepts_connections, identify, is_local
 from .settings import Pooler
 
 _LONGEST_LOGIN_RETRY = 1.0
@@ -40,7 +40,7 @@ def inspect(pooler: Pooler, passfile: str, occasion: Occasion, seconds: float) -
         return replace(found, version="command", problems=(Problem(pooler.name, failure),) if failure else ())
     with closing(Console(pooler, passfile)) as console:
         try:
-            return _Inspector(pooler, console, occasion.servers).run(seconds)
+            return _Inspector(pooler, console, occasion).run(seconds)
         except QueryError as error:
             remedy = (
                 f"Check that PgBouncer runs, that the user in conn is one of its admin_users, and that {passfile} has "
@@ -52,8 +52,9 @@ def inspect(pooler: Pooler, passfile: str, occasion: Occasion, seconds: float) -
 class _Inspector:
     """Inspects one PgBouncer. The constructor and `run` raise QueryError."""
 
-    def __init__(self, pooler: Pooler, console: Console, servers: Servers) -> None:
-        self._pooler, self._console, self._servers = pooler, console, servers
+    def __init__(self, pooler: Pooler, console: Console, occasion: Occasion) -> None:
+        self._pooler, self._console, self._servers = pooler, console, occasion.servers
+        self._moves_primary = occasion.reason in ("switchover", "shutdown")
         self._version = ".".join(map(str, console.version()))
         self._config = {row.key: row.value for row in console.show("CONFIG")}
         self._problems: list[Problem] = []
@@ -151,7 +152,7 @@ class _Inspector:
             elif database.routing == "probe" and self._is_fixed(address):
                 text = f"database {database.name} routes to one member, {address}, and will not follow a switchover"
                 remedy = "Route it through HAProxy, or define it in the template of target"
-                self._problems.append(Problem(self._pooler.name, text, remedy, blocks=False))
+                self._problems.append(Problem(self._pooler.name, text, remedy, blocks=self._moves_primary))
 
     def _is_fixed(self, address: Address) -> bool:
         return len(self._servers.members) > 1 and address in self._servers.members.values()

@@ -20,7 +20,7 @@ from .messages import Hold, Outcome, Problem, Result, Step
 
 _EXIT_SECONDS = 3.0
 _NOTICE_SECONDS = 5.0
-"""After a hold, this member has seen the new leader within this time. A later change is a failover."""
+"""A change of the leader that this member sees later than this after a hold counts as a failover."""
 
 
 class Participant:
@@ -74,11 +74,10 @@ class Participant:
         return Result()
 
     def _cancel(self, hold_id: str) -> None:
-        """Resume the poolers at once, and wait for the holder to exit."""
+        """Tell the holder to resume the poolers. This does not wait, because a failover may have to follow."""
         self.planned_until = -inf
         if (holder := self._holder) and holder.occasion.id == hold_id:
             holder.end()
-            holder.exited.wait(_EXIT_SECONDS)
 
     def _expect(self, step: Step) -> None:
         """Prepare for a pause that may never be ended by its holder. This precedes the pause, so no client waits."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -15,17 +15,14 @@ from ...system.threads import start_thread
 from . import target
 from .events import Occasion, run_event
 from .messages import Database, Problem
-from .pgbouncer import TIMEOUT, Console
+from .pgbouncer import OVERTIME, TIMEOUT, Console, failure_of, repeat_until
 from .probe import Address, Identity, wait_for_server
 from .settings import Pooler
 
 _POLL_SECONDS = 0.005
 _RELOAD_SECONDS = 0.1
-_REPEAT_SECONDS = 1.0
 _ROUTE_SECONDS = 2.5
 """The time that a route which cannot be probed gets to follow a promotion."""
-_OVERTIME_SECONDS = 60.0
-"""RESUME is repeated this long after the hold, because a frozen PgBouncer runs its PAUSE when it continues."""
 
 
 class Unit:
@@ -52,7 +49,8 @@ class Pause:
         self._new_primary, self._promoted_at = "", inf
         self._routes: set[Address] = set()
         self._reload_lock = threading.Lock()
-        self._problems: list[Problem] = []
+        self._failures = dict.fromkeys(units, "it has not confirmed the pause")
+        """Why each unit is not paused, or ''."""
         self._drained = threading.Semaphore(0)
         self._threads = [start_thread("pause", self._run, unit) for unit in units]
 
@@ -67,7 +65,7 @@ class Pause:
         if any(db is None or db.routing != "probe" for db in databases):
             for name in self._occasion.servers.members:
                 start_thread("member", self._watch_member, name)
-        return tuple(self._problems)
+        return tuple(Problem(unit.pooler.name, failure) for unit, failure in self._failures.items() if failure)
 
     def withdraw(self) -> None:
         """Resume all units now, and wait briefly until that is done."""
@@ -122,13 +120,12 @@ class Pause:
         if unit.database is None:
             failure = run_event(unit.pooler.command, "hold", self._variables(None), self._drain)
         else:
-            failure = _failure(partial(unit.console.pause, unit.database.name, self._drain))
+            failure = failure_of(partial(unit.console.pause, unit.database.name, self._drain))
             if failure:
                 late = time.monotonic() >= self._began + self._drain
                 why = f"did not become idle within {self._drain:g} s" if late else f"was not paused: {failure}"
                 failure = f"database {unit.database.name} {why}"
-        if failure:
-            self._problems.append(Problem(unit.pooler.name, failure))
+        self._failures[unit] = failure
 
     def _is_ready(self, unit: Unit) -> bool:
         database = unit.database
@@ -162,25 +159,16 @@ class Pause:
         return False
 
     def _resume(self, unit: Unit) -> None:
-        while True:
-            if unit.database is None:
-                new = self._new_primary or (self._occasion.old if self.withdrawn else "")
-                failure, overtime = run_event(unit.pooler.command, "release", self._variables(new), TIMEOUT), 0.0
-            else:
-                failure, overtime = _failure(partial(unit.console.resume, unit.database.name)), _OVERTIME_SECONDS
-            if not failure or time.monotonic() >= self._deadline.at + overtime:
-                break
-            time.sleep(_REPEAT_SECONDS)
+        def release() -> str:
+            new = self._new_primary or (self._occasion.old if self.withdrawn else "")
+            return run_event(unit.pooler.command, "release", self._variables(new), TIMEOUT)
+
+        if unit.database is None:
+            failure = repeat_until(self._deadline, release)
+        else:
+            failure = unit.console.insist_on_resume(unit.database.name, self._deadline.remaining() + OVERTIME)
         unit.paused = bool(failure)
         self.seconds = max(self.seconds, time.monotonic() - self._began)
 
     def _variables(self, new: str | None) -> dict[str, str]:
         return self._occasion.variables(self._deadline.remaining(), new)
-
-
-def _failure(command: Callable[[], None]) -> str:
-    try:
-        command()
-    except QueryError as error:
-        return str(error)
-    return ""

@@ -3,21 +3,44 @@
 from __future__ import annotations
 
 import re
+import time
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from psycopg2.extras import NamedTupleCursor
 
+from ...domain.timing import Deadline
 from ...postgresql.configuration.conninfo import parse_conninfo
 from ...postgresql.server.connection import Connection, QueryError
 from .settings import Pooler
 
 TIMEOUT = 2.0
 """The seconds that a pooler or a server gets for one command, including the login."""
+OVERTIME = 60.0
+"""The seconds for which RESUME is repeated, because a frozen PgBouncer runs a PAUSE or KILL when it continues."""
 APPLICATION = "Patroni poolers"
+_REPEAT_SECONDS = 1.0
+
+
+def failure_of(command: Callable[[], None]) -> str:
+    """Run a console command. Return why it has failed, or ''."""
+    try:
+        command()
+    except QueryError as error:
+        return str(error)
+    return ""
+
+
+def repeat_until(limit: Deadline, attempt: Callable[[], str]) -> str:
+    """Repeat an attempt until it returns '' or the time is over. Return its last result."""
+    while (failure := attempt()) and not limit.passed:
+        time.sleep(_REPEAT_SECONDS)
+    return failure
 
 
 class Console:
-    """One session, opened on demand. Every method raises QueryError, at the latest after its timeout."""
+    """One session, opened on demand. Its commands raise QueryError, at the latest after their timeout."""
 
     def __init__(self, pooler: Pooler, passfile: str) -> None:
         self._given = parse_conninfo(pooler.conn)
@@ -60,6 +83,10 @@ class Console:
             if getattr(self.databases().get(database), "paused", False):
                 self._run("RESUME", database)  # the session may just have been stale
 
+    def insist_on_resume(self, database: str, seconds: float) -> str:
+        """Repeat `resume` for up to `seconds`. Return why it has failed, or ''."""
+        return repeat_until(Deadline(seconds), lambda: failure_of(partial(self.resume, database)))
+
     def reload(self) -> None:
         self._connection.query("RELOAD", timeout=TIMEOUT)
 
@@ -72,7 +99,8 @@ class Console:
         try:
             self._run("KILL", database)
         finally:
-            self.resume(database)
+            if failure := self.insist_on_resume(database, OVERTIME):
+                raise QueryError(f"database {database} may be paused: {failure}. Run: patronictl poolers --resume")
 
     def kill_client(self, client_id: int) -> None:
         self._connection.query(f"KILL_CLIENT {client_id:d}", timeout=TIMEOUT)
