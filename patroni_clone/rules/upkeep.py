@@ -185,6 +185,17 @@ def _note_voter_addresses(obs: Observation) -> Steps:
     return () if found == known else (election_memory.voters_listed(found),)
 
 
+def _note_wal_sources(obs: Observation) -> Steps:
+    """Remember the server addresses of the other members for as long as `/failsafe` lists them; see `following`."""
+    known, found = obs.memory.election.wal_sources, {}
+    for name in obs.cluster.failsafe or ():
+        member = obs.cluster.member(name)
+        url = known.get(name) if member is None else None if member.diverged else member.conn_url
+        if url and name != obs.name:
+            found[name] = url
+    return () if found == known else (election_memory.wal_sources_listed(found),)
+
+
 def _note_streaming(obs: Observation) -> Steps:
     """Note that this standby receives WAL under a leader, so it need not wait for an earlier leader with more WAL."""
     follows = obs.cluster.leader_name is not None and obs.server.receiving
@@ -279,6 +290,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     sync.keep_on_standby,
     fallbacks.update_choice,
     _note_voter_addresses,
+    _note_wal_sources,
     quorum_barrier.forget_expired_vote,
     _note_streaming,
     _forget_failsafe_position,

@@ -14,9 +14,11 @@ from patroni_clone.rules import model as m
 from patroni_clone.rules import steps as s
 from patroni_clone.rules.failover import failsafe
 from patroni_clone.simulate.__main__ import Plan, run
+from patroni_clone.simulate.events import cut_from_store
 from patroni_clone.simulate.world import World
 
 from .test_fence import led
+from .test_planned_operations import settled, until_led
 
 Patch = pytest.MonkeyPatch
 LIMIT = 60  # seeds within which a mutant must be found
@@ -108,3 +110,19 @@ def test_a_switchover_succeeds_soon_after_the_store_has_returned() -> None:
     world.run(12.0)
     assert any(node.server.writable for node in world.nodes.values() if node is not leader)
     world.end()
+
+
+@pytest.mark.parametrize("lag_limit", [0, 1 << 30])
+def test_missing_wal_is_fetched_from_a_standby_that_only_failsafe_lists(lag_limit: int) -> None:
+    """Its member key expires before the leader lock does, so the last view with a leader lacks it, too."""
+    world, first = settled(1, untagged=True, dynamic={"failsafe_mode": True, "maximum_lag_on_failover": lag_limit})
+    ahead, behind = (node for node in world.nodes.values() if node is not first)
+    world.run(60.0)
+    cut_from_store(world, ahead)
+    world._cut.add((behind.name, first.name))
+    world.run(19.0)
+    first.power_off()
+    received = set(ahead.server.data.wal)
+    assert not received <= set(behind.server.data.wal)
+    assert until_led(world, 150, but=first) is behind
+    assert received <= set(behind.server.data.wal)

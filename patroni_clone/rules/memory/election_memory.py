@@ -60,6 +60,9 @@ class ElectionMemory(Struct, frozen=True):
     yielded_at: float | None = None
     """When this member released the lock because it could not be promoted or could not serve. It lets other candidates
     go first for `ttl` seconds."""
+    wal_sources: Mapping[str, str] = field(default_factory=dict)
+    """The last `conn_url` of each other member that `/failsafe` lists, unless it has diverged. The election waits for
+    such a member even after its member key has expired, so this member must still be able to fetch its WAL."""
 
 
 _assign = assigner(ElectionMemory)
@@ -95,6 +98,10 @@ def failsafe_lsn_received(lsn: int, leader: str) -> UpdateMemory:
 
 def voters_listed(addresses: Mapping[str, str]) -> UpdateMemory:
     return _assign(voter_addresses=addresses)
+
+
+def wal_sources_listed(addresses: Mapping[str, str]) -> UpdateMemory:
+    return _assign(wal_sources=addresses)
 
 
 def vote_requested(request: VoteRequest) -> UpdateMemory:

@@ -71,18 +71,25 @@ def _furthest(obs: Observation) -> Member | None:
     it lacks commits of a cleanly stopped primary, or if that standby waits for it; see `precedence`."""
     if not obs.cluster.unlocked or obs.pause or obs.memory.election.unlocked_since is None or not obs.server.position:
         return None
-    mine, former = obs.server, obs.memory.election.last_led_view
+    mine = obs.server
     waited = precedence.patience(obs) <= 0 or (clean_stop.lacks_commits(obs) and not mine.replaying)
     newest = max(mine.timeline, history.newest(obs.cluster))  # Any later timeline was begun by a manual promotion.
     sources = []
     for name, answer in obs.answers.peers.items():
-        member = obs.cluster.member(name) or (former.member(name) if former else None)
+        member = _last_known(obs, name)
         if member is None or member.diverged or answer.error or not answer.in_recovery:
             continue
         ahead = mine.timeline <= answer.timeline <= newest and answer.position > mine.position
         if ahead and (waited or precedence.should_catch_up(obs, member, answer)):
             sources.append((answer.timeline, answer.position, name, member))
     return max(sources)[-1] if sources else None
+
+
+def _last_known(obs: Observation, name: str) -> Member | None:
+    """Return the member with its server address, also if its member key has expired."""
+    former, url = obs.memory.election.last_led_view, obs.memory.election.wal_sources.get(name)
+    found = obs.cluster.member(name) or (former.member(name) if former else None)
+    return found or (Member(name, {"conn_url": url}) if url else None)
 
 
 def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: bool = False) -> Decision:
