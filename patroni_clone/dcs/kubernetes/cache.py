@@ -199,7 +199,7 @@ class Cache:
         if pod is None or value is None:
             self._keys.pop(key, None)
         else:
-            self._keys[key] = RawKey(members.with_pod_problem(value, pod) if not self._name else value)
+            self._keys[key] = RawKey(value if self._name else members.with_remarks(value, pod, self.layout.kind))
         return [] if old == new else [(key, kind_of(old, new))]
 
     def _leader_change(self) -> _News:

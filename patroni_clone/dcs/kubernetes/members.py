@@ -75,11 +75,17 @@ def pod_problem(pod: Resource) -> str | None:
     return "not ready" if any(c.get("type") == "Ready" and c.get("status") != "True" for c in conditions) else None
 
 
-def with_pod_problem(value: str, pod: Resource) -> str:
-    """Return the member key with an additional remark if the pod has a problem."""
-    problem = pod_problem(pod)
-    data = parse_json(value) if problem else None
+def with_remarks(value: str, pod: Resource, kind: str) -> str:
+    """Return the member key with remarks if the pod has a problem, or if its daemon uses another kind of object."""
+    remarks = []
+    if problem := pod_problem(pod):
+        remarks.append(f"Its pod is {problem}, so the state that it has published may be outdated")
+    if (used := pod.annotations.get(KIND, kind)) != kind:
+        remarks.append(
+            f"Its daemon stores the cluster in {used}, but patronictl reads {kind}, so the roles may be wrong. "
+            "Give patronictl the same kubernetes.use_endpoints as the members"
+        )
+    data = parse_json(value) if remarks else None
     if not isinstance(data, dict):
         return value
-    remark = f"Its pod is {problem}, so the state that it has published may be outdated"
-    return compact_json({**data, "remarks": [remark, *Member("", data).remarks]})
+    return compact_json({**data, "remarks": [*remarks, *Member("", data).remarks]})
