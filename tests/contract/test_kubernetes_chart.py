@@ -12,11 +12,15 @@ from typing import Any
 
 import pytest
 import yaml
+from click.testing import CliRunner
 
 from patroni_clone import RELEASE
 from patroni_clone.config.checks.unused import unused_keys
+from patroni_clone.config.keys.stores import KNOWN
+from patroni_clone.ctl import ctl
 from patroni_clone.dcs.kubernetes import rights
 from patroni_clone.dcs.kubernetes.layout import Layout
+from patroni_clone.dcs.kubernetes.members import KIND
 from patroni_clone.dcs.kubernetes.settings import KubernetesSettings
 from tests.support.book import TOP
 from tests.support.etcd import wait_until
@@ -123,6 +127,49 @@ def test_the_api_server_accepts_the_chart_with_every_option(run: Run, namespace:
     check_installation(namespace)
 
 
+@pytest.mark.parametrize("endpoints", [False, True])
+def test_use_endpoints_cannot_be_changed(run: Run, namespace: str, endpoints: bool) -> None:
+    """After `helm uninstall`, no running member could keep a new one from creating a second cluster."""
+    server, url = shared_server(), f"/api/v1/namespaces/{namespace}"
+    stored = {"metadata": {"name": "batman-config", "annotations": {"initialize": "7"}}}
+    if endpoints:
+        server.call("POST", f"{url}/services", {"metadata": {"name": "batman-config"}, "spec": {"clusterIP": "None"}})
+    server.call("POST", f"{url}/{'endpoints' if endpoints else 'configmaps'}", stored)
+    install = "helm", "install", "batman", CHART, "--kubeconfig", server.kubeconfig, "--namespace", namespace
+    right, wrong = (f"useEndpoints={json.dumps(value)}" for value in (endpoints, not endpoints))
+    assert f"Set {right}" in run(*install, "--set", wrong).stderr
+    server.call("POST", f"{url}/{'configmaps' if endpoints else 'endpoints'}", stored)  # A leftover does no harm.
+    done = run(*install, "--set", right)
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_long_number_is_a_tag(run: Run) -> None:
+    objects = {each["kind"]: each for each in render(run, {"image": {"tag": 20261226}})}
+    assert objects["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["image"] == "patroni-clone:20261226"
+
+
+def test_patronictl_outside_a_pod(run: Run, namespace: str, tmp_path: Path) -> None:
+    """The manual's configuration finds the chart's pods, and `list` reports a wrong `use_endpoints`."""
+    server, file = shared_server(), tmp_path / "patronictl.yaml"
+    objects = {each["kind"]: each for each in render(run, {})}
+    pod = objects["StatefulSet"]["spec"]["template"]
+    pod["metadata"].update(name="batman-0", annotations={"status": '{"state":"running"}', KIND: "configmaps"})
+    pod["spec"]["volumes"].append({"name": "data", "emptyDir": {}})
+    server.call("POST", f"/api/v1/namespaces/{namespace}/serviceaccounts", objects["ServiceAccount"])
+    server.call("POST", f"/api/v1/namespaces/{namespace}/pods", pod)
+
+    manual = (TOP / "docs/kubernetes.md").read_text()
+    config = yaml.safe_load(manual.partition("<!-- run: outside -->\n```yaml")[2].partition("```")[0])
+    (tmp_path / "password").write_text("secret")
+    config["ctl"]["authentication"]["password_file"] = str(tmp_path / "password")
+    for wrong in False, True:
+        config["kubernetes"].update(namespace=namespace, use_endpoints=wrong)
+        file.write_text(json.dumps(config))
+        result = CliRunner(env={"KUBECONFIG": str(server.kubeconfig)}).invoke(ctl, ["-c", str(file), "list"])
+        assert "| batman-0 " in result.output
+        assert ("the same kubernetes.use_endpoints" in result.output) == wrong
+
+
 def test_the_pod_monitor_and_the_probes_follow_tls(run: Run) -> None:
     """The API server does not know a PodMonitor without the Prometheus operator."""
     values = {**EVERY_OPTION, "podMonitor": {"enabled": True, "labels": {"release": "prometheus"}}}
@@ -141,6 +188,11 @@ def test_the_pod_monitor_and_the_probes_follow_tls(run: Run) -> None:
         ("batman", "useEndpoints=no", "useEndpoints"),
         ("batman", "config.kubernetes.use_endpoints=true", "config.kubernetes.use_endpoints must agree"),
         ("batman", "config.kubernetes.labels.team=a", "config.kubernetes.labels must agree"),
+        *[("batman", f"config.{dcs}.hosts=a", f"config.{dcs} would replace") for dcs in KNOWN if dcs != "kubernetes"],
+        ("batman", "config.restapi.authentication.password=x", "config.restapi.authentication.password would be"),
+        ("batman", "config.postgresql.authentication.rewind.sslpassword=x", "use passwordSecret"),
+        ("batman", "config=null", "missing property 'config'"),
+        ("batman", "storage.size=10GB", "Gi|Ti"),
         ("my.db", "members=3", "begin with a letter"),
     ],
 )

@@ -50,10 +50,46 @@ postgresql:
 {{- end }}
 {{- end }}
 
+{{/* Fails if the mapping `given` contains a secret at any depth. */}}
+{{- define "patroni.refuseSecrets" -}}
+{{- range $key, $value := .given }}
+{{- $place := printf "%s.%s" $.place $key }}
+{{- if kindIs "map" $value }}
+{{- include "patroni.refuseSecrets" (dict "given" $value "place" $place) }}
+{{- else if and $value (has $key (list "password" "sslpassword" "keyfile_password")) }}
+{{- fail (printf "%s would be readable in a ConfigMap. Remove it from the values, and use passwordSecret, or extraEnv with a secretKeyRef" $place) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Fails if the namespace has this cluster only in the other kind of object, where the members would not find it. */}}
+{{- define "patroni.refuseOtherKind" -}}
+{{- $name := printf "%s-config" .Release.Name }}
+{{- $other := dict }}
+{{- if .Values.useEndpoints }}
+{{- $other = lookup "v1" "ConfigMap" .Release.Namespace $name }}
+{{- else if lookup "v1" "Service" .Release.Namespace $name }}{{/* Each request for Endpoints prints a deprecation warning. */}}
+{{- $other = lookup "v1" "Endpoints" .Release.Namespace $name }}
+{{- end }}
+{{- if hasKey (dig "metadata" "annotations" dict $other) "initialize" }}
+{{- $own := lookup "v1" (ternary "Endpoints" "ConfigMap" .Values.useEndpoints) .Release.Namespace $name }}
+{{- if not (hasKey (dig "metadata" "annotations" dict $own) "initialize") }}
+{{- fail (printf "useEndpoints cannot be changed, because the cluster %s is stored in %s/%s. Set useEndpoints=%t, or remove that cluster first" .Release.Name $other.kind $name (not .Values.useEndpoints)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "patroni.config" -}}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" .Release.Name) }}
 {{- fail "The name of the release also names Services and pods. Use at most 52 lower-case letters, digits and '-', and begin with a letter" }}
 {{- end }}
+{{- range list "consul" "etcd" "etcd3" "raft" "zookeeper" }}
+{{- if hasKey $.Values.config . }}
+{{- fail (printf "config.%s would replace Kubernetes as the DCS, so no pod would get a role label. Remove it from the values" .) }}
+{{- end }}
+{{- end }}
+{{- include "patroni.refuseSecrets" (dict "given" .Values.config "place" "config") }}
+{{- include "patroni.refuseOtherKind" . }}
 {{- $fixed := include "patroni.fixedConfig" . | fromYaml }}
 {{- include "patroni.refuseOverrides" (dict "fixed" $fixed "given" .Values.config "place" "config") }}
 {{- mergeOverwrite (deepCopy .Values.config) $fixed | toYaml }}

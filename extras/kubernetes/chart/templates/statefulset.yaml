@@ -1,4 +1,6 @@
 {{- $scheme := ternary "HTTP" "HTTPS" (empty (dig "restapi" "certfile" "" .Values.config)) -}}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
+{{- if kindIs "float64" $tag }}{{ $tag = int64 $tag }}{{ end -}}{{/* Helm would print 20261226 as 2.0261226e+07. */ -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -57,7 +59,7 @@ spec:
             {{- end }}
       containers:
         - name: postgres
-          image: {{ printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          image: {{ printf "%s:%v" .Values.image.repository $tag | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           ports:
             - {name: postgresql, containerPort: 5432}
