@@ -227,6 +227,7 @@ WARNINGS: list[tuple[dict[str, Any], str]] = [
     ({"postgresql__pg_hba": [ADMIT, "host replication r 10.9.0.0/16 md5"]}, "does not let this member's own daemon in"),
     ({"postgresql__pg_hba": [ADMIT, "local replication all peer"]}, "does not let this member's own daemon in"),
     ({"zookeeper": {"hosts": ["10.0.0.1:2181"]}}, "zookeeper {...} is not used: etcd3 comes first in the alphabet"),
+    ({"kubernetes": {"labels": {"a": "b"}}}, "kubernetes {...} is not used: etcd3 takes precedence"),
     ({"exhibitor": {"hosts": ["10.0.0.1"]}}, "exhibitor {...} is no store of this program"),
     ({"ctl": {"insecure": True, "cacert": "/ca"}}, "ctl.cacert /ca is not used while ctl.insecure is true"),
     ({"log__static_fields": {"a": "b"}}, "log.static_fields {...} has no effect on plain lines"),
