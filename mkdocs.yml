@@ -14,11 +14,11 @@ nav:
   - Start here: start.md
   - Concepts: concepts.md
   - Frequent questions: faq.md
-  - Set up:
+  - Setup:
       - The setup commands: setup.md
       - Installation and service: service.md
       - Configuration: configuration.md
-      - Stores: dcs.md
+      - Choosing a DCS: dcs.md
       - Kubernetes: kubernetes.md
       - Connecting applications: applications.md
       - Replication modes: replication.md
@@ -29,27 +29,27 @@ nav:
       - Monitoring: monitoring.md
       - Replication slots: slots.md
       - PostgreSQL versions: postgresql.md
-  - When something fails:
-      - A leader that cannot write: unable.md
+  - Failure handling:
+      - A primary that cannot write: unable.md
       - Guardian: guardian.md
       - Watchdog devices: watchdog.md
       - Failsafe mode: failsafe.md
       - Failover time: fast-failover.md
   - Runbooks:
       - Overview: operations/index.md
-      - Planned work: operations/planned.md
+      - Planned maintenance: operations/planned.md
       - Members: operations/members.md
       - Upgrades: operations/upgrade.md
       - Backup and restore: operations/backup.md
       - Adopt an existing server: operations/adopt.md
-      - From and to Patroni: operations/migration.md
-      - Outages of the cluster: operations/disasters.md
-      - The store fails: operations/store.md
+      - Migration from and to Patroni: operations/migration.md
+      - Cluster outages: operations/disasters.md
+      - DCS failures: operations/store.md
       - A disk is full: operations/full-disk.md
       - Troubleshooting by message: troubleshooting.md
   - Tools:
       - patronictl: patronictl.md
-      - Explain, journal, recordings: explain.md
+      - Explain and the decision log: explain.md
       - REST API: rest-api.md
       - Web page: ui.md
   - Reference:
@@ -61,10 +61,10 @@ nav:
       - Python interface: python-api.md
   - Known limits: limits.md
   - Performance: performance.md
-  - Inside:
+  - Development:
       - Architecture: architecture.md
       - Scripted histories: histories.md
-      - How to add: adding.md
+      - Extending the code: adding.md
       - Testing and contributing: testing.md
-      - Tested versions and stores: tested.md
+      - Tested versions and platforms: tested.md
       - Dependencies: dependencies.md
