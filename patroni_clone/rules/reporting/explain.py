@@ -308,11 +308,12 @@ def _candidacy(facts: Facts, member: Member) -> Candidacy:
         return Candidacy(member.name, False, (Reason("upgrade", text, member.name),), answer.position, answer.timeline)
     leader = facts.cluster.leader_name
     free = replace(facts.cluster, leader=None, failover=facts.request or _due(facts))
+    then = _caught_up(facts) if facts.request and facts.request.leader and facts.request.site else facts
     if facts.request and facts.request.leader:  # The leader stops cleanly once the member has received all WAL.
-        stop = CleanStop(answer.position, answer.timeline, (facts.request.leader, member.name))
+        stop = CleanStop(then.answers[member.name].position, answer.timeline, (facts.request.leader, member.name))
         free = replace(free, status=replace(free.status, clean_stop=stop))
     try:
-        verdict = election.evaluate(_observation(facts, member, answer, free, leader))
+        verdict = election.evaluate(_observation(then, member, then.answers[member.name], free, leader))
     except AnswersNeeded:
         missing = Reason("member", "not all members whose answers count were asked", member.name)
         return Candidacy(member.name, False, (missing,), answer.position, answer.timeline)
@@ -331,6 +332,15 @@ def _candidacy(facts: Facts, member: Member) -> Candidacy:
         reasons = (Reason("timeline", text, member.name, answer.timeline, primary.timeline), *reasons)
     lag = None if shared is None else max(0, primary.position - shared)
     return Candidacy(member.name, verdict.ok, reasons, answer.position, answer.timeline, lag, stale=stale)
+
+
+def _caught_up(facts: Facts) -> Facts:
+    """Return the facts after the leader has stopped, when the standbys that keep up with it all have the same WAL."""
+    streaming = (facts.answers.get(m.name) for m in facts.cluster.members if m.replication_state == "streaming")
+    standbys = [a for a in streaming if a is not None and a.in_recovery and not a.error]
+    end = max((a.position for a in standbys), default=0)
+    near = (a for a in standbys if end - a.position <= facts.dynamic.maximum_lag_on_failover)
+    return replace(facts, answers={**facts.answers, **{a.name: replace(a, position=end) for a in near}})
 
 
 def _in_third_person(text: str, name: str) -> str:

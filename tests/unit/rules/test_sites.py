@@ -17,7 +17,7 @@ from patroni_clone.rules.model import Observation
 from patroni_clone.rules.replication import fallbacks, following, sync, sync_standbys
 from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.reporting import member_key, site_loss, status
-from patroni_clone.rules.reporting.explain import Facts
+from patroni_clone.rules.reporting.explain import Facts, explain
 from patroni_clone.rules.startup.bootstrap import clone_sources
 from patroni_clone.rules.steps import Begin, ClearFailover, UpdateMemory, WriteSync
 from tests.support.rules import (
@@ -249,6 +249,14 @@ def losses(dynamic: dict[str, Any], **view: Any) -> dict:
     answers = peers(peer("a", in_recovery=False, site="dc1"), *(peer(n, POSITION - 64, site=SITES[n]) for n in "bcd"))
     facts = Facts("batman", cluster("a", *members("abcd"), status=HOME, **view), Dynamic(dynamic), answers, NOON)
     return {loss.site: loss for loss in site_loss.outcomes(facts)}
+
+
+def test_a_dry_run_names_the_requested_site_although_another_standby_is_ahead_at_the_moment() -> None:
+    standbys = (peer(n, POSITION - 64 * (n != "b"), site=SITES[n]) for n in "bcd")
+    answers = peers(peer("a", in_recovery=False, site="dc1"), *standbys)
+    view, request = cluster("a", *members("abcd"), status=HOME), switchover(leader="a", site="dc2")
+    found = explain(Facts("batman", view, Dynamic({}), answers, NOON, request=request), features=())
+    assert (found.able, [c.lag_bytes for c in found.candidates]) == (("d",), [0, 64, 64])
 
 
 def test_the_loss_of_a_site_is_explained() -> None:
