@@ -115,6 +115,8 @@ def _names(local: Mapping[str, Any]) -> Iterator[Finding]:
             yield error(path, value, "is an empty string")
         elif isinstance(value, str) and "/" in value and path != "postgresql.data_dir":
             yield error(path, value, WRONG_VALUE, "it is a part of paths in the store: no slash")
+    if "site" in local and (local["site"] is None or not str(local["site"]).strip()):
+        yield error("site", None, "didn't pass validation: Site value can't be empty", "name it, or remove the key")
     if local.get("name") == _PLACEHOLDER_NAME:
         yield error("name", _PLACEHOLDER_NAME, WRONG_VALUE, "this name is reserved")
 

@@ -81,6 +81,7 @@ CONTENT: list[tuple[dict[str, Any], str]] = [
     # wrong types
     ({"scope": 5}, "scope 5 is not a string"),
     ({"name": "  "}, "name    is an empty string"),
+    ({"site": ""}, "Site value can't be empty"),
     ({"name": "a/b"}, "name a/b didn't pass validation: Wrong value"),
     ({"name": "__patroni_strict_sync_replica_placeholder__"}, "this name is reserved"),
     ({"tags": ["nofailover"]}, "tags [...] is not a dictionary"),
