@@ -138,7 +138,8 @@ def _choose_candidate(
     members = cluster.members if site is None else cluster.sites[site]
     names = sorted(m.name for m in members if m.name != current and not m.tags.nofailover)
     if not names:
-        raise click.ClickException(f"No candidates found to {action} to")
+        cause = f"\nEvery member of site {site} is the leader or is tagged as nofailover" if site else ""
+        raise click.ClickException(f"No candidates found to {action} to{cause}")
     if given is None and not force:
         given = str(click.prompt(f"Candidate {names}", default=""))
     if not given and action == "failover":

@@ -64,6 +64,7 @@ def test_switchover_to_a_site(cluster: SitedCluster) -> None:
             until_tag(cluster, member, "nofailover", True)
         refused = cluster.attempt("switchover", "--site", "dc1", "--force")
         assert (refused.returncode, "No candidates found to switchover to" in refused.stdout) == (1, True)
+        assert "is the leader or is tagged as nofailover" in refused.stdout
         assert cluster.rest(d, "POST", "/switchover", {"leader": "d", "site": "dc1"})[0] == 412
         status, text = cluster.rest(d, "POST", "/switchover", {"leader": "d", "site": "dc9"})
         assert (status, text) == (412, "switchover is not possible: can not find members in site dc9")
