@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -129,3 +131,23 @@ def test_the_rest_api_gets_tls_without_disconnecting_a_client(cluster: TestClust
         session.close()
         cluster.ctl("switchover", "--force")
         wait_until(lambda: (found := reached(proxy.leader)) and found[0] != leader.pg_port and not found[1])
+
+
+def test_haproxy_keeps_the_sessions_while_a_daemon_stalls(cluster: TestCluster, tls: Path) -> None:
+    def with_tls(text: str) -> str:
+        return re.sub(r"(?m)^    server .*$", rf"\g<0> check-ssl verify required ca-file {tls}/ca.pem", text)
+
+    for member in cluster.members:
+        for step in steps(REST, tls):
+            edit(member.config_file, step)
+    cluster.start(*(member.name for member in cluster.members))
+    with haproxy(cluster, with_tls) as proxy:
+        port, _ = wait_until(lambda: reached(proxy.leader), 120, "a route to the primary")
+        leader = next(member for member in cluster.members if member.pg_port == port)
+        with closing(psycopg2.connect(**LOGIN, port=proxy.leader)) as session:
+            leader.send(signal.SIGSTOP)
+            try:
+                session.cursor().execute("SELECT pg_sleep(2.5)")
+            finally:
+                leader.send(signal.SIGCONT)
+            session.cursor().execute("SELECT 1")

@@ -40,14 +40,16 @@ listen stats
     stats uri /
 
 # shutdown-sessions disconnects the clients of a former primary.
-# A TLS handshake must complete within the check interval, so the line with check-ssl raises that to 1 s.
-# To reach a new primary sooner, remove the setting there, but only if the members always have spare CPU time.
+# inter also limits the TLS handshake of a check. With fall 4, a daemon may stall for 4 s without that effect.
+# The shorter intervals apply after a failed check or connection, so clients soon reach a new primary.
 listen leader
     bind *:5000
+    option redispatch 1
     option httpchk
     http-check send meth OPTIONS uri /primary
     http-check expect status 200
-    default-server inter 250ms fall 2 rise 1 on-marked-down shutdown-sessions
+    default-server inter 1s fastinter 100ms downinter 250ms fall 4 rise 1 on-marked-down shutdown-sessions
+    default-server observe layer4 error-limit 1 on-error fastinter
 {servers}
 
 # To exclude lagging standbys, use uri /replica?lag=100MB. To include the primary, use uri /read-only.
@@ -65,7 +67,7 @@ listen replicas
 def haproxy(plan: Plan) -> str:
     ca = f"/etc/haproxy/{plan.cluster}-ca.pem"
     servers = [
-        f"default-server check-ssl verify required ca-file {ca} inter 1s",
+        f"default-server check-ssl verify required ca-file {ca}",
         *(f"server {m.name} {m.ip}:{plan.ports.postgresql} check port {plan.ports.rest}" for m in plan.members),
     ]
     return _HAPROXY.format(cluster=plan.cluster, ca=ca, servers="\n".join(f"    {line}" for line in servers))
