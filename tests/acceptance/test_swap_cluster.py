@@ -89,7 +89,9 @@ def test_swap_and_swap_back(clusters: Pair) -> None:
     new.ctl(*swap(old, "--force", "--primary-slot-name", "east"))
     assert by_role(clusters)[1] is new
     new.until_value(new.leader(), "SELECT active FROM pg_replication_slots WHERE slot_name = 'east'", True)
-    assert "already done" in new.ctl(*swap(old))
+    repeated = new.ctl(*swap(old))
+    assert "already done" in repeated
+    assert "exchange the files of -c and --with" in repeated
     declined = old.attempt("promote-cluster", answers="y\nn\n")
     assert (declined.returncode, f"Is cluster {new.scope} stopped for good" in declined.stdout) == (1, True)
 

@@ -89,7 +89,8 @@ class _Swap:
         click.echo(self._old.store.table(old.cluster))
         click.echo(self._new.store.table(new.cluster))
         if promoted:
-            click.echo(f"Cluster {new.name} is the primary cluster.")
+            click.echo(f"Cluster {new.name} is already the primary cluster.")
+            click.echo(f"To promote {old.name} instead, exchange the files of -c and --with.")
         elif begun:
             click.echo(f"Neither cluster accepts writes. Cluster {new.name} will be promoted when it has all WAL.")
         else:
