@@ -186,9 +186,9 @@ def _note_voter_addresses(obs: Observation) -> Steps:
 
 
 def _note_wal_sources(obs: Observation) -> Steps:
-    """Remember the server addresses of the other members for as long as `/failsafe` lists them; see `following`."""
+    """Remember the server addresses of the other members that `/failsafe` lists or that vote; see `following`."""
     known, found = obs.memory.election.wal_sources, {}
-    for name in obs.cluster.failsafe or ():
+    for name in (*(obs.cluster.failsafe or ()), *obs.memory.election.voter_addresses):
         member = obs.cluster.member(name)
         url = known.get(name) if member is None else None if member.diverged else member.conn_url
         if url and name != obs.name:

@@ -126,3 +126,21 @@ def test_missing_wal_is_fetched_from_a_standby_that_only_failsafe_lists(lag_limi
     assert not received <= set(behind.server.data.wal)
     assert until_led(world, 150, but=first) is behind
     assert received <= set(behind.server.data.wal)
+
+
+@pytest.mark.parametrize("lags", [False, True])
+def test_without_failsafe_mode_a_voter_whose_key_has_expired_is_still_asked(lags: bool) -> None:
+    world, first = settled(1, untagged=True, dynamic={"synchronous_mode": "quorum"})
+    voter, candidate = (node for node in world.nodes.values() if node is not first)
+    world.run(60.0)
+    cut_from_store(world, voter)
+    world.run(14.0)
+    if lags:
+        candidate.server.stream = lambda: None  # type: ignore[method-assign]
+    world.run(3.0)
+    first.power_off()
+    vars(candidate.server).pop("stream", None)
+    received = set(voter.server.data.wal)
+    assert bool(received - set(candidate.server.data.wal)) is lags
+    assert until_led(world, 150, but=first) is candidate
+    assert received <= set(candidate.server.data.wal)

@@ -13,6 +13,7 @@ from ..remote_cluster import remote
 from ..startup import divergence
 from ..steps import Reason
 from .candidates import left_behind
+from .precedence import patience
 
 
 def other_members(obs: Observation) -> list[Member]:
@@ -27,8 +28,14 @@ def other_members(obs: Observation) -> list[Member]:
 
 
 def known_members(obs: Observation) -> list[Member]:
-    """Return the other members whose WAL matters. In synchronous mode, these are only the members in `/sync`."""
-    members = other_members(obs)
+    """Return the other members whose WAL matters. In synchronous mode, these are only the members in `/sync`.
+
+    In quorum mode, an election that has lasted for `ttl` also includes the voters whose member keys have expired. They
+    are probably down, so asking them earlier would delay the failover, but they may only have lost the DCS."""
+    members, election = other_members(obs), obs.memory.election
+    if obs.quorum_active and election.unlocked_since is not None and patience(obs) <= 0:
+        missing = set(obs.cluster.sync.voters) - {obs.name, *(m.name for m in members)}
+        members += [Member(name, {"api_url": url}) for name, url in election.voter_addresses.items() if name in missing]
     if obs.sync_active:
         members = [m for m in members if obs.cluster.sync.lists(m.name, with_leader=True)]
     return members

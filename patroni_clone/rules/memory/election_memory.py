@@ -61,8 +61,8 @@ class ElectionMemory(Struct, frozen=True):
     """When this member released the lock because it could not be promoted or could not serve. It lets other candidates
     go first for `ttl` seconds."""
     wal_sources: Mapping[str, str] = field(default_factory=dict)
-    """The last `conn_url` of each other member that `/failsafe` lists, unless it has diverged. The election waits for
-    such a member even after its member key has expired, so this member must still be able to fetch its WAL."""
+    """The last `conn_url` of each other member in `/failsafe` or `voter_addresses`, unless it has diverged. The
+    election waits for such a member even after its member key has expired, so its WAL must remain within reach."""
 
 
 _assign = assigner(ElectionMemory)
