@@ -83,10 +83,19 @@ def _first_usable(obs: Observation, entries: tuple[str, ...], returning: Mapping
     for name in (name for entry in entries for name in _expand(obs, entry)):
         if name == obs.cluster.leader_name:
             return name
-        member = cascade.source(obs.cluster, obs.name, Tags({"replicatefrom": name}))
-        if name not in returning and (member is not None or _keeps_in_cycle(obs, name)):
+        if name not in returning and (_can_feed(obs, name) or _keeps_in_cycle(obs, name)):
             return name
     return None
+
+
+def _can_feed(obs: Observation, name: str) -> bool:
+    """Return True if the member can send WAL, and neither it nor a member above it names this one as its upstream.
+
+    `cascade` does not see that circle while this member's key is missing, as after a restart of its machine."""
+    member = first = cascade.source(obs.cluster, obs.name, Tags({"replicatefrom": name}))
+    while member is not None and member.tags.replicatefrom != obs.name:
+        member = cascade.source(obs.cluster, member.name, member.tags)
+    return first is not None and member is None
 
 
 def _keeps_in_cycle(obs: Observation, name: str) -> bool:

@@ -233,6 +233,14 @@ def test_a_member_name_with_a_comma_is_not_a_list() -> None:
     assert upstream(obs) == "rack 1, top"
 
 
+def test_a_returning_standby_does_not_choose_its_own_follower() -> None:
+    """Its member key has expired, so the circle would show only after it has published its choice."""
+    assert upstream(choose(standby("c", "site"), "ad")) == "d"
+    assert upstream(choose(standby("c", "site"), "ad", d={"replicatefrom": "c"})) == "a"
+    chain = {"d": {"replicatefrom": "e"}, "e": {"replicatefrom": "c"}}
+    assert upstream(choose(standby("c", ["d", "b"]), "abde", **chain)) == "b"
+
+
 def test_the_entry_site_leaves_one_link_between_the_sites() -> None:
     assert upstream(choose(standby("b", "site"))) == "a"
     c, d = choose(standby("c", "site")), choose(standby("d", "site"))
