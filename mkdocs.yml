@@ -40,6 +40,7 @@ nav:
       - Planned maintenance: operations/planned.md
       - Members: operations/members.md
       - Upgrades: operations/upgrade.md
+      - Major upgrades: operations/major-upgrade.md
       - Backup and restore: operations/backup.md
       - Adopt an existing server: operations/adopt.md
       - Migration from and to Patroni: operations/migration.md
@@ -57,6 +58,7 @@ nav:
       - Environment variables: reference/environment.md
       - REST endpoints: reference/rest.md
       - Commands: reference/commands.md
+      - DCS guarantees: dcs-guarantees.md
       - Setting up by hand: manual-setup.md
       - Python interface: python-api.md
   - Known limits: limits.md
