@@ -78,7 +78,8 @@ def test_systemd_is_patient_until_the_parts_are_made(
 ) -> None:
     """A member without data may wait for a server that tells the version, or for the outcome of an upgrade."""
     told, during = list[float](), list[int]()
-    daemon = _Daemon(load(tmp_path), None, SimpleNamespace(extend=told.append), {})  # type: ignore[arg-type]
+    notifier = SimpleNamespace(extend=told.append, status=lambda text: None)
+    daemon = _Daemon(load(tmp_path), None, notifier, {})  # type: ignore[arg-type]
     daemon._dcs = SimpleNamespace(close=lambda: None)  # type: ignore[assignment]
 
     def wait(_: Cluster) -> None:
