@@ -239,7 +239,11 @@ class Handlers:
             if time.monotonic() >= until:
                 return text(503, "This member has not detached from the former primary")
             status = self.node.wait_for_change(status.serial, until - time.monotonic())
-        xlog = {"received_location": answer.position, "timeline_begun": answer.begun}
+        xlog = {
+            "received_location": answer.position,
+            "replayed_location": answer.replayed,
+            "timeline_begun": answer.begun,
+        }
         return json_response(
             200, {"xlog": xlog, "timeline": answer.timeline, "database_system_identifier": answer.system_identifier}
         )

@@ -80,3 +80,8 @@ def test_mutant_is_found(mutant, monkeypatch: Patch) -> None:
 @pytest.mark.parametrize("mode", ["async", "sync", "strict", "quorum", "failsafe", "standby"])
 def test_histories_with_sites(mode: str) -> None:
     assert [run(replace(SITES, mode=mode), seed).problem for seed in range(3)] == [None] * 3
+
+
+def test_the_vote_of_a_diverged_former_primary_completes_the_quorum() -> None:
+    """The new primary is lost before it has rewound the former one, whose position is higher than all others."""
+    assert run(replace(SITES, mode="quorum"), 314).problem is None

@@ -78,6 +78,7 @@ def _detach(loop: Context, step: s.Detach, obs: m.Observation) -> m.Observation:
             timeline=final.timeline or obs.server.timeline,
             begun=final.timeline_begun,
             system_identifier=obs.server.system_identifier,
+            replayed=obs.server.replay_lsn,  # `final` may pair a later position with the timeline seen before
             detached=True,
         )
         until = 0.0 if obs.dcs_error is None else loop.parts.runtime.monotonic() + obs.dynamic.timing.ttl

@@ -196,7 +196,9 @@ def _compare_standby(obs: Observation, member: Member, answer: PeerAnswer) -> _C
     ahead = positions.ahead_reason(obs, member.name, answer)
     if ahead is not None:
         ignored = _reason_to_ignore(obs, member, answer)
-        return _Comparison((ahead,), ahead=True) if ignored is None else _Comparison((ahead, ignored))
+        if ignored is None:
+            return _Comparison((ahead,), ahead=True)
+        return _Comparison((ahead, ignored), vote=obs.quorum_active and votes.for_this_member(obs, answer))
     reasons, preferred = precedence.compare(obs, member, answer)
     if preferred or not obs.quorum_active:
         return _Comparison(reasons, preferred=preferred)

@@ -16,7 +16,7 @@ from .candidates import Verdict, left_behind
 def for_this_member(obs: Observation, answer: PeerAnswer) -> bool:
     """Return True if this member has every commit that the answering standby has confirmed."""
     ahead = positions.ahead_reason(positions.without_diverged_wal(obs), answer.name, answer)
-    return ahead is None and cast(obs, answer)[0]
+    return (ahead is None or _replayed_past_switchpoint(obs, answer)) and cast(obs, answer)[0]
 
 
 def cast(obs: Observation, answer: PeerAnswer) -> tuple[bool, Reason | None]:
@@ -55,6 +55,12 @@ def _past_switchpoint(obs: Observation, answer: PeerAnswer) -> bool:
     ends = {line.timeline: line.lsn for line in obs.answers.history or ()}
     beyond = left_behind(obs, answer) and answer.position > ends.get(answer.timeline, 0)
     return beyond and not _never_followed(obs, answer)
+
+
+def _replayed_past_switchpoint(obs: Observation, answer: PeerAnswer) -> bool:
+    """Return True if the member has certainly diverged, so that its position cannot be compared with this member's."""
+    ends = (line.lsn for line in obs.answers.history or () if line.timeline == answer.timeline)
+    return left_behind(obs, answer) and any(answer.replayed > end for end in ends)
 
 
 def _never_followed(obs: Observation, answer: PeerAnswer) -> bool:

@@ -342,6 +342,19 @@ def test_who_never_followed_the_last_leader_has_confirmed_nothing_of_it(promoted
     assert verdict.ok is votes
 
 
+@pytest.mark.parametrize(
+    ("promoted", "replayed", "votes"),
+    [("n2", POSITION + 5, True), ("n2", POSITION - 6, False), ("n1", POSITION, False)],
+)
+def test_a_diverged_voter_votes_even_if_its_position_is_higher(promoted: str, replayed: int, votes: bool) -> None:
+    """It must have replayed past the switchpoint. WAL that it has only received could be that of the last leader."""
+    history = History(((1, POSITION - 6, "no recovery target specified", NOON.isoformat(), promoted),))
+    view = cluster(None, sync=cluster(None).sync.__class__("n2", ("n1", "n3"), 1, 3), history=history)
+    obs = observation(replace(STANDBY, timeline=2), view, {"synchronous_mode": "quorum"})
+    obs = answered(obs, peers=peers(peer("n2", error="x"), peer("n3", POSITION + 5, replayed=replayed)))
+    assert election.evaluate(answered(obs, history=(HistoryLine(1, POSITION - 6),))).ok is votes
+
+
 # ------------------------------------------------------------------------------ requests
 
 
