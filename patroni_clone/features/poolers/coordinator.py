@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import Any
 from urllib.parse import quote
 
@@ -18,6 +18,7 @@ from ...domain.cluster.view import PREPARING, REFUSED
 from ...domain.model import PgState
 from ...domain.timing import Deadline
 from ...loop.hooks import Hooks, Plan, Refusal
+from ...loop.log import DEFECT
 from ...postgresql.server.connection import QueryError, run_once
 from ...rules.steps import Reason, done
 from ...system.httpclient import ADDRESSEE, CLUSTER, ApiClient, ApiUnreachable, endpoint_url
@@ -69,31 +70,44 @@ class Coordinator:
         configured = settings.poolers or any(member.data.get(LOCAL_POOLERS) for member in others)
         if not plan.planned or not configured or mode == "off" or not seconds or plan.name == "demote-cluster":
             return False
-        step = convert({"id": os.urandom(8).hex(), "seconds": seconds, "reason": plan.name}, Step)
         must = mode == "must" and plan.may_refuse
-        self._hold = _Hold(context, self._participant, plan, replace(step, drain=settings.drain), others, must=must)
-        self._preparing = True
-        context.state.touch()
-        self._run(self._hold.prepare)
+        with self._phase(plan, must=must):
+            step = convert({"id": os.urandom(8).hex(), "seconds": seconds, "reason": plan.name}, Step)
+            self._hold = _Hold(context, self._participant, plan, replace(step, drain=settings.drain), others, must=must)
+            self._preparing = True
+            context.state.touch()
+            self._hold.prepare()
         return True
 
     def _before_stop(self, name: str) -> None:
         try:
-            if self._hold is not None:
-                self._run(self._hold.pause)
+            if (hold := self._hold) is not None:
+                with self._phase(hold.plan, must=hold.must):
+                    hold.pause()
         finally:
             self._preparing = False
 
-    def _run(self, phase: Callable[[], None]) -> None:
+    @contextmanager
+    def _phase(self, plan: Plan, *, must: bool) -> Iterator[None]:
+        """Record a refusal. With `must`, an unexpected exception is one too, because the clients may not be held."""
         try:
-            phase()
+            yield
         except Refusal as refusal:
-            self._refusal = round(time.time(), 3), str(refusal)
-            self._participant.counts.update(refusals=1)
+            self._record(refusal)
             raise
-        except Exception:
-            self._aborted("")  # the hand-over continues without this feature
-            raise
+        except Exception as error:
+            if not must:
+                self._aborted("")  # the hand-over continues without this feature
+                raise
+            logger.exception(DEFECT)
+            text = f"the poolers were not paused because of an unexpected {type(error).__name__}; see the leader's log"
+            failure = _refusal(plan, text)
+            self._record(failure)
+            raise failure from error
+
+    def _record(self, refusal: Refusal) -> None:
+        self._refusal = round(time.time(), 3), str(refusal)
+        self._participant.counts.update(refusals=1)
 
     def _aborted(self, name: str) -> None:
         """Resume the clients if the primary still runs. Otherwise the holders wait until it has started again."""
@@ -102,13 +116,18 @@ class Coordinator:
             hold.cancel()
 
 
+def _refusal(plan: Plan, reason: str) -> Refusal:
+    option = "set poolers.mode to try" if plan.name == "upgrade" else "use --hold try"
+    return Refusal(f"{reason}. To accept client errors, {option}")
+
+
 class _Hold:
     """One hold. The parties are this member, and the other members that have local poolers."""
 
     def __init__(
         self, context: Context, participant: Participant, plan: Plan, step: Step, others: list[Member], *, must: bool
     ) -> None:
-        self._context, self._participant, self._plan, self._step, self._must = context, participant, plan, step, must
+        self._context, self._participant, self.plan, self._step, self.must = context, participant, plan, step, must
         self._others = others
         self._parties = [member for member in others if member.data.get(LOCAL_POOLERS)]
         self._lost: dict[str, Result] = {}
@@ -122,7 +141,7 @@ class _Hold:
 
     def pause(self) -> None:
         """Pause all poolers. Raises Refusal. A daemon that is shutting down neither waits nor retries."""
-        patient = self._plan.may_refuse
+        patient = self.plan.may_refuse
         limit = Deadline(_LONG_TRANSACTION_SECONDS if patient else 0)
         surveys = self._survey()
         while not limit.passed and self._long_transactions(surveys):
@@ -134,9 +153,9 @@ class _Hold:
             self._ask_parties("resume")
             self._sleep(_RETRY_SECONDS)
             surveys = self._survey()
-            problems = self._attempt(surveys, keep=not self._must)
+            problems = self._attempt(surveys, keep=not self.must)
         if problems:
-            if self._must:
+            if self.must:
                 self._ask_parties("resume")
             self._check([*problems, *self._long_transactions(surveys)])
         self.paused = True
@@ -171,19 +190,18 @@ class _Hold:
             time.sleep(min(_CANCEL_POLL_SECONDS, limit.remaining()))
 
     def _raise_if_cancelled(self) -> None:
-        if reason := self._plan.cancelled():
+        if reason := self.plan.cancelled():
             raise Refusal(reason)
 
     def _check(self, problems: Sequence[Problem]) -> None:
         """Raise Refusal if the mode is `must` and a pooler cannot hold its clients. Otherwise log each problem once."""
         blocking = [problem for problem in problems if problem.blocks]
-        if blocking and self._must:
-            option = "set poolers.mode to try" if self._plan.name == "upgrade" else "use --hold try"
-            raise Refusal(f"{'; '.join(map(str, blocking))}. To accept client errors, {option}")
+        if blocking and self.must:
+            raise _refusal(self.plan, "; ".join(map(str, blocking)))
         for problem in problems:
             if problem not in self._reported:
                 self._reported.add(problem)
-                text = f"Clients may get errors during the {self._plan.name}: {problem}"
+                text = f"Clients may get errors during the {self.plan.name}: {problem}"
                 logger.warning("%s", text)
                 if problem.blocks:
                     reasons = (Reason("poolers", text, warning=True),)
