@@ -3,6 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -10,7 +16,10 @@ from contextlib import closing, suppress
 import psutil
 import pytest
 
+from patroni_clone.features.poolers.events import Occasion
+from patroni_clone.features.poolers.inspection import inspect
 from patroni_clone.features.poolers.pgbouncer import TIMEOUT, Console
+from patroni_clone.features.poolers.probe import Address, Servers
 from patroni_clone.features.poolers.settings import Pooler
 from patroni_clone.postgresql.server.connection import QueryError
 from tests.support import poolers as p
@@ -188,6 +197,42 @@ def test_a_late_kill_leaves_no_pause(cluster: TestCluster, pooler: p.PgBouncer) 
         thread.join()
     cluster.wait(lambda: "KILL" in pooler.log, 60, "KILL")
     assert not pooler.paused
+
+
+def test_the_death_of_the_daemon_after_kill_leaves_no_pause(cluster: TestCluster) -> None:
+    """A relay kills the caller's process group at the moment at which KILL is on its way."""
+    program = (
+        "import sys; from patroni_clone.features.poolers import killer, settings; "
+        "killer.kill_database(settings.Pooler('a', sys.argv[1]), '', 'app')"
+    )
+    with p.pgbouncer(cluster, "a", cluster.leader().pg_port) as pooler, socket.create_server(("127.0.0.1", 0)) as relay:
+        relay.settimeout(120)
+        conn = f"host=127.0.0.1 port={relay.getsockname()[1]} user={p.ADMIN[0]} password={p.ADMIN[1]}"
+        argv, environment = [sys.executable, "-c", program, conn], cluster.members[0].environment
+        with (
+            subprocess.Popen(argv, env=environment, start_new_session=True) as daemon,
+            relay.accept()[0] as client,
+            socket.create_connection(("127.0.0.1", pooler.port)) as server,
+        ):
+            while data := (source := select.select([client, server], [], [], 120)[0][0]).recv(65536):
+                if source is client and b"KILL" in data:
+                    os.killpg(daemon.pid, signal.SIGKILL)
+                (server if source is client else client).sendall(data)
+        assert ("KILL" in pooler.log, pooler.paused) == (True, False)
+
+
+def test_a_route_to_the_standby_leader_is_right(cluster: TestCluster) -> None:
+    """The standby plays the leader of a standby cluster, because the probes cannot tell the difference."""
+    p.configure(cluster)
+    leader, standby = cluster.settle(), cluster.replicas()[0]
+    members = {member.name: Address("127.0.0.1", member.pg_port) for member in cluster.members}
+    identifier = cluster.value(leader, "SELECT system_identifier::text FROM pg_control_system()")
+    with p.pgbouncer(cluster, "a", standby.pg_port) as pooler:
+        for name, expected in ((standby.name, ("the standby leader", "probe")), (leader.name, ("a standby", ""))):
+            occasion = Occasion("1", "restart", name, Servers("batman", identifier, name, members, p.LOGIN))
+            found = inspect(Pooler("a", pooler.local_entry["conn"]), "", occasion, 15)
+            assert [(database.leads_to, database.routing) for database in found.databases] == [expected]
+            assert any(problem.blocks for problem in found.problems) == (name == leader.name)
 
 
 def test_a_standby_that_was_promoted_by_hand_is_not_the_new_primary(cluster: TestCluster) -> None:

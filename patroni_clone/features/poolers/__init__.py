@@ -5,5 +5,6 @@ A *hold* is the time between `PAUSE` and `RESUME`, during which clients wait ins
 * `coordinator` implements the hand-over hooks on the leader. It sends `messages.Step`s to the members.
 * `participant` carries out these steps on each member, through a `holder` process that outlives the daemon.
 * `fallback` resumes the poolers if a holder has died.
-* `failover` keeps the `target` files current, and frees the pools after an unplanned failover.
+* `failover` keeps the `target` files current, and frees the pools after an unplanned failover, if necessary
+  through a `killer` process.
 """

@@ -26,6 +26,7 @@ from . import target
 from .context import Context, logger
 from .events import Occasion, run_event
 from .inspection import inspect
+from .killer import kill_database
 from .participant import Participant
 from .pgbouncer import TIMEOUT, Console
 from .probe import Address, connect, member_addresses
@@ -183,7 +184,8 @@ def _redirect(pooler: Pooler, console: Console, settings: Settings, occasion: Oc
         if ours and settings.after_failover == "free":
             time.sleep(stale_at.remaining())
             for database in ours:
-                if what := _free(console, database.name, _stale(console, occasion, database.name, before)):
+                stale = _stale(console, occasion, database.name, before)
+                if what := _free(pooler, settings.passfile, console, database.name, stale):
                     messages.append(f"Pooler {pooler.name} disconnected {what} of database {database.name}, because "
                                     "its connections to the failed primary were stuck")  # fmt: skip
         if limit.passed or not any(db.unknown and db.name not in handled for db in databases):
@@ -203,7 +205,7 @@ def _stale(console: Console, occasion: Occasion, database: str, before: list[Any
     return [row for row in rows if row.remote_pid not in alive]
 
 
-def _free(console: Console, database: str, stale: Sequence[Any]) -> str:
+def _free(pooler: Pooler, passfile: str, console: Console, database: str, stale: Sequence[Any]) -> str:
     """Disconnect the clients that wait for stale connections. Return which clients those were, or ''.
 
     KILL disconnects every client, so it is used only if the stale connections keep other clients waiting. A connection
@@ -218,6 +220,6 @@ def _free(console: Console, database: str, stale: Sequence[Any]) -> str:
                 console.kill_client(int(client.id))
         return f"{len(clients)} clients" if clients else ""
     if any(pool.database == database and pool.cl_waiting and not pool.sv_idle for pool in console.show("POOLS")):
-        console.kill(database)
+        kill_database(pooler, passfile, database)
         return "all clients"
     return ""

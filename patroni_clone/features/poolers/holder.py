@@ -1,4 +1,4 @@
-"""The holder: the only process that pauses poolers. It outlives its daemon, so that every pause ends by itself.
+"""The holder: the only process that sends PAUSE. It outlives its daemon, so that every pause ends by itself.
 
 It reads an `Order` and then `Step`s from standard input, one per line, and answers each step with a `Result`. Its last
 line is an `Outcome`. It never touches the DCS or the leader lock.

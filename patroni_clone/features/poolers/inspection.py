@@ -23,6 +23,7 @@ from .settings import Pooler
 _LONGEST_LOGIN_RETRY = 1.0
 _WAIT_MARGIN = 5
 _PRIMARY, _UNREACHABLE = "the primary", "an address that this member cannot reach"
+_STANDBY_LEADER = "the standby leader"
 _ONLY_THERE = "an address that is valid only on the pooler's machine"
 
 
@@ -86,7 +87,7 @@ class _Inspector:
             leads_to, server = routes[address]
             mode = "session" if name in session else row.pool_mode or self._config.get("pool_mode", "")
             found = Database(name, mode, bool(row.paused), address.host, address.port, leads_to, unknown=server is None)
-            if server is not None and leads_to == _PRIMARY:
+            if server is not None and leads_to in (_PRIMARY, _STANDBY_LEADER):
                 is_member = Address(row.host or "", row.port) in self._servers.members.values()
                 by_file = name in generated or ("*" in generated and is_member)
                 found = replace(found, routing="target" if by_file else "probe", started=server.started)
@@ -110,13 +111,20 @@ class _Inspector:
                 server = identify(address, self._servers.login)
                 if server.system_identifier != self._servers.system_identifier:
                     return ANOTHER_CLUSTER, server
-                if server.in_recovery:
+                if server.in_recovery and not self._is_leader(server):
                     return "a standby", server
         except QueryError as error:
             if not accepts_connections(address):
                 return _UNREACHABLE, None
             return f"a server that refuses the daemon's login ({error})", None
-        return _PRIMARY, server
+        return _STANDBY_LEADER if server.in_recovery else _PRIMARY, server
+
+    def _is_leader(self, server: Identity) -> bool:
+        """Return True if this is the leader's server, which in a standby cluster is in recovery too."""
+        leader = self._servers.members.get(self._servers.primary)
+        with suppress(QueryError):
+            return leader is not None and identify(leader, self._servers.login) == server
+        return False
 
     def _generated_databases(self) -> set[str]:
         """Return the databases that get their address from the `target` file."""
