@@ -53,7 +53,7 @@ class Problem(Struct, frozen=True):
     blocks: bool = True
 
     def __str__(self) -> str:
-        return f"pooler {self.pooler}: {self.text}" + (f". {self.remedy}" if self.remedy else "")
+        return f"pooler {self.pooler}: {self.text.removesuffix('.')}" + (f". {self.remedy}" if self.remedy else "")
 
 
 class Result(Struct, frozen=True):

@@ -6,6 +6,7 @@ libpq runs asynchronously and is awaited with poll(), so a frozen server or a de
 from __future__ import annotations
 
 import contextlib
+import re
 import select
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -64,8 +65,11 @@ class Unreachable(QueryError):
 
 
 def _error_message(error: psycopg2.Error) -> str:
-    """Return the error message without statement and context, which may contain secrets."""
-    return " ".join((error.diag.message_primary or str(error)).split())
+    """Return the error message without statement and context, which may contain secrets.
+
+    libpq's question whether the server is running is left out too, because the message becomes part of a sentence."""
+    message = re.sub(r"\n\s*Is the server running [^?]*\?", "", error.diag.message_primary or str(error))
+    return " ".join(message.split())
 
 
 # After these SQLSTATEs the session is replaced. They include the loss of its prepared statements.

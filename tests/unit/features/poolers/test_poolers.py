@@ -17,11 +17,13 @@ from patroni_clone.demo.members import wait_until
 from patroni_clone.domain.cluster import RawKey
 from patroni_clone.domain.cluster.codec import encode_failover, parse_failover
 from patroni_clone.features.poolers import target
-from patroni_clone.features.poolers.events import run_event
-from patroni_clone.features.poolers.probe import Address
-from patroni_clone.features.poolers.settings import Target, read_settings
+from patroni_clone.features.poolers.events import Occasion, run_event
+from patroni_clone.features.poolers.inspection import inspect
+from patroni_clone.features.poolers.probe import Address, Servers
+from patroni_clone.features.poolers.settings import Pooler, Target, read_settings
 from patroni_clone.rest.commands import new_commands
 from tests.support.book import TOP
+from tests.support.ports import free_ports
 
 GOOD = {"name": "a", "conn": "host=127.0.0.1 user=holder"}
 
@@ -157,3 +159,11 @@ def test_a_late_command_is_killed_with_its_children(tmp_path: Path) -> None:
     wait_until(
         lambda: not any(marker in (p.info["cmdline"] or ()) for p in psutil.process_iter(["cmdline"])), 30, "its end"
     )
+
+
+def test_the_message_for_an_unreachable_pooler(tmp_path: Path) -> None:
+    occasion = Occasion("1", "switchover", "n1", Servers("batman", "1", "n1", {}, {}))
+    for host, reason in (("127.0.0.1", "Connection refused"), (tmp_path, "No such file or directory")):
+        pooler = Pooler("down", f"host={host} port={free_ports(1)[0]} user=holder")
+        (problem,) = inspect(pooler, str(tmp_path / "pgpass"), occasion, 15).problems
+        assert f"{reason}. Check that PgBouncer runs" in str(problem)
