@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import time
 from collections.abc import Callable, Mapping
@@ -32,6 +33,8 @@ def run(
     session: Session, name: str | None, *, other_file: str, timeout: float, dry_run: bool, force: bool, **remote: Any
 ) -> None:
     """Make this cluster the primary cluster, and the one in `other_file` its standby cluster."""
+    if not os.access(other_file, os.R_OK):
+        raise click.ClickException(f"The file {other_file} does not exist or is not readable. Check the option --with")
     new = Side(session.own_store(name, None))  # This comes first, so that PATRONI_* variables apply only to it.
     with closing(Session(other_file, None, session.insecure, features=session.features)) as other:
         old = Side(other.own_store(None, None))

@@ -65,24 +65,26 @@ class WalEnd(NamedTuple):
 
 
 def unrelated(new: Snapshot, old: Snapshot) -> Iterator[str]:
-    """Yield why the two are not a primary cluster and its standby cluster, at any stage of a swap."""
+    """Yield why the two are not a primary cluster and its standby cluster, at any stage of a swap.
+
+    Only the first reason is given, because the later remedies would be harmful for a wrong pair of files."""
     mine, theirs = new.settings.standby_cluster, old.settings.standby_cluster
-    if mine is None and theirs is None:
-        yield (
-            f"Neither cluster is a standby cluster: {new.describe()}, and {old.describe()}. If both accept writes, "
-            "stop the clients of one, and run `patronictl demote-cluster` there"
-        )
     if not new.cluster.initialized or new.cluster.initialize != old.cluster.initialize:
         yield (
             f"The system identifiers differ: {new.cluster.initialize} in {new.name}, {old.cluster.initialize} in "
             f"{old.name}. Check the files given with -c and --with"
         )
-    if common := sorted(new.cluster.spelled.keys() & old.cluster.spelled.keys()):
+    elif common := sorted(new.cluster.spelled.keys() & old.cluster.spelled.keys()):
         yield (
             f"Both clusters have a member named {', '.join(common)}. Give -c and --with the files of different "
             "clusters, and give all members different names"
         )
-    if mine is not None and theirs is not None and not _is_midway(new, old):
+    elif mine is None and theirs is None:
+        yield (
+            f"Neither cluster is a standby cluster: {new.describe()}, and {old.describe()}. If both accept writes, "
+            "stop the clients of one, and run `patronictl demote-cluster` there"
+        )
+    elif mine is not None and theirs is not None and not _is_midway(new, old):
         yield (
             "Both clusters are standby clusters, but no swap between them has begun, so a third cluster may accept "
             "writes. Give --with a file of the primary cluster"

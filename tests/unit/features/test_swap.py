@@ -11,14 +11,17 @@ from threading import Thread
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
 
 from patroni_clone.cli.session import Session, Store
+from patroni_clone.ctl import ctl
 from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.features.swap import handshake, rules
 from patroni_clone.features.swap.rules import Snapshot, WalEnd
 from patroni_clone.features.swap.side import Side
+from tests.support.ports import free_ports
 from tests.support.rules import POSITION, cluster, member, peer, peers, switchover
 
 SECTION = {"host": "elsewhere"}
@@ -151,6 +154,21 @@ NEW, OLD = side("new", {"host": "old1"}), side("old", None)
 )
 def test_a_swap_is_refused(new: Snapshot, old: Snapshot, expected: str) -> None:
     assert expected in next(iter([*rules.unrelated(new, old), *rules.obstacles(new, old)]))
+
+
+def test_a_wrong_pair_of_files_gets_no_advice_to_demote() -> None:
+    foreign = replace(side("new", None), cluster=replace(side("new", None).cluster, initialize="7" * 19))
+    for new, old in ((OLD, OLD), (NEW, NEW), (foreign, OLD)):
+        (problem,) = rules.unrelated(new, old)
+        assert "-c and --with" in problem
+
+
+def test_a_missing_file_is_blamed_on_its_option(tmp_path: Path) -> None:
+    own, missing = tmp_path / "own.yml", tmp_path / "missing.yml"
+    own.write_text(f"scope: new\netcd3: {{host: '127.0.0.1:{free_ports(1)[0]}'}}\n")
+    done = CliRunner().invoke(ctl, ["-c", str(own), "swap-cluster", "--with", str(missing)])
+    assert done.exit_code == 1
+    assert f"{missing} does not exist or is not readable. Check the option --with" in done.output
 
 
 def test_a_swap_may_begin_or_continue() -> None:
