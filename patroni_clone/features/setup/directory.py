@@ -39,7 +39,7 @@ def create(
     """Write the bundles of a new cluster. A repetition keeps all keys and passwords."""
     check(plan)
     stored = _read_plan(directory)
-    if stored is None and entries(directory) and _CA_KEY not in entries(directory):
+    if stored is None and entries(directory) and not _is_unfinished(directory):
         raise SetupError(f"{directory} is not empty. Name a new directory with --directory")
     if stored is not None:
         plan = _as_revision_of(stored, plan, directory, force=force)
@@ -57,6 +57,14 @@ def create(
     click.echo(f"\nA matching configuration of HAProxy is in {directory / 'haproxy.cfg'}.")
     click.echo("When the members run, this connects to the primary:")
     clients.show_connection(plan, directory / _CA, directory / "secrets" / "pgpass")
+
+
+def _is_unfinished(directory: Path) -> bool:
+    """Return True if the directory has only what an interrupted `create` writes before the plan."""
+    files = (_CA_KEY, _CA)
+    temporary = tuple(f".{name}." for name in (*files, _PLAN))
+    others = [name for name in entries(directory) if name not in files and not name.startswith(temporary)]
+    return others == ["members", "secrets"]
 
 
 def _check_first_machine(plan: Plan, bin_dir: str | None) -> int:
@@ -165,9 +173,10 @@ def _publish(
     check(plan)
     changes = Changes()
     changes.directory(directory, 0o700, adopt=stored is None)
+    for name in ("members", "secrets"):  # These come first, because `_is_unfinished` looks for them.
+        changes.directory(directory / name, 0o700)
     ca, ca_key = _authority(changes, directory, plan, days, new=stored is None, renewal=renewal)
     secrets = _secrets(changes, directory / "secrets", stored, plan, given)
-    changes.directory(directory / "members", 0o700)
     pairs = {m.name: _certificate(changes, directory, plan, m, days, ca, ca_key, renewal=renewal) for m in plan.members}
     if stored is not None and (changes or plan != stored):
         voters = {*stored.former_voters, *map(stored.voter, stored.members)} - set(map(plan.voter, plan.members))
@@ -220,7 +229,6 @@ def _secrets(
     changes: Changes, directory: Path, stored: Plan | None, plan: Plan, given: Mapping[SecretName, str] | None
 ) -> dict[SecretName, str]:
     """Return the content of all secret files. `given` has those of an existing etcd, if the command takes them."""
-    changes.directory(directory, 0o700)
     for name in generated_secrets(stored) if stored else ():
         _require_file(directory / name)
     found = {name: changes.secret(directory / name, random.token_hex(24) + "\n") for name in generated_secrets(plan)}

@@ -3,7 +3,9 @@ them."""
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 import re
 import stat
 import subprocess
@@ -217,6 +219,34 @@ def test_other_refusals() -> None:
         (("remove-member", "db1", "--directory", "etcd"), "runs a server of the cluster's etcd"),
     ):
         assert message in run(*arguments, code=1).output
+
+
+@pytest.mark.parametrize("others", [(), ("haproxy.cfg",), ("haproxy.cfg", "members", "secrets")])
+def test_a_foreign_directory_with_a_ca_key_is_not_adopted(others: tuple[str, ...]) -> None:
+    DIRECTORY.mkdir()
+    (DIRECTORY / "ca.key").write_text(certificates.new_key())
+    for name in others:
+        (DIRECTORY / name).write_text("mine")
+    before = files()
+    assert "is not empty" in run(*CREATE, code=1).output
+    assert files() == before
+
+
+@pytest.mark.parametrize("name", ["ca.key", "ca.pem", "db2.key", "plan.json", "db2.bundle"])
+def test_an_interrupted_create_can_be_repeated(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    rename = os.replace
+
+    def fail(source: str, destination: str) -> None:
+        if Path(destination).name == name:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        rename(source, destination)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "replace", fail)
+        assert "repeat the command" in run(*CREATE, code=1).output
+    before = secrets()
+    run(*CREATE)
+    assert before.items() <= secrets().items()
 
 
 def test_a_bad_bundle_is_refused() -> None:
