@@ -84,6 +84,8 @@ def _watchdog(config: Mapping[str, Any]) -> Iterator[CheckResult]:
         return
     why = "is not writable for this account" if os.path.exists(device) else "does not exist"
     remedy = f"Load a driver (modprobe softdog) and give {device} to the account of the daemon"
+    if "kubernetes" in config:
+        remedy = "A pod usually has no watchdog device. Use watchdog.mode automatic, so that the guardian replaces it"
     if mode.startswith("require"):
         yield error("watchdog", f"{device} {why}, but is required: this member cannot become leader", remedy)
     else:

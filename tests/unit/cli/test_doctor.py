@@ -605,6 +605,15 @@ def test_watchdog_device(tmp_path: Path) -> None:
     assert watchdog(device=str(device), mode="required").severity is Severity.OK
 
 
+@pytest.mark.parametrize("mode", ["automatic", "required"])
+@pytest.mark.parametrize("dcs", ["etcd3", "kubernetes"])
+def test_a_pod_is_not_told_to_load_a_driver(tmp_path: Path, dcs: str, mode: str) -> None:
+    section = {"device": str(tmp_path / "watchdog"), "mode": mode}
+    config = {"postgresql": {"data_dir": str(tmp_path)}, "watchdog": section, dcs: {}}
+    (result,) = (found for found in machine.examine(config) if found.check == "watchdog")
+    assert ("modprobe" in result.remedy) == (dcs != "kubernetes")
+
+
 def certified(directory: Path, days: int) -> Path:
     """A certificate that lives for `days`, with its key in the same file."""
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
