@@ -65,7 +65,8 @@ def switchover_to_site(world: World, node: SimNode) -> None:
     at = EPOCH + timedelta(seconds=world.kernel.now + world.random.uniform(1, 60)) if scheduled else None
     submit(world, WriteFailover(leader.name, None, at, world.sites.get(node.name)))
     if world.random.random() < 0.3:
-        world.after(0, 1, lambda: world.cut({machine.name for machine in neighbours(world, node)}, store=False))
+        site, heals = {machine.name for machine in neighbours(world, node)}, world.heals
+        world.after(0, 1, lambda: world.cut(site, store=False) if world.heals == heals else None)
 
 
 def cross_site_changed(world: World, node: SimNode) -> None:

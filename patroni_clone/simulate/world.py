@@ -91,6 +91,8 @@ class World:
         self.when_decided: Callable[[Node, Observation, Decision], None] | None = None
         self.on_decided: Callable[[Node, Observation, Decision], None] = lambda node, obs, decision: None
         self.quiet_since = 0.0
+        self.heals = 0
+        """How often all faults have been ended. A delayed fault is cancelled if this has changed since it was drawn."""
         self.broken: Violation | None = None
         tags = random.Random(f"tags {seed}")  # a separate generator, so that tags do not change a seed's faults
         for content, share in _TAGS:
@@ -447,6 +449,7 @@ class World:
                 self._cut |= {(name, self.outside.name), (self.outside.name, name)}
 
     def heal(self) -> None:
+        self.heals += 1
         self._cut.clear()
         self.loss = 0.0
         self.cut_from_store.clear()

@@ -85,3 +85,7 @@ def test_histories_with_sites(mode: str) -> None:
 def test_the_vote_of_a_diverged_former_primary_completes_the_quorum() -> None:
     """The new primary is lost before it has rewound the former one, whose position is higher than all others."""
     assert run(replace(SITES, mode="quorum"), 314).problem is None
+
+
+def test_a_delayed_partition_does_not_outlast_the_end_of_the_faults() -> None:
+    assert run(replace(SITES, mode="quorum"), 1026).problem is None
