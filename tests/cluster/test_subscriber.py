@@ -1,4 +1,4 @@
-"""Subscribers while the cluster changes: a few rounds of `tests.subscriber`, of which docs/slots.md has a long run."""
+"""Subscribers while the cluster changes: a few rounds of `tests.subscriber`, of which docs/performance.md has more."""
 
 from __future__ import annotations
 
