@@ -29,7 +29,7 @@ def single() -> Iterator[TestCluster]:
         yield cluster
 
 
-SIGN_OF_LIFE, MORE_TIME = "WATCHDOG=1", "EXTEND_TIMEOUT_USEC="
+SIGN_OF_LIFE, MORE_TIME, STATUS = "WATCHDOG=1", "EXTEND_TIMEOUT_USEC=", "STATUS="
 
 
 class ServiceManager:
@@ -47,10 +47,10 @@ class ServiceManager:
             self._told.put(message.decode())
 
     def next(self, *passed_over: str) -> str:
-        """The next message that does not begin with one of these."""
+        """The next message that does not begin with one of these. Status texts can arrive at any time."""
         while True:
             message = self._told.get(timeout=120)
-            if not message.startswith(passed_over):
+            if not message.startswith((*passed_over, STATUS)):
                 return message
 
     def state(self) -> str:
