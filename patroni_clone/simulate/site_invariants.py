@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ..domain.model import PeerAnswer
+from ..rules.health import assessment
 from ..rules.model import Observation
 from ..rules.steps import Acquire, Decision
 from . import excuses
@@ -35,6 +36,7 @@ def _is_equal_peer(world: World, obs: Observation, answer: PeerAnswer) -> bool:
     disk = world.nodes[answer.name].disk
     faultless = answer.able is not False and disk.kind == "able" and disk.troubled_until < 0  # It has never failed.
     faultless = faultless and not (member.trouble or member.diverged or "gave_way" in member.data)
+    faultless = faultless and not assessment.is_low_on_space(answer.rooms, obs.vitals.wal_segment)
     listed = obs.cluster.sync.lists(answer.name) or not (obs.sync_active or obs.quorum_active)
     return same and faultless and listed and not member.tags.nofailover
 

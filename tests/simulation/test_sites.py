@@ -89,3 +89,8 @@ def test_the_vote_of_a_diverged_former_primary_completes_the_quorum() -> None:
 
 def test_a_delayed_partition_does_not_outlast_the_end_of_the_faults() -> None:
     assert run(replace(SITES, mode="quorum"), 1026).problem is None
+
+
+def test_disk_space_comes_before_the_home_site() -> None:
+    """The only standby in the home site reports little free disk space."""
+    assert run(replace(SITES, mode="quorum"), 2015).problem is None
