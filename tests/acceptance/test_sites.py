@@ -75,7 +75,8 @@ def test_switchover_to_a_site(cluster: SitedCluster) -> None:
         for member in (a, b):
             retag(cluster, member)
             until_tag(cluster, member, "nofailover", None)
-        assert "the new leader would be" in cluster.ctl("switchover", "--site", "dc1", "--dry-run")
+        dry_run = ("switchover", "--site", "dc1", "--dry-run")  # The leader answers from the view of its last cycle.
+        cluster.wait(lambda: "the new leader would be" in cluster.attempt(*dry_run).stdout, 120, "a candidate in dc1")
         cluster.ctl("switchover", "--site", "dc1", "--force")
         assert cluster.settle() is b
         cluster.until_written(writer)
