@@ -94,3 +94,8 @@ def test_a_delayed_partition_does_not_outlast_the_end_of_the_faults() -> None:
 def test_disk_space_comes_before_the_home_site() -> None:
     """The only standby in the home site reports little free disk space."""
     assert run(replace(SITES, mode="quorum"), 2015).problem is None
+
+
+def test_a_former_leader_with_nofailover_is_asked_for_its_vote() -> None:
+    """An operator has promoted it by hand, and `/sync` lists no other member."""
+    assert run(replace(SITES, mode="quorum"), 889).problem is None

@@ -143,7 +143,7 @@ class _Comparison(Struct, frozen=True):
 def _poll(obs: Observation, members: Iterable[Member]) -> list[Member]:
     """Require the answers of the members that could be promoted or have a vote, and return those members."""
     voters = obs.cluster.sync if obs.quorum_active else None
-    polled = [m for m in members if not m.tags.nofailover or (voters and voters.lists(m.name))]
+    polled = [m for m in members if not m.tags.nofailover or (voters and voters.lists(m.name, with_leader=True))]
     require_peers(obs, polled)
     if voters and obs.answers.history is None and any(left_behind(obs, a) for a in obs.answers.peers.values()):
         raise AnswersNeeded(ReadHistory())
