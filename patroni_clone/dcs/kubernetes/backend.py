@@ -39,7 +39,7 @@ _LAST_EVENT_SECONDS = 1.0
 
 
 class KubernetesBackend(Backend):
-    """The back end for Kubernetes. In `patronictl` it has no pod, and it reads everything anew for each view."""
+    """The back end for Kubernetes. In `patronictl` it has no pod, and it reads all objects for each view."""
 
     largest_value = codec.USABLE
 

@@ -28,7 +28,7 @@ def generated_secrets(plan: Plan) -> tuple[SecretName, ...]:
 
 
 class Bundle(Struct, frozen=True, kw_only=True):
-    """The content of a bundle. `warning` is for whoever opens the file."""
+    """The content of a bundle. `warning` tells a reader that the file holds secrets."""
 
     warning: str = "This file contains the cluster's passwords and a private key. Delete it after installing it."
     format: Literal[1] = 1
