@@ -227,7 +227,7 @@ spec:
                     cluster-name: "batman"
       containers:
         - name: postgres
-          image: "patroni-clone:1.0.0"
+          image: "patroni-clone:1.1.0"
           imagePullPolicy: IfNotPresent
           ports:
             - {name: postgresql, containerPort: 5432}

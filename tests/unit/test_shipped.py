@@ -312,6 +312,15 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return where / "venv"
 
 
+def test_every_file_that_states_the_release_has_the_current_one() -> None:
+    assert re.findall(r"^## (.*)", (TOP / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == RELEASE
+    chart = yaml.safe_load((TOP / "extras/kubernetes/chart/Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == RELEASE
+    files = [TOP / "README.md", TOP / "extras/kubernetes/manifests.yaml", *(TOP / "docs").rglob("*.md")]
+    named = {number for file in files for number in re.findall(r"patroni-clone[_:](\d+\.\d+\.\d+)", file.read_text())}
+    assert named == {RELEASE}
+
+
 def test_installed_commands(installed: Path, tmp_path: Path) -> None:
     environment = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path)}
     answers = {

@@ -191,7 +191,7 @@ def document(server: tuple[GivenNode, int], status: NodeStatus, path: str = "/pa
     return list(json.loads(got.body).items())
 
 
-ABOUT = ("patroni", {"version": "4.1.5", "scope": "batman", "name": "n1", "release": "1.0.0"})
+ABOUT = ("patroni", {"version": "4.1.5", "scope": "batman", "name": "n1", "release": "1.1.0"})
 IDENTIFIER = ("database_system_identifier", "7123456789012345678")
 STARTED = ("postmaster_start_time", "2024-08-28 19:39:26.352526+00:00")
 
@@ -300,7 +300,7 @@ def test_metrics(server: tuple[GivenNode, int]) -> None:
     assert list(values.items()) == [
         (f"patroni_{name}", value)
         for name, value in [
-            ("version", "040105"), ("clone_version", "010000"), ("postgres_running", "1"),
+            ("version", "040105"), ("clone_version", "010100"), ("postgres_running", "1"),
             ("postmaster_start_time", "1724873966.352526"),
             ("primary", "0"), ("xlog_location", "0"), ("standby_leader", "0"), ("replica", "1"), ("sync_standby", "0"),
             ("quorum_standby", "0"), ("xlog_received_location", "9"), ("xlog_replayed_location", "8"),
