@@ -173,13 +173,17 @@ def _note_switchover_end(obs: Observation) -> Steps:
 
 
 def _note_voter_addresses(obs: Observation) -> Steps:
-    """Remember the API addresses of the voters for as long as `/sync` lists them; see `quorum_barrier`."""
-    if obs.cluster.sync.leader == obs.name or not obs.quorum_active:
+    """Remember the API addresses of the members that `/sync` lists; see `quorum_barrier`.
+
+    That includes the leader, which votes in the next election if it has become a standby by then."""
+    sync = obs.cluster.sync
+    if sync.leader == obs.name or not obs.quorum_active:
         return ()
     known, found = obs.memory.election.voter_addresses, {}
-    for name in obs.cluster.sync.voters:
+    fallback = {**obs.known_peers, **known, **(obs.cluster.failsafe or {})}
+    for name in filter(None, (*sync.voters, sync.leader)):
         member = obs.cluster.member(name)
-        url = (member and member.api_url) or (obs.cluster.failsafe or {}).get(name) or known.get(name)
+        url = (member and member.api_url) or fallback.get(name)
         if isinstance(url, str):
             found[name] = url
     return () if found == known else (election_memory.voters_listed(found),)

@@ -99,3 +99,8 @@ def test_disk_space_comes_before_the_home_site() -> None:
 def test_a_former_leader_with_nofailover_is_asked_for_its_vote() -> None:
     """An operator has promoted it by hand, and `/sync` lists no other member."""
     assert run(replace(SITES, mode="quorum"), 889).problem is None
+
+
+def test_a_former_leader_without_the_dcs_is_asked_for_its_vote() -> None:
+    """It has restarted as a standby, and its member key expires while the candidate still needs its vote."""
+    assert run(replace(SITES, mode="quorum"), 987).problem is None

@@ -34,7 +34,8 @@ def known_members(obs: Observation) -> list[Member]:
     are probably down, so asking them earlier would delay the failover, but they may only have lost the DCS."""
     members, election = other_members(obs), obs.memory.election
     if obs.quorum_active and election.unlocked_since is not None and patience(obs) <= 0:
-        missing = set(obs.cluster.sync.voters) - {obs.name, *(m.name for m in members)}
+        sync = obs.cluster.sync
+        missing = {*sync.voters, sync.leader} - {obs.name, *(m.name for m in members)}
         members += [Member(name, {"api_url": url}) for name, url in election.voter_addresses.items() if name in missing]
     if obs.sync_active:
         members = [m for m in members if obs.cluster.sync.lists(m.name, with_leader=True)]

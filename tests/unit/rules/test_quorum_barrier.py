@@ -122,6 +122,13 @@ def test_a_daemon_that_has_never_seen_the_key_of_a_voter_takes_its_address_from_
     assert [n["voter_addresses"]["n3"] for n in noted if "voter_addresses" in n] == ["http://n3:8008/patroni"]
 
 
+def test_a_restarted_daemon_takes_the_address_of_a_voter_from_the_saved_members() -> None:
+    obs = replace(won(), known_peers={"n3": "http://n3:8008/patroni"})
+    view = replace(obs.cluster, leader=None, members=(member("n1"),))
+    noted = [s.values for s in cycle.prepare(replace(obs, cluster=view)) if isinstance(s, UpdateMemory)]
+    assert [n["voter_addresses"]["n3"] for n in noted if "voter_addresses" in n] == ["http://n3:8008/patroni"]
+
+
 def asked(leader: str, *, ago: float = 0.0, **more: Any) -> Observation:
     """n3 has asked n1 for its vote, and n1 sees `leader` as the lock holder."""
     memory = memory_with(cluster_seen=True, started_once=True, vote_request=VoteRequest("n3", NOW - ago))
