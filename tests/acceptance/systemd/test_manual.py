@@ -25,6 +25,7 @@ PIP_SECONDS = 800.0
 """The time limit of a block that runs pip."""
 PIP_CONFIG = "[global]\nno-index = true\nfind-links = /share/wheels\n[install]\ncompile = false\n"
 INSTALLING = r"pip wheel|/opt/patroni/bin/pip install ('patroni|--no-index)"
+IN_RECOVERY = "cd /; runuser -u postgres -- psql -Atc 'SELECT pg_is_in_recovery()'"
 ELSEWHERE = {
     "/opt/patroni/bin/pip install '.": "step 4 of the page",
     "/usr/bin/python3 -m venv ": "the same",
@@ -199,14 +200,32 @@ def test_the_other_command_lines_of_the_manual(cluster: Mapping[str, Machine]) -
     commands = [c for c in shell_commands() if not re.match(INSTALLING, c) and not c.startswith(tuple(ELSEWHERE))]
     assert len(commands) > 20
     machine.run("cp /etc/patroni/patroni.yml /srv; chown postgres: /srv")
-    for command in sorted(commands, key=lambda c: c.startswith(("systemctl ", "mv "))):  # what stops the server is last
+    others = [command for command in commands if not command.startswith("mv ")]
+    for command in sorted(others, key=lambda c: c.startswith("systemctl ")):  # These may stop the server.
         if "user add" in command:  # asks for a password, twice
             command = f"(sleep 1; echo robin; sleep 1; echo robin) | script -qec '{command}' /dev/null"
         machine.run(f"systemctl reset-failed; cd /var/lib/postgresql/batman || true; {command}")
-        if command.startswith("mv "):
-            machine.run("sed -i 's|data_dir: .*|data_dir: /srv/batman|' /srv/patroni.yml")
         machine.run("cat /srv/patroni.yml >/etc/patroni/patroni.yml")
+    machine.run("systemctl reset-failed; systemctl enable --now patroni")
     until_whole(machine)
+
+
+def test_moving_the_data_directory(cluster: Mapping[str, Machine]) -> None:
+    """Each `mv` of the manual starts from the directory of manual-setup.md, and must not cause a new clone."""
+    machine = next(m for m in cluster.values() if m.run(IN_RECOVERY) == "t")
+    moves = [command.split()[1:] for command in shell_commands() if command.startswith("mv ")]
+    assert moves
+    machine.run(f"touch {moves[0][0]}/not-cloned")
+    machine.run("install -d -m 700 -o postgres -g postgres /var/lib/postgresql/15; chown postgres: /srv")
+    for source, target in moves:
+        for old, new in ((source, target), (target, source)):
+            machine.run(f"systemctl reset-failed; systemctl stop patroni; mv {old} {new}")
+            machine.run(
+                f"sed -i 's|data_dir: {old}|data_dir: {new}|' /etc/patroni/patroni.yml; systemctl start patroni"
+            )
+            machine.wait_for(f"test -f {new}/postmaster.pid")
+            until_whole(machine)
+            machine.run(f"test -f {new}/not-cloned")
 
 
 def test_a_store_that_has_lost_its_data(cluster: Mapping[str, Machine]) -> None:
