@@ -18,6 +18,7 @@ import pytest
 
 from patroni_clone.features.poolers.events import Occasion
 from patroni_clone.features.poolers.inspection import inspect
+from patroni_clone.features.poolers.messages import ANOTHER_CLUSTER
 from patroni_clone.features.poolers.pgbouncer import TIMEOUT, Console
 from patroni_clone.features.poolers.probe import Address, Servers
 from patroni_clone.features.poolers.settings import Pooler
@@ -233,6 +234,18 @@ def test_a_route_to_the_standby_leader_is_right(cluster: TestCluster) -> None:
             found = inspect(Pooler("a", pooler.local_entry["conn"]), "", occasion, 15)
             assert [(database.leads_to, database.routing) for database in found.databases] == [expected]
             assert any(problem.blocks for problem in found.problems) == (name == leader.name)
+
+
+def test_a_standby_cluster_leaves_a_route_to_the_remote_primary_alone(cluster: TestCluster) -> None:
+    """The standby plays the standby leader, and the primary plays the remote server."""
+    p.configure(cluster)
+    remote, standby = cluster.settle(), cluster.replicas()[0]
+    members = {standby.name: Address("127.0.0.1", standby.pg_port)}
+    identifier = cluster.value(remote, "SELECT system_identifier::text FROM pg_control_system()")
+    servers = Servers("batman", identifier, standby.name, members, p.LOGIN, standby_cluster=True)
+    with p.pgbouncer(cluster, "a", remote.pg_port) as pooler:
+        found = inspect(Pooler("a", pooler.local_entry["conn"]), "", Occasion("1", "failover", "", servers), 15)
+    assert [(database.leads_to, database.routing) for database in found.databases] == [(ANOTHER_CLUSTER, "")]
 
 
 def test_a_standby_that_was_promoted_by_hand_is_not_the_new_primary(cluster: TestCluster) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from ...config import Config
 from ...domain.cluster import Cluster
+from ...domain.model import Role
 from ...loop.state import LoopState
 from ...postgresql import PgSettings
 from .events import Occasion
@@ -33,5 +34,6 @@ class Context:
         cluster, server = cluster or self.state.view, self.server()
         leader = cluster.leader_name or self.name  # while paused, a primary may run without the lock
         login = {**server.rewind.conn_kwargs(), "dbname": server.database}
-        servers = Servers(server.scope, cluster.initialize or "", leader, member_addresses(cluster), login)
+        standby = cluster.leader_member is not None and cluster.leader_member.role == Role.STANDBY_LEADER
+        servers = Servers(server.scope, cluster.initialize or "", leader, member_addresses(cluster), login, standby)
         return Occasion(hold_id, reason, old or leader, servers)

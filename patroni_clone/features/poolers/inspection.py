@@ -109,7 +109,8 @@ class _Inspector:
         try:
             for _ in range(1 if published else IN_A_ROW):
                 server = identify(address, self._servers.login)
-                if server.system_identifier != self._servers.system_identifier:
+                remote = self._servers.standby_cluster and not server.in_recovery
+                if remote or server.system_identifier != self._servers.system_identifier:
                     return ANOTHER_CLUSTER, server
                 if server.in_recovery and not self._is_leader(server):
                     return "a standby", server

@@ -42,6 +42,8 @@ class Servers(Struct, frozen=True):
     primary: str
     members: Mapping[str, Address]
     login: Mapping[str, str]
+    standby_cluster: bool = False
+    """True if the leader is a standby leader. The remote primary then has the same system identifier."""
 
     def __repr__(self) -> str:
         return f"Servers({self.scope!r})"  # without the password
