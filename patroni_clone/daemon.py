@@ -11,7 +11,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
@@ -202,23 +202,25 @@ class _Daemon:
             try:
                 view = self._dcs.get_cluster()
                 if view.initialize is None:
-                    self._refuse_citus()
+                    self._refuse_second_cluster()
                 return view
             except DcsError as error:
                 logger.warning("Can not get cluster from dcs: %s. Trying again in %d seconds", error, RETRY_SECONDS)
             time.sleep(RETRY_SECONDS)
 
-    def _refuse_citus(self) -> None:
-        """Refuse to join a Citus cluster. Raises DcsError.
+    def _refuse_second_cluster(self) -> None:
+        """Refuse to create a Citus group while a cluster without groups runs in the same scope.
 
-        Patroni stores each Citus group below the cluster's name. This daemon reads the name itself, where there is no
-        leader, so it would become a second primary."""
-        group = parse_int((self._config.effective.get("citus") or {}).get("group"))
-        if group in self._dcs.citus_groups():
-            raise Fatal(
-                f"This member belongs to group {group} of a Citus cluster that Patroni manages. This program does not "
-                "manage Citus: go on with Patroni on this machine"
-            )
+        That cluster's members would not see the group's leader lock, so both could have a primary. Releases up to 1.0.0
+        ignored `citus.group`, which makes this likely in a rolling update."""
+        group = self._dcs.settings.group
+        with suppress(DcsError):  # A worker may be allowed to read only its own group and the coordinator's.
+            if group is not None and (leader := self._dcs.read_group(None).leader) is not None:
+                raise Fatal(
+                    f"citus.group is {group}, but the cluster {self._dcs.settings.scope} is running without Citus "
+                    f"groups, with the leader {leader.name}. To join it, remove the section citus. To convert it to a "
+                    "Citus group, stop the daemons of all its members first"
+                )
 
     @contextmanager
     def _being_patient(self) -> Iterator[None]:

@@ -38,7 +38,7 @@ def configure(session: Session, *, path: str | None, dcs_url: str | None, namesp
 
 def scaffold(session: Session, name: str, system_identifier: str) -> None:
     """Create the `initialize` key, a member key and the leader lock. The last two expire after `ttl` seconds."""
-    store = session.store(name)
+    store = session.own_store(name, None)
     if store.read().initialize is not None:
         raise click.ClickException("This cluster is already initialized")
     dcs = create_dcs({**session.config, "scope": name, "name": "scaffold"})

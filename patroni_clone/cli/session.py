@@ -100,7 +100,7 @@ class Session:
         return self.store(name, self.citus_group if group is None else group)
 
     def _connect(self, name: str, group: int | None) -> Dcs:
-        config = {**self.config, "scope": name if group is None else f"{name}/{group}"}
+        config = {**self.config, "scope": name, "citus": {"group": group}}
         try:
             dcs = create_dcs(config, ctl=True)
         except DcsConfigError as error:
@@ -240,8 +240,7 @@ class Store:
     def read_groups(self) -> dict[int, Cluster]:
         """Read the state of every group of a Citus cluster. Raises ClickException if the DCS is unreachable."""
         with self.session.store_errors():
-            groups = self.dcs.citus_groups()
-        return {group: self.session.store(self.name, group).read() for group in groups}
+            return self.dcs.read_groups()
 
     def show_outcome(self) -> None:
         """Print the member table after an operation. If the DCS is unreachable, the operation still counts as done."""

@@ -3,6 +3,7 @@
 * `ports` declares the cluster operations that the daemon and `patronictl` call, as six small protocols.
 * `operations.Dcs` implements them. It encodes the keys and decides when to write them.
 * `backend.Backend` has the ten operations on keys that each kind of DCS implements, in a package of its own.
+* `groups` reads the other groups of a Citus cluster.
 * `factory.create_dcs` builds the `Dcs` that a configuration names.
 
 An operation has one of three outcomes:

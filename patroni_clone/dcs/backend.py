@@ -48,6 +48,12 @@ class DcsSettings(Struct, frozen=True):
     namespace: str = default_of("namespace")
     timing: Timing = field(default_factory=Timing)
     ctl: bool = False
+    group: int | None = None
+    """The Citus group, or None without Citus."""
+
+    def path(self, group: int | None) -> str:
+        """Return the base path of a Citus group, or of the scope if `group` is None. It has a slash at both ends."""
+        return re.sub("/+", "/", f"/{self.namespace}/{self.scope}/{'' if group is None else group}/")
 
 
 class Grant(Struct, frozen=True):
@@ -81,8 +87,8 @@ class Backend(ABC):
         self.settings = settings
         self.name = settings.name
         self.timing = settings.timing
-        self.base = re.sub("/+", "/", f"/{settings.namespace}/{settings.scope}/")
-        """The base path, with a slash at both ends, for example `/service/batman/`."""
+        self.base = settings.path(settings.group)
+        """The base path, with a slash at both ends, for example `/service/batman/`, or `/service/batman/1/`."""
         self._loop_hangs = loop_hangs
         self._on_change: OnChange | None = None
         self._check_names()

@@ -11,6 +11,7 @@ from ..config.section import default_of
 from ..domain.timing import Timing
 from .backend import DcsSettings
 from .errors import DcsConfigError
+from .groups import configured_group
 from .operations import Dcs
 
 BACK_ENDS: Mapping[str, tuple[str, str, str]] = {name: (name, store.class_name, name) for name, store in KNOWN.items()}
@@ -51,6 +52,7 @@ def create_dcs(config: Mapping[str, Any], timing: Timing | None = None, *, ctl: 
         namespace=str(config.get("namespace") or default_of("namespace")),
         timing=timing or Timing(),
         ctl=ctl,
+        group=configured_group(config),
     )
     result: Dcs = back_end(settings)
     return result

@@ -34,6 +34,7 @@ from ..domain.values import compact_json
 from ..system.log_once import LogOnce
 from .backend import Backend, DcsSettings, Grant, OnChange
 from .errors import DcsError, TooLarge
+from .groups import GroupConnections, KeysByGroup
 from .ports import ClusterKeys, DcsConnection, InitializeKey, LeaderLock, RenewalTiming, StatusPublisher
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         self._write_failures = LogOnce(logger, debug_repeats=False)
         self.backend = self._create_backend()
         self.base = self.backend.base
+        self._groups = GroupConnections(settings, lambda other: type(self)(other).backend)
 
     @abstractmethod
     def _create_backend(self) -> Backend:
@@ -89,6 +91,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
 
     def close(self) -> None:
         self.backend.close()
+        self._groups.close()
 
     def set_timing(self, timing: Timing) -> None:
         self.timing = timing
@@ -96,6 +99,7 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
 
     def reload(self, section: Mapping[str, Any]) -> None:
         self.backend.reload(section)
+        self._groups.reload(section)
 
     @property
     def runs_in_members(self) -> bool:
@@ -161,8 +165,20 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         return view
 
     def citus_groups(self) -> list[int]:
-        first_parts = (key.partition("/")[0] for key in self.backend.load(self.timeout))
-        return sorted({int(part) for part in first_parts if part.isdecimal()})
+        return list(self.read_groups())
+
+    def read_groups(self, timeout: float | None = None) -> dict[int, Cluster]:
+        found = self._load_groups(None, self.timing.retry_timeout if timeout is None else timeout)
+        groups = sorted(group for group in found if group is not None)
+        return {group: ViewBuilder().build(found[group]) for group in groups}
+
+    def read_group(self, group: int | None, timeout: float | None = None) -> Cluster:
+        found = self._load_groups(group, self.timing.retry_timeout if timeout is None else timeout)
+        return ViewBuilder().build(found.get(group, {}))
+
+    def _load_groups(self, group: int | None, timeout: float) -> KeysByGroup:
+        """Return at least the keys of this group, or all keys of the scope if `group` is None."""
+        return self._groups.load(group, timeout)
 
     # ---------------------------------------------------------------- the leader lock
 

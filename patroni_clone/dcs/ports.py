@@ -58,7 +58,18 @@ class ClusterReader(Protocol):
         ...
 
     def citus_groups(self) -> list[int]:
-        """Return the group numbers, if the base path holds a Citus cluster. Raises DcsError."""
+        """Return the numbers of the Citus groups in this scope. Raises DcsError."""
+        ...
+
+    def read_groups(self, timeout: float | None = None) -> dict[int, Cluster]:
+        """Return a fresh view of each Citus group that has keys, in ascending order. Raises DcsError.
+
+        This waits for up to `timeout` seconds, by default `retry_timeout`, and ignores the deadline of the HA loop. It
+        must therefore run on another thread. It does not touch the watch cache or the lease."""
+        ...
+
+    def read_group(self, group: int | None, timeout: float | None = None) -> Cluster:
+        """Like `read_groups`, but read one group. None reads the cluster without Citus that has the same scope."""
         ...
 
 

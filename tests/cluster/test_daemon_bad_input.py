@@ -223,20 +223,20 @@ def test_data_directory_of_another_cluster(single: TestCluster, foreign_data: Pa
     assert single.stored("initialize").value == system_id
 
 
-def test_a_member_of_a_citus_cluster_that_patroni_manages(foreign_data: Path) -> None:
-    """The former leader of a group, whose data say that it was primary, while another member leads."""
+def test_a_citus_group_is_not_created_beside_a_running_cluster_without_groups(foreign_data: Path) -> None:
+    """A former primary gets the section `citus`, while another member is the leader without it."""
     section = {"group": 0, "database": "citus"}
     with running_cluster(etcd=True, count=1, plain=True, change=lambda config: config.update(citus=section)) as cluster:
         member, store = cluster.members[0], cluster.etcd
         assert store is not None
         for key, value in ("initialize", "7574955551034389542"), ("leader", "n2"), ("config", '{"ttl": 30}'):
-            etcdctl(store, "put", f"/service/{cluster.scope}/0/{key}", value)
+            etcdctl(store, "put", f"/service/{cluster.scope}/{key}", value)
         shutil.copytree(foreign_data, member.data_dir)
         member.data_dir.chmod(0o700)
         before = fingerprint(member.data_dir)
-        refused(member, "group 0 of a Citus cluster", "go on with Patroni")
+        refused(member, "running without Citus groups, with the leader n2", "remove the section citus")
         assert fingerprint(member.data_dir) == before
-        assert cluster.stored("initialize").value == ""
+        assert cluster.stored("0/initialize").value == ""
 
 
 def test_data_directory_of_another_major_version(single: TestCluster, foreign_data: Path) -> None:

@@ -26,6 +26,7 @@ class Store(Protocol):
         on_change: OnChange | None = None,
         ctl: bool = False,
         scope: str = "batman",
+        group: int | None = None,
     ) -> Dcs:
         """A started client of the cluster `scope`, closed with the store."""
 

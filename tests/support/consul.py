@@ -193,12 +193,13 @@ class ConsulStore:
         on_change: OnChange | None = None,
         ctl: bool = False,
         scope: str = "batman",
+        group: int | None = None,
         server: int = 0,
         **section: Any,
     ) -> Consul:
         """A started client of the cluster `scope`, closed with the store. `section`: further settings."""
         given = {"host": self.servers[server].address, **section}
-        dcs = Consul(DcsSettings(scope, name, given, self.namespace, timing or PATIENT, ctl))
+        dcs = Consul(DcsSettings(scope, name, given, self.namespace, timing or PATIENT, ctl, group))
         self._clients.append(dcs)
         dcs.start(on_change)
         return dcs

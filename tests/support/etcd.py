@@ -369,12 +369,13 @@ class EtcdStore:
         on_change: OnChange | None = None,
         ctl: bool = False,
         scope: str = "batman",
+        group: int | None = None,
         section: dict[str, Any] | None = None,
     ) -> Dcs:
         """A started client of the cluster `scope`; closed with the store."""
         part = section or {"host": self.server.address}
         config = {"scope": scope, "name": name, "namespace": self.namespace, self.back_end: part}
-        dcs = create_dcs(config, timing or PATIENT, ctl=ctl)
+        dcs = create_dcs({**config, "citus": {"group": group}}, timing or PATIENT, ctl=ctl)
         self._clients.append(dcs)
         dcs.start(on_change)
         if on_change is not None and section is None and self.back_end == "etcd3":

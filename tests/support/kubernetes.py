@@ -188,6 +188,7 @@ class KubernetesStore:
         on_change: OnChange | None = None,
         ctl: bool = False,
         scope: str = "batman",
+        group: int | None = None,
         proxy: FaultProxy | None = None,
         user: Mapping[str, Any] | None = None,
         **section: Any,
@@ -195,9 +196,9 @@ class KubernetesStore:
         """Return a started client, whose pod is created if necessary. It is closed with the store."""
         namespace = self.namespace(scope)
         if not ctl and namespace.get("pods", name) is None:
-            namespace.create_pod(name)
+            namespace.create_pod(name, None if group is None else {**namespace.labels, "citus-group": str(group)})
         kubeconfig = namespace.kubeconfig(name, server=proxy.url if proxy else "", user=user)
-        config = {"scope": scope, "name": name, "kubernetes": namespace.section(**section)}
+        config = {"scope": scope, "name": name, "kubernetes": namespace.section(**section), "citus": {"group": group}}
         dcs = self.unstarted(config, kubeconfig, timing, ctl=ctl)
         dcs.start(on_change)
         return dcs

@@ -66,13 +66,14 @@ class RaftStore:
         on_change: OnChange | None = None,
         ctl: bool = False,
         scope: str = "batman",
+        group: int | None = None,
         make: Callable[[DcsSettings], Dcs] = Raft,
     ) -> Dcs:
         """A started client: the store can be used when this returns."""
         seat = None if ctl or self._seat_taken else 0
         self._seat_taken = self._seat_taken or seat is not None
         part = section(self._directory, self._addresses, seat)
-        dcs = make(DcsSettings(scope, name, part, timing=timing or PATIENT, ctl=ctl))
+        dcs = make(DcsSettings(scope, name, part, timing=timing or PATIENT, ctl=ctl, group=group))
         self._clients.append(dcs)
         dcs.start(on_change)
         return dcs

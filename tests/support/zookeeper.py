@@ -207,11 +207,12 @@ class ZooKeeperStore:
         on_change: OnChange | None = None,
         ctl: bool = False,
         scope: str = "batman",
+        group: int | None = None,
         **section: Any,
     ) -> ZooKeeper:
         """A started client of the cluster `scope`, closed with the store. `section`: further settings."""
         given = {"hosts": self.hosts, **section}
-        dcs = ZooKeeper(DcsSettings(scope, name, given, self.namespace, timing or PATIENT, ctl))
+        dcs = ZooKeeper(DcsSettings(scope, name, given, self.namespace, timing or PATIENT, ctl, group))
         self._clients.append(dcs)
         dcs.start(on_change)
         return dcs

@@ -5,6 +5,7 @@
 | `lock`, `codec`, `members`, `layout`, `resources` | the formats and the decisions, without I/O or a clock |
 | `settings`, `credentials`, `client` | the configuration, and requests to the API server |
 | `cache`, `watch` | the local copy of the objects, and the threads that keep it current |
+| `groups` | reading the other groups of a Citus cluster |
 | `writer`, `leader`, `pod`, `events` | the writes |
 | `startup`, `rights`, `diagnosis` | the checks at startup and for `patronictl doctor` |
 | `backend` | the operations of a DCS |

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import os
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from ...domain import cluster as keys
@@ -15,12 +16,14 @@ from ...system.worker_pool import WorkerPool
 from ..backend import Backend, ChangeKind, DcsSettings, Grant, OnChange
 from ..budget import Budget
 from ..errors import DcsError, DcsRefused, Vacant
+from ..groups import KeysByGroup
 from ..operations import Dcs, Diagnosis
 from . import codec, rights
 from .cache import Cache
 from .client import Client, Denied, Request
 from .credentials import find_access
-from .layout import GROUP_LABEL, Layout
+from .groups import GroupReader
+from .layout import Layout
 from .leader import LeaderObject, subsets_for
 from .pod import OwnPod
 from .settings import KubernetesSettings
@@ -46,11 +49,12 @@ class KubernetesBackend(Backend):
     def __init__(self, settings: DcsSettings, loop_hangs: Callable[[], bool]) -> None:
         super().__init__(settings, loop_hangs)
         self.options = KubernetesSettings.parse(settings.section)
-        self.layout = layout = Layout.of(settings.scope, self.options)
+        self.layout = layout = Layout.of(settings.scope, self.options, settings.group)
         self.base = f"/{layout.namespace}/{layout.scope}/"
         self.client = Client(find_access(self.options, os.environ), interactive=settings.ctl)
         self.cache = Cache(layout, "" if settings.ctl else self.name, lambda: self.timing.ttl, self._changed)
         self._reader = Reader(self.client, self.cache, lambda: self.timing, whole_pods=settings.ctl)
+        self._groups = GroupReader(self.client, settings.scope, self.options, lambda: self.timing, ctl=settings.ctl)
         self._writer = Writer(self.client, self.cache, self._reader)
         self._leader = LeaderObject(self.cache, self._writer, lambda: self.timing.ttl)
         self._pod: OwnPod | None = None
@@ -123,8 +127,19 @@ class KubernetesBackend(Backend):
     # ---------------------------------------------------------------- the leader lock
 
     def load(self, timeout: float) -> Mapping[str, RawKey]:
-        try:
+        with self._reading():
             return self._reader.load(Budget(timeout))
+
+    def load_groups(self, group: int | None, timeout: float) -> KeysByGroup:
+        """Return the keys of one Citus group, or all keys of the scope if `group` is None."""
+        with self._reading():
+            return self._groups.load(group, Budget(timeout))
+
+    @contextmanager
+    def _reading(self) -> Iterator[None]:
+        """In `patronictl`, turn a denied request into a message about the required rights."""
+        try:
+            yield
         except Denied as error:
             if self.settings.ctl:
                 raise self._refusal(error) from None
@@ -251,12 +266,8 @@ class Kubernetes(Dcs):
             self._last_status = changed or self._last_status
         return released
 
-    def citus_groups(self) -> list[int]:
-        self.backend.load(self.timeout)
-        groups = (
-            each.metadata.labels.get(GROUP_LABEL, "") for each in self.backend.cache.all(self.backend.layout.kind)
-        )
-        return sorted({int(group) for group in groups if group.isdecimal()})
+    def _load_groups(self, group: int | None, timeout: float) -> KeysByGroup:
+        return self.backend.load_groups(group, timeout)
 
     def inherit_lock(self) -> None:
         with self.backend.cache.mutex:

@@ -16,7 +16,7 @@ Part = Literal["leader", "config", "sync", "failover"]
 PARTS: tuple[Part, ...] = ("leader", "config", "sync", "failover")
 PODS = "pods"
 GROUP_LABEL = "citus-group"
-"""The label in which Patroni stores the Citus group of an object."""
+"""The label with the Citus group of an object or pod. The operator sets it on the pods."""
 _LONGEST_SCOPE = 63  # The scope is also the value of a label.
 
 
@@ -25,19 +25,23 @@ class Layout(Struct, frozen=True):
 
     namespace: str
     scope: str
+    """What the names of the objects begin with. In a Citus cluster, it is `<scope>-<group>`."""
     labels: Mapping[str, str]
-    """The labels of all its objects and pods, including the scope label."""
+    """The labels of all its objects and pods, including the scope label and the group label."""
     use_endpoints: bool
 
     @classmethod
-    def of(cls, scope: str, settings: KubernetesSettings) -> Layout:
-        """Return the layout for a scope. Raises DcsConfigError if no object can have that name."""
+    def of(cls, scope: str, settings: KubernetesSettings, group: int | None = None) -> Layout:
+        """Return the layout for a scope and Citus group. Raises DcsConfigError if no object can have that name."""
         if not DNS_NAME.fullmatch(scope) or len(scope) > _LONGEST_SCOPE:
             raise DcsConfigError(
                 f"scope: {scope!r} cannot be the name of a Kubernetes object. Use at most {_LONGEST_SCOPE} lower-case "
                 "letters, digits and '-', and begin and end with a letter or digit"
             )
-        return cls(settings.namespace, scope, {**settings.labels, settings.scope_label: scope}, settings.use_endpoints)
+        labels = {**settings.labels, settings.scope_label: scope}
+        if group is None:
+            return cls(settings.namespace, scope, labels, settings.use_endpoints)
+        return cls(settings.namespace, f"{scope}-{group}", {**labels, GROUP_LABEL: str(group)}, settings.use_endpoints)
 
     @property
     def kind(self) -> str:

@@ -65,11 +65,15 @@ class Reader:
         view = None if overdue or outdated or len(self._watched) < len(self._kinds) else self._cache.view()
         while view is None:
             asked_at = time.monotonic()
-            lists = map_in_parallel(partial(self._list, budget=budget), self._kinds, name="kubernetes list")
-            for kind, found in zip(self._kinds, lists, strict=True):
+            for kind, found in self.list_all(budget).items():
                 self._cache.store_list(kind, found, asked_at)
             view = self._cache.view()
         return view
+
+    def list_all(self, budget: Budget) -> dict[str, ResourceList]:
+        """Read the objects and the pods, without storing them."""
+        lists = map_in_parallel(partial(self._list, budget=budget), self._kinds, name="kubernetes list")
+        return dict(zip(self._kinds, lists, strict=True))
 
     def invalidate(self) -> None:
         """Make the next `load` ask the API server."""

@@ -18,6 +18,7 @@ from ...domain.cluster import Leader, RawKey
 from ...domain.timing import Deadline, Timing
 from ..backend import Backend, DcsSettings, Grant, OnChange, kind_of
 from ..errors import DcsError, Vacant
+from ..groups import KeysByGroup, split_by_group
 from ..operations import Dcs
 from .node import NoNetworkYet, RaftNode
 from .settings import RaftSettings
@@ -101,12 +102,16 @@ class RaftBackend(Backend):
     # ---------------------------------------------------------------- reads
 
     def load(self, timeout: float) -> Mapping[str, RawKey]:
+        return self.load_below(self.base, timeout)
+
+    def load_below(self, path: str, timeout: float) -> Mapping[str, RawKey]:
+        """Return all keys below a path, relative to it. Every node has the keys of all clusters."""
         if self.settings.ctl or not self._node.current():
             self._node.read_barrier(self.base, timeout)
         return {
-            key[len(self.base) :]: RawKey(str(entry.get("value", "")), int(entry.get("index", 0)))
+            key[len(path) :]: RawKey(str(entry.get("value", "")), int(entry.get("index", 0)))
             for key, entry in self._node.entries().items()
-            if key.startswith(self.base)
+            if key.startswith(path)
         }
 
     # ---------------------------------------------------------------- writes
@@ -187,5 +192,10 @@ def _index(entry: Entry | None) -> int | None:
 class Raft(Dcs):
     """The cluster operations on the embedded raft store."""
 
+    backend: RaftBackend
+
     def _create_backend(self) -> RaftBackend:
         return RaftBackend(self.settings, self._is_loop_stalled)
+
+    def _load_groups(self, group: int | None, timeout: float) -> KeysByGroup:
+        return split_by_group(self.backend.load_below(self.settings.path(None), timeout))
