@@ -17,7 +17,8 @@ from .domain.node import Node
 from .domain.parameter import Catalogue
 from .rest import manual
 from .rest.access import Access
-from .rest.endpoint import FORWARD, OPERATION, STATUS, STORE, Endpoint, Handler
+from .rest.endpoint import ALL_EVENTS, EVENTS, FORWARD, OPERATION, STATUS, STORE, Endpoint, Handler
+from .rest.events import NO_EVENTS, EventSource, asks_all
 from .rest.feature import RestFeature
 from .rest.forward import Forwarder
 from .rest.handlers import Handlers
@@ -60,6 +61,7 @@ class RestApi:
         session_lost: Callable[[], bool] = lambda: False,
         *,
         features: Iterable[RestFeature],
+        events: EventSource = NO_EVENTS,
     ) -> None:
         """Raises RestConfigError if `restapi.listen` is missing or malformed.
 
@@ -73,14 +75,19 @@ class RestApi:
         self._settings = read_settings(_section(config))
         self._access = Access(self._settings)
         self._waiter = manual.Waiter(node)
-        self._handlers = Handlers(node, self._waiter, logs, remarks, features=features)
         self._forwarder = Forwarder(node, config)
+        client_for = self._forwarder.client_for
+        self._handlers = Handlers(
+            node, self._waiter, logs, remarks, features=features, event_source=events, client_for=client_for
+        )
         store_threads = self._settings.threads - STATUS_THREADS - 1
         self._pools = {
             STATUS: WorkerPool("api-status", STATUS_THREADS),
             STORE: WorkerPool("api-store", store_threads),
             OPERATION: WorkerPool("api-operation", OPERATION_THREADS, limit=8),
             FORWARD: WorkerPool("api-forward", FORWARD_THREADS, limit=16, rare=True),
+            EVENTS: WorkerPool("api-events", 1, limit=16, rare=True),
+            ALL_EVENTS: WorkerPool("api-all-events", 2, limit=8, rare=True),
         }
         self._server: HttpServer | None = None
         self._bound_host = ""
@@ -189,6 +196,8 @@ class RestApi:
             endpoint = replace(endpoint, handler=_LIVE[endpoint.handler], lane=STATUS)
         elsewhere = endpoint.forwarded and self._forwarder.concerns_other(request)
         pool = FORWARD if elsewhere else endpoint.lane
+        if pool == EVENTS and asks_all(request):
+            pool = ALL_EVENTS
 
         def respond() -> Response:
             response = self._respond(endpoint, request, elsewhere)
@@ -198,7 +207,8 @@ class RestApi:
 
         if pool is None or (endpoint.recalled and request.query.get("view") == "last"):
             return respond()
-        shared = f"{method} {endpoint.path}" if endpoint.shared and not elsewhere else None
+        query = [request.query.get(name) for name in endpoint.query]
+        shared = f"{method} {endpoint.path} {query}" if endpoint.shared and not elsewhere else None
         return Deferred(self._pools[pool], respond, shared)
 
     def _status_outdated(self) -> bool:

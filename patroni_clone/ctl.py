@@ -194,6 +194,23 @@ def history(session: Session, /, cluster_name: str | None, group: int | None, ou
     show_history(session, cluster_name, group, output)
 
 
+@ctl.command("events", help="Show what the members have done and why, in the order of time")
+@argument_shown_cluster
+@option_citus_group
+@text_option("--since", help="Only events from this time on, or of this age at most, such as 10min, 2h or 7d")
+@text_option("--until", help="Only events before this time or age")
+@text_option("--kind", help="Only events of these kinds, such as failover,switchover")
+@click.option(
+    "-n", "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Show only the newest events"
+)
+@option_format
+@pass_session
+def events(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
+    from .cli.events import show
+
+    show(session, cluster_name, group, **options)
+
+
 @ctl.command("dsn", help="Generate a dsn for the provided member, defaults to a dsn of the leader")
 @argument_shown_cluster
 @option_role(None)

@@ -33,6 +33,7 @@ from .ha import HaLoop
 from .loop.known_peers import KnownPeers
 from .loop.parts import Parts
 from .loop.recorder import Recorder
+from .rest.events import EventSource
 from .rest.listener import wait_for_name_server
 from .rest.settings import read_settings
 from .rules.memory.rewind_memory import Rewind
@@ -386,6 +387,7 @@ class _Daemon:
             self._remarks,
             self._server.runtime.heartbeat.is_lost,
             features=(upgrade_rest.UPGRADE, self._poolers.rest),
+            events=EventSource(self._recorder.events, lambda: self._known_peers.addresses),
         )
 
     def _settings_after_upgrade(self, view: Cluster) -> PgSettings:

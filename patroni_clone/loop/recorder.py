@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from .. import __version__
+from ..domain.events import Event, Selection
 from ..domain.health import Vitals
 from ..domain.python310 import UTC
 from ..rules import model as m
@@ -31,6 +33,7 @@ from ..rules.reporting.decision_log import account
 from ..system.claim import Claim
 from ..system.files import replacing
 from ..system.threads import Thread
+from . import event_reader
 from .wire import encode
 
 logger = logging.getLogger(__name__)
@@ -62,16 +65,20 @@ class Lines:
     def __init__(self, path: Path, size: int, files: int) -> None:
         self.path, self._size, self._files = path, size, files
 
+    @property
+    def paths(self) -> list[Path]:
+        """The paths of all files, newest first. Some may not exist."""
+        return [self.path, *(self.path.with_name(f"{self.path.name}.{index}") for index in range(1, self._files))]
+
     def append(self, lines: Iterable[str]) -> None:
         """Append the lines, and rotate the file first if they do not fit. Raises OSError."""
         lines = list(lines)
         size = self.path.stat().st_size if self.path.exists() else 0
         # A full disk leaves an empty file. Rotating that at every attempt would push out the older files.
         if size and size + sum(len(line) + 1 for line in lines) > self._size:
-            for index in range(self._files - 1, 0, -1):
-                older = self.path if index == 1 else self.path.with_name(f"{self.path.name}.{index - 1}")
-                if older.exists():
-                    older.replace(self.path.with_name(f"{self.path.name}.{index}"))
+            for newer, older in reversed(list(pairwise(self.paths))):
+                if newer.exists():
+                    newer.replace(older)
         _append(self.path, lines)
 
 
@@ -110,7 +117,11 @@ class _Entry(Struct, frozen=True):
             "message": encode(self.decision.message),
             "steps": [type(step).__name__ for step in self.decision.steps],
             "reasons": [_reason(r) for r in self.decision.reasons],
+            **({"kind": self.decision.kind} if self.decision.kind else {}),
         }
+
+    def line(self) -> str:
+        return json.dumps(self.document(), separators=(",", ":"))
 
 
 def _reason(reason: s.Reason) -> dict[str, Any]:
@@ -145,6 +156,7 @@ class Recorder:
         self._idle = Path(directory) / f"{name}.idle.jsonl"
         self._room = 0  # the number of lines that may still be appended to the idle file
         self._unwritten: deque[str] = deque(maxlen=_KEPT_LINES)
+        self._entries: deque[_Entry] = deque(maxlen=_KEPT_LINES)  # the newest, for `events`
         self._recent: deque[tuple[m.Observation, s.Decision]] = deque(maxlen=REMEMBERED)
         self._reasons: tuple[s.Reason, ...] = ()
         self._steps: tuple[s.Step, ...] = ()
@@ -195,7 +207,9 @@ class Recorder:
             self._resting = None
             if self._is_new(cycle):
                 self._on_entry(cycle)
-                self._enqueue(_Entry(obs.wall, obs.name, obs.cluster.leader_name, cycle))
+                entry = _Entry(obs.wall, obs.name, obs.cluster.leader_name, cycle)
+                self._entries.append(entry)
+                self._enqueue(entry)
                 return
         if obs.now - self._recent[0][0].now >= SAVE_SECONDS:
             self._enqueue(None)
@@ -224,8 +238,23 @@ class Recorder:
         if self._is_new(decision):
             self._on_entry(decision)
             entry = _Entry(datetime.now(UTC), self._member, self._leader, decision)
+            self._entries.append(entry)
             with suppress(queue.Full):
                 self._waiting.put_nowait(([], entry))
+
+    def events(self, selection: Selection) -> tuple[list[Event], str]:
+        """Return the selected events of the decision log, and why they are incomplete if they are.
+
+        Any thread but the loop's may call this. The newest entries are in memory, so they are available even if the
+        disk is full or hangs."""
+        recent = [entry.line() for entry in self._entries.copy()]
+        try:
+            if not self._silent():
+                return event_reader.select(recent, self._journal.paths, selection), ""
+            problem = "its disk does not respond"
+        except OSError as error:
+            problem = f"its decision log cannot be read ({error.strerror})"
+        return event_reader.select(recent, (), selection), problem
 
     def _is_new(self, decision: s.Decision) -> bool:
         """Return True if the decision changes something or differs from the last entry of the decision log."""
@@ -273,7 +302,7 @@ class Recorder:
         known: dict[int, Any] = {}
         lines = [line(obs, decision, known) for obs, decision in seen]
         if entry is not None:
-            self._unwritten.append(json.dumps(entry.document(), separators=(",", ":")))
+            self._unwritten.append(entry.line())
         if self._unwritten:
             self._journal.append(self._unwritten)
             self._unwritten.clear()

@@ -19,6 +19,9 @@ STATUS, STORE, OPERATION, FORWARD = "status", "store", "operation", "forward"
 
 A member that does not answer blocks only the last pool.
 """
+EVENTS, ALL_EVENTS = "events", "all events"
+"""The worker pools that read the decision log and that ask the other members for theirs. They are separate, so that
+two members that ask each other do not wait for each other."""
 
 
 class Body(Struct, frozen=True):
@@ -61,7 +64,7 @@ class Endpoint(Struct, frozen=True):
     forwarded: bool = False
     """If True, `?member=` forwards the request to that member."""
     shared: bool = False
-    """If True, all clients get the same response, so concurrent requests may share one (see `server.Deferred`)."""
+    """If True, concurrent requests with the same query may share one response (see `server.Deferred`)."""
     recalled: bool = False
     """If True, `?view=last` is answered from memory, with the last cluster state that this member has read."""
     query: tuple[str, ...] = ()

@@ -37,6 +37,10 @@ class Forwarder:
             certified: ApiClient(config, certified=certified, authenticated=False) for certified in (False, True)
         }
 
+    def client_for(self, request: HttpRequest) -> ApiClient:
+        """Return the client that has no more rights than the sender of the request."""
+        return self._clients[request.certified]
+
     def concerns_other(self, request: HttpRequest) -> bool:
         name = request.query.get("member")
         return name is not None and name != self._node.status().name
@@ -57,8 +61,7 @@ class Forwarder:
         level = logging.DEBUG if request.method == "GET" else logging.INFO  # An open web page polls every few seconds.
         logger.log(level, "Forwarding %s %s of %s to %s", request.method, request.path, request.client, url)
         try:
-            client = self._clients[request.certified]
-            answer = client.request(request.method, url, _text(request.body), seconds, headers)
+            answer = self.client_for(request).request(request.method, url, _text(request.body), seconds, headers)
         except ApiUnreachable as error:
             return error_page(504, f"{name} does not answer: {error}. The operation may have started")
         kind = _CONTENT_TYPES.get(answer.headers.get("content-type", ""), TEXT)

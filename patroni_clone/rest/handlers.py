@@ -20,9 +20,9 @@ from ..domain.cluster import Cluster
 from ..domain.model import PgState
 from ..domain.node import Node, Reload
 from ..domain.parameter import Catalogue
-from ..system.httpclient import ADDRESSEE, CLUSTER
+from ..system.httpclient import ADDRESSEE, CLUSTER, ApiClient
 from ..system.log_once import LogOnce
-from . import fields, manual
+from . import events, fields, manual
 from .checks import bad_query, health, liveness, readiness
 from .documents import cluster_document, failsafe_ping, misdirected
 from .explain import explain
@@ -51,7 +51,10 @@ class Handlers:
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
         *,
         features: Iterable[RestFeature],
+        event_source: events.EventSource = events.NO_EVENTS,
+        client_for: Callable[[HttpRequest], ApiClient] | None = None,
     ) -> None:
+        self._event_source, self._client_for = event_source, client_for
         self._features = tuple(features)
         self.node, self.waiter, self._logs, self._remarks = node, waiter, logs, remarks
         self._facts: Facts | None = None
@@ -156,6 +159,9 @@ class Handlers:
     def explain(self, request: HttpRequest) -> Response:
         awaited = [feature.awaited for feature in self._features]
         return json_response(200, explain(request.query, self.node, features=awaited).document())
+
+    def events(self, request: HttpRequest) -> Response:
+        return events.answer(request, self.node, self._event_source, self._client_for)
 
     def history(self, request: HttpRequest) -> Response:
         cluster = self.view(request)

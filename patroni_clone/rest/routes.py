@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 
 from . import schemas as s
-from .endpoint import OPERATION, STATUS, STORE, Answer, Body, Endpoint, text
+from .endpoint import EVENTS, OPERATION, STATUS, STORE, Answer, Body, Endpoint, text
 from .handlers import Handlers
 from .http import Response, json_response
 from .manual import REMARKS
@@ -68,6 +68,11 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         "GET", "/explain", Handlers.explain, "Why the cluster is as it is, and who could take over", STORE,
         query=("action", "leader", "candidate", "site"),
         answers={200: Answer("the explanation", s.OBJECT), 400: text("the request is invalid")},
+    ),
+    Endpoint(
+        "GET", "/events", Handlers.events, "The decision log of this member or of all members, oldest event first",
+        EVENTS, shared=True, query=("since", "until", "kind", "limit", "all"),
+        answers={200: Answer("the events", s.EVENTS), 400: text("the query is invalid")},
     ),
     Endpoint(
         "GET", "/history", Handlers.history, "Timelines: number, end, reason, time, new leader", STORE, recalled=True,

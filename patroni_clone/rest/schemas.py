@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from ..domain.events import DEFAULT_LIMIT, KINDS, MAX_LIMIT
 from ..domain.model import PgState, Role
 from .endpoint import Schema
 
@@ -30,6 +31,11 @@ PARAMETERS: Mapping[str, tuple[Schema, str]] = {
     "leader": (TEXT, "the current leader"),
     "candidate": (TEXT, "the candidate"),
     "site": (TEXT, "the site that a switchover without a candidate goes to"),
+    "since": (TEXT, "only events from this time on: ISO 8601 with a time zone, or an age such as 10min"),
+    "until": (TEXT, "only events before this time, which is given like `since`"),
+    "kind": (TEXT, f"only events of these kinds, separated by commas: {', '.join(KINDS)}"),
+    "limit": ({**INTEGER, "minimum": 1, "maximum": MAX_LIMIT}, f"only the newest events, by default {DEFAULT_LIMIT}"),
+    "all": ({"type": "boolean"}, "merge the events of all members that answer"),
 }
 
 STATUS = object_of(
@@ -98,6 +104,18 @@ CLUSTER = object_of(
 HISTORY: Schema = {"type": "array", "items": {"type": "array", "minItems": 3, "maxItems": 5}}
 
 TEXTS: Schema = {"type": "array", "items": {"type": "string"}}
+_EVENT_FIELDS = ("time", "member", "kind", "message")
+EVENTS = object_of(
+    {
+        "events": {"type": "array", "items": object_of(dict.fromkeys(_EVENT_FIELDS, TEXT), *_EVENT_FIELDS)},
+        "unreachable": {**TEXTS, "description": "the members whose events are missing"},
+        "problems": {**OBJECT, "description": "why the events of a member are missing or incomplete, by name"},
+        "members": {**OBJECT, "description": "the api_url of each known member"},
+        "member": TEXT,
+        "scope": TEXT,
+    },
+    "events", "unreachable",
+)  # fmt: skip
 CATALOGUE: Schema = {"type": "array", "items": {"type": "array", "minItems": 7, "maxItems": 7}}
 CONFIG: Schema = {"type": "object", "minProperties": 1, "examples": [{"ttl": 30}, {"pause": None}]}
 _HOLD: Schema = {"type": "string", "enum": ["must", "try", "off"]}

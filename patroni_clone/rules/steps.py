@@ -492,12 +492,14 @@ class Decision(Struct, frozen=True):
     """Steps to carry out in order.
 
     A `message` ends the cycle. Without one, the rules are evaluated again. `idle` marks a message that only says that
-    this member is healthy and has nothing to do."""
+    this member is healthy and has nothing to do. `kind` is set only if the message narrates an event, and is one of
+    `domain.events.KINDS`."""
 
     steps: tuple[Step, ...] = ()
     message: str | None = None
     reasons: tuple[Reason, ...] = ()
     idle: bool = False
+    kind: str = ""
 
 
 def done(message: str, *steps: Step, reasons: tuple[Reason, ...] = (), idle: bool = False) -> Decision:

@@ -133,7 +133,7 @@ UNSAFE = ("PATCH /config", "PUT /config", "POST /reload", "POST /switchover", "P
           "POST /sigterm")  # fmt: skip
 OPEN = ("GET /", "GET /liveness", "GET /readiness", "GET /patroni", "GET /cluster", "GET /history", "GET /metrics",
         "GET /config", "GET /failsafe", "HEAD /primary", "OPTIONS /primary", "GET /explain", "GET /openapi.json",
-        "GET /ui", "GET /remarks")  # fmt: skip
+        "GET /ui", "GET /events", "GET /remarks")  # fmt: skip
 LEADING = status(Role.PRIMARY, lock=True, cluster=view(failsafe={"n0": "u"}))
 CHALLENGE = {"WWW-Authenticate": 'Basic realm="Patroni"'}
 STRANGER, OURS = ({"allowlist": ["10.0.0.0/8"]}, {"allowlist": ["127.0.0.0/8"]})

@@ -33,7 +33,7 @@ def test_an_empty_name_of_the_configuration_is_none_only_as_a_variable() -> None
 
 
 @pytest.mark.parametrize(
-    "command", ["list", "topology", "history", "version", "show-config", "explain", "doctor", "dsn"]
+    "command", ["list", "topology", "history", "version", "show-config", "explain", "doctor", "dsn", "events"]
 )
 def test_an_empty_name_is_the_cluster_of_the_configuration_where_nothing_is_changed(command: str) -> None:
     done = CliRunner().invoke(ctl, [command, ""], env={"PATRONICTL_CONFIG_FILE": "/nowhere/patronictl.yml"})

@@ -1,0 +1,125 @@
+"""`events`, which prints the decision logs of all members, merged in the order of time."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+
+import click
+
+from ..domain.events import Event, Report, Selection, parse_age, parse_kinds
+from ..domain.python310 import UTC
+from ..domain.schedule_time import read_moment
+from ..system import event_poll
+from ..system.httpclient import ApiClient
+from . import table
+from .explain import _own_member as own_member
+from .session import Session, StoreUnreachable
+
+_COLUMNS = ("time", "member", "kind", "message")
+
+
+def show(
+    session: Session,
+    name: str | None,
+    group: int | None,
+    *,
+    since: str | None,
+    until: str | None,
+    kind: str | None,
+    limit: int,
+    output: str,
+) -> None:
+    """Print the events, and name the members whose events are missing. Raises ClickException if no member answers."""
+    try:
+        kinds = parse_kinds(kind) if kind else ()
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="'--kind'") from None
+    selection = Selection(_time(since, "--since"), _time(until, "--until"), kinds, limit)
+    answers = _collect(session, *_first_members(session, name, group), selection)
+    report = event_poll.merge(answers, selection)
+    problems = [
+        f"The events of {member} are {'missing' if member in report.unreachable else 'incomplete'}: {why}."
+        for member, why in report.problems.items()
+    ]
+    if len(report.unreachable) == len(answers):
+        raise click.ClickException(_printable_lines("No member has returned its events.", *problems))
+    if text := render(report, output):
+        click.echo(text)
+    if len(report.events) == limit:
+        problems.append(f"Only the newest {limit} events are shown. Use --limit or --until to see earlier ones.")
+    elif not report.events:
+        problems.append("No events were found.")
+    if problems:
+        click.echo(_printable_lines(*problems), err=True)
+
+
+def _time(text: str | None, option: str) -> datetime | None:
+    """Parse an age or a time. A time of day that is still to come today refers to yesterday."""
+    from dateutil import tz
+
+    if text is None:
+        return None
+    now = datetime.now(UTC)
+    try:
+        time = parse_age(text.removesuffix("ago").strip(), now) or read_moment(text, tz.tzlocal())
+    except ValueError as error:
+        remedy = "Give an age such as 10min, 2h or 7d, or a time such as 2030-01-01T10:00"
+        raise click.BadParameter(f"{error}. {remedy}", param_hint=f"'{option}'") from None
+    return time - timedelta(days=1) if time > now and text.replace(":", "").isdigit() and ":" in text else time
+
+
+def _first_members(session: Session, name: str | None, group: int | None) -> tuple[str, Mapping[str, str]]:
+    """Return the cluster's name and the members in the DCS. Without the DCS, return the member of this machine."""
+    try:
+        store = session.own_store(name, group)
+        cluster = store.read()
+    except StoreUnreachable as error:
+        own = own_member(session)
+        if own is None or name not in (None, "", session.scope) or group not in (None, session.citus_group):
+            raise
+        click.echo(f"{error.message}\nAsking the members that {own.name} knows.", err=True)
+        return session.scope or "", {own.name: own.api_url or ""}
+    if not cluster.members:
+        raise click.ClickException(f"Cluster {store.name} has no running member that could return its events")
+    return store.name, {member.name: member.api_url or "" for member in cluster.members}
+
+
+def _collect(session: Session, scope: str, members: Mapping[str, str], selection: Selection) -> dict[str, Report | str]:
+    """Ask the members, and then the further members that they know, such as one whose member key has expired."""
+    client = ApiClient(session.config, authenticated=False)
+
+    def ask(whom: Mapping[str, str]) -> dict[str, Report | str]:
+        return event_poll.poll(
+            whom, scope, selection, lambda url: client.request("GET", url, timeout=event_poll.ANSWER_SECONDS)
+        )
+
+    try:
+        answers = ask(members)
+        known = event_poll.merge(answers, selection).members
+        return answers | ask({name: url for name, url in known.items() if name not in answers})
+    finally:
+        client.close()
+
+
+def render(report: Report, output: str) -> str:
+    """Return the events in the requested format. JSON and YAML also name the members whose events are missing."""
+    rows = [event.document() for event in report.events]
+    if output == "pretty":
+        width = max((len(event.member) for event in report.events), default=0)
+        return _printable_lines(*(_line(event, width) for event in report.events))
+    if output == "tsv":
+        return table.tab_separated(_COLUMNS, [{key: _printable_lines(row[key]) for key in row} for row in rows])
+    document = {"events": rows, "unreachable": report.unreachable, "problems": dict(report.problems)}
+    return json.dumps(document) if output == "json" else table.dump_yaml(document).rstrip("\n")
+
+
+def _line(event: Event, width: int) -> str:
+    time = event.time.astimezone().isoformat(" ", "milliseconds")
+    return f"{time}  {event.member:{width}}  {event.kind:11}  {event.message}"
+
+
+def _printable_lines(*lines: str) -> str:
+    """Join the lines, and escape the control characters in them, because a message may quote a client's request."""
+    return "\n".join("".join(c if c.isprintable() else ascii(c)[1:-1] for c in line) for line in lines)
