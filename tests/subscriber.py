@@ -42,7 +42,7 @@ NATIVE = {
         "parameters": {"wal_level": "logical", "sync_replication_slots": "on", "hot_standby_feedback": "on"},
     },
 }
-SAFE = f"Logical replication slot {SLOT} can be relied on after a failover"
+SAFE = f"Logical replication slot {SLOT} is safe to use after a failover"
 
 
 class Application(threading.Thread):

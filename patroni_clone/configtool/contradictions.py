@@ -129,7 +129,7 @@ def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
         attributes = given.get("options") if isinstance(given, Mapping) else None
         for number, word in enumerate(attributes if isinstance(attributes, list) else ()):
             if str(word).upper() not in ROLE_ATTRIBUTES:
-                yield error(f"bootstrap.users.{user}.options.{number}", word, "is no attribute of a role")
+                yield error(f"bootstrap.users.{user}.options.{number}", word, "is not a role attribute")
 
 
 def _option_names(options: object) -> list[str]:

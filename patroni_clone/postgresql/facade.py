@@ -88,7 +88,7 @@ class Postgresql:
     ) -> None:
         """Raises ValueError if the path of the password file exists but is not a regular file."""
         if os.path.exists(settings.pgpass) and not os.path.isfile(settings.pgpass):
-            raise ValueError(f"postgresql.pgpass: {settings.pgpass} exists and is no file; choose another path")
+            raise ValueError(f"postgresql.pgpass: {settings.pgpass} exists and is not a file. Choose another path")
         self.runtime = Runtime(settings, on_exit, on_change)
         self.configuration = Configuration(self.runtime, place_of)
         self._starter = Starter(self.runtime, self.configuration)
@@ -481,7 +481,7 @@ class Postgresql:
         try:
             self._queries.run(_GENERATE_WAL)
         except QueryError as error:
-            logger.debug("No transaction after the change of synchronous_standby_names: %s", error)
+            logger.debug("Could not generate WAL after changing synchronous_standby_names: %s", error)
 
     def manages_slot(self, name: str) -> bool:
         """Return True if the daemon has created this slot, either for a member or as a permanent slot."""

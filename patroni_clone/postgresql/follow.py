@@ -100,7 +100,7 @@ class Follower:
                 SETTINGS_QUERY, (recovery.names_to_ask(major),), timeout=self.runtime.query_seconds
             )
         except QueryError as error:
-            logger.warning("The recovery settings in force cannot be read: %s", error)
+            logger.warning("The current recovery settings cannot be read: %s", error)
             return None
         return [SettingRow(*row) for row in found]
 
@@ -177,9 +177,12 @@ class Follower:
         ):
             return result
         if kept:
-            logger.info("Starting again on timeline %d, which has commits that the remote primary lacks", found)
+            logger.info("Restarting on timeline %d, which has commits that the remote primary lacks", found)
         else:
-            logger.info("Starting again on the leader's timeline %d: the archive may hold a foreign one", found)
+            logger.info(
+                "Restarting on the leader's timeline %d, because the archive may hold an unrelated newer timeline",
+                found,
+            )
         wanted = {**wanted, _TARGET: str(found)}
         result = self.starter.start(role, wanted, timeout=timeout, task=task, callback=callback)
         self._timeline = 0 if result is StartResult.FAILED else found
@@ -232,11 +235,11 @@ class Follower:
         try:
             cut_off.repair(found)
         except OSError as error:
-            logger.error("This standby cannot go on after a record that a crash has cut off: %s", error)
+            logger.error("The incomplete WAL record that a crash left on this standby could not be removed: %s", error)
             return False
         logger.info(
-            "The WAL here ends with a part of a record at %s, from where the leader went on without it: "
-            "the server restarts, and follows from there",
+            "The local WAL ends with an incomplete record at %s, which the leader has discarded. Restarting the "
+            "server to follow the leader from there",
             format_lsn(found.lsn),
         )
         return True

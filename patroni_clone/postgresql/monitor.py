@@ -67,7 +67,7 @@ class Monitor:
         self._latest_timeline = (0, 0)  # pid of the postmaster, and the latest timeline of which it has had WAL
         self._control: tuple[tuple[int, int], ControlData] | None = None
         self._identifier: tuple[int, str] = (0, "")
-        self._directory = (DataDir.UNREADABLE, "it has not answered yet")
+        self._directory = (DataDir.UNREADABLE, "its disk has not responded yet")
         self._logged_error = ""
         self._examined = 0  # pid of the postmaster for which `_run_startup_checks` has run
         self._collations = collations.CollationCheck(runtime)
@@ -217,7 +217,9 @@ class Monitor:
     def adopt(self) -> None:
         """Adopt, without changing it, a running server that this daemon did not start or had given up."""
         runtime = self.runtime
-        logger.info("PostgreSQL is running already (pid %s), taking it over", getattr(runtime.postmaster(), "pid", "?"))
+        logger.info(
+            "PostgreSQL is already running (pid %s), so the daemon adopts it", getattr(runtime.postmaster(), "pid", "?")
+        )
         if runtime.role in (Role.UNINITIALIZED, Role.DEMOTED):
             marked = controldata.recovery_marker(runtime.settings.data_dir)
             runtime.set_role(Role.REPLICA if marked else Role.PRIMARY)
@@ -297,7 +299,7 @@ class Monitor:
                 self._detect_state_change()
                 return replace(self._facts(), error=str(error))
             if self._rejecting(deadline):
-                logger.info("PostgreSQL is running but rejects connections: it is starting up again")
+                logger.info("PostgreSQL is running but rejects connections, because it is starting up again")
                 self.starter.restarts_in_place()
                 runtime.pending_callback = "on_start"
                 runtime.set_state(PgState.STARTING)
@@ -306,7 +308,7 @@ class Monitor:
             self._logged_error = str(error)
             kwargs, refused = runtime.conn_kwargs(), _is_login_refusal(str(error))
             logger.error(
-                "PostgreSQL at %s:%s does not answer the superuser %s: %s%s",
+                "PostgreSQL at %s:%s cannot be queried as the superuser %s: %s%s",
                 *(kwargs.get("host", "the unix socket"), kwargs["port"], kwargs.get("user", "by default"), error),
                 " (see postgresql.authentication.superuser and pg_hba.conf)" if refused else "",
             )

@@ -121,8 +121,8 @@ class Watchdog:
             if self.running and section != self._section and not self._usable(new):
                 if section != self._postponed:
                     logger.error(
-                        "The watchdog is required now, and %s cannot be used. This leader goes on with the previous "
-                        "settings of the watchdog, and cannot lead again after it has stopped",
+                        "The watchdog is now required, but %s cannot be used. This primary keeps its previous "
+                        "watchdog settings, and cannot become the primary again after it stops",
                         new.device,
                     )
                 self._postponed, new = section, Settings.read(self._section, timing)
@@ -185,7 +185,7 @@ class Watchdog:
                 if self._wanted != self._settings:
                     self._apply_settings()
             except OSError as error:
-                logger.error("The watchdog %s can not be fed: %s", self._settings.device, error)
+                logger.error("The watchdog %s cannot be fed: %s", self._settings.device, error)
                 self._abandon_device()
 
     def ready(self, place: str, seconds: float = 0.0) -> bool:
@@ -220,14 +220,15 @@ class Watchdog:
                 return
             if not self._device.can_be_disarmed:
                 logger.warning(
-                    "The watchdog %s cannot be disarmed: this machine is reset in %d seconds unless it is fed",
+                    "The watchdog %s cannot be disarmed, so this machine will be reset in %d seconds unless the "
+                    "watchdog is fed",
                     self._device.identity,
                     self._armed_timeout,
                 )
                 try:
                     self._device.feed()
                 except OSError as error:
-                    logger.error("The watchdog %s can not be fed: %s", self._settings.device, error)
+                    logger.error("The watchdog %s cannot be fed: %s", self._settings.device, error)
             self._close()
 
     # ---------------------------------------------------------------- called with `_lock` held
@@ -241,8 +242,8 @@ class Watchdog:
             if settings.slack < 0 and self._guardian_allowed:
                 self._warning.log(
                     logging.WARNING,
-                    "The guardian cannot be used: ttl less watchdog.safety_margin is shorter than loop_wait. "
-                    "Raise ttl, or lower loop_wait or watchdog.safety_margin.",
+                    "The guardian cannot be used, because ttl minus watchdog.safety_margin is shorter than "
+                    "loop_wait. Raise ttl, or lower loop_wait or watchdog.safety_margin.",
                 )
             self._guard.disarm()
             return
@@ -262,8 +263,8 @@ class Watchdog:
         quiet = settings.mode is Mode.AUTOMATIC
         if settings.slack < 0:
             logger.warning(
-                "The watchdog cannot be used: its timeout of %d seconds would be shorter than loop_wait (%d seconds). "
-                "Raise ttl, or lower loop_wait or watchdog.safety_margin.",
+                "The watchdog cannot be used, because its timeout of %d seconds would be shorter than loop_wait (%d "
+                "seconds). Raise ttl, or lower loop_wait or watchdog.safety_margin.",
                 settings.timeout,
                 settings.timeout - settings.slack,
             )
@@ -271,8 +272,9 @@ class Watchdog:
             return
         if quiet and nowayout(settings.device):
             logger.warning(
-                "The watchdog %s is not used: its driver has nowayout set, so a planned stop or switchover would reset "
-                "this machine. The guardian takes its place. To use it all the same, set watchdog.mode to required",
+                "The watchdog %s is not used, because its driver has nowayout set, so a planned stop or switchover "
+                "would reset this machine. The guardian is used instead. To use the watchdog anyway, set "
+                "watchdog.mode to required",
                 settings.device,
             )
             self._unusable = True
@@ -282,8 +284,8 @@ class Watchdog:
         except OSError as error:
             logger.log(
                 logging.DEBUG if quiet else logging.ERROR,
-                "The watchdog %s cannot be opened: %s. Load its kernel module and let this user write to it, "
-                "or set watchdog.mode to off.",
+                "The watchdog %s cannot be opened: %s. Load its kernel module and let the daemon's OS user write to "
+                "it, or set watchdog.mode to off.",
                 settings.device,
                 error.strerror or error,
             )
@@ -292,9 +294,10 @@ class Watchdog:
         self._device = device
         if not device.outlives_daemon:
             logger.warning(
-                "The driver of the watchdog %s has no Magic Close: it is disarmed when this daemon is killed%s",
+                "The driver of the watchdog %s does not support Magic Close, so the watchdog is disarmed when this "
+                "daemon is killed%s",
                 settings.device,
-                ". The guardian takes its place" if quiet else ", and does not protect against two primaries then",
+                ". The guardian is used instead" if quiet else " and then does not protect against split brain",
             )
             if quiet:
                 self._abandon_device()
@@ -326,7 +329,8 @@ class Watchdog:
         self._device_acts_at = time.monotonic() + self._current_timeout
         if self._armed_timeout < loop_wait:
             logger.error(
-                "The watchdog %s resets after %d seconds, sooner than loop_wait (%d seconds): it cannot be used",
+                "The watchdog %s cannot be used, because its timeout of %d seconds is shorter than loop_wait (%d "
+                "seconds)",
                 device.identity,
                 self._armed_timeout,
                 loop_wait,
@@ -334,7 +338,8 @@ class Watchdog:
             return False
         if self._armed_timeout > settings.timeout:
             logger.warning(
-                "The watchdog %s resets after %d seconds; only %d or less protect against two primaries",
+                "The watchdog %s resets the machine after %d seconds, but only a timeout of %d seconds or less "
+                "protects against split brain",
                 device.identity,
                 self._armed_timeout,
                 settings.timeout,

@@ -250,12 +250,15 @@ def report(
         report(descriptor, None, memory, float(directory), int(late))
         return
     text = (
-        f"the lease on the leader key was not renewed in time, and the daemon did not stop PostgreSQL in {directory}: "
-        f"killed its {count} processes, {late:.3f} seconds after the deadline. "
-        "The deadline comes before another member can take over"
+        f"the leader lock was not renewed in time, and the daemon did not stop PostgreSQL in {directory}. The "
+        f"guardian killed its {count} processes {late:.3f} seconds after the deadline, which comes before another "
+        "member can be promoted"
     )
     if ordered:
-        text = f"PostgreSQL in {directory} cannot serve: killed its {count} processes by order of the daemon"
+        text = (
+            f"PostgreSQL in {directory} is unhealthy, so the guardian killed its {count} processes at the daemon's "
+            "request"
+        )
     stamp = time.strftime("%Y-%m-%d %H:%M:%S")
     reason = f"{stamp}: {text}".encode()[: SIZE - REASON_AT - 1] + b"\0"
     if memory is not None:

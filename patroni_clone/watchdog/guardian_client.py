@@ -87,7 +87,7 @@ class Guard:
         try:
             return self._adopt(descriptor)
         except (OSError, ValueError) as error:
-            logger.warning("The guardian of %s cannot be taken over: %s", self._data_dir, error)
+            logger.warning("The running guardian of %s cannot be adopted: %s", self._data_dir, error)
             return False
         finally:
             os.close(descriptor)
@@ -119,13 +119,13 @@ class Guard:
             self._retry_at = now + RETRY_SECONDS
             self._forget()
             logger.warning(
-                "No guardian can be started for %s: %s. If this daemon dies, its server goes on taking writes until "
-                "somebody stops it. Trying again in %d seconds",
+                "No guardian can be started for %s: %s. If this daemon dies, its server keeps accepting writes until "
+                "an operator stops it. Trying again in %d seconds",
                 *(self._data_dir, error, RETRY_SECONDS),
             )
             return False
         self.deadline = deadline
-        logger.info("Guardian (pid %d) watches over %s", self._read(guardian.PID), self._data_dir)
+        logger.info("Guardian (pid %d) is watching %s", self._read(guardian.PID), self._data_dir)
         return True
 
     def move(self, deadline: float) -> None:
@@ -150,7 +150,7 @@ class Guard:
             try:
                 killer = self._popen(place, "ordered")
             except OSError as error:
-                logger.warning("No process can be started that could kill the server in %s: %s", place, error)
+                logger.warning("Could not start the process that would kill the server in %s: %s", place, error)
                 return False
             self._killer, self._killer_place = killer, place
         assert killer.stdout is not None
@@ -191,7 +191,7 @@ class Guard:
         try:
             self._unreaped.append(self._popen(place, "now"))
         except OSError as error:
-            logger.error("No process can be started that kills the server in %s: %s", place, error)
+            logger.error("Could not start the process that kills the server in %s: %s", place, error)
 
     def disarm(self) -> None:
         """Make the guardian exit without killing the server."""
@@ -222,7 +222,7 @@ class Guard:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self._map_shared_memory(pid, self._read(guardian.MEMORY))
-            logger.info("Guardian (pid %d) of %s is taken over", pid, self._data_dir)
+            logger.info("Adopted the running guardian (pid %d) of %s", pid, self._data_dir)
             self.deadline = self._read(guardian.DEADLINE) / 1e9
             return True
         except OSError:
@@ -274,7 +274,7 @@ class Guard:
         if answer != b"ready\n":
             process.kill()
             process.wait(START_SECONDS)
-            raise OSError(f"it did not get ready within {START_SECONDS:g} seconds, see the log of this daemon")
+            raise OSError(f"it did not become ready within {START_SECONDS:g} seconds (see the daemon's log)")
         self._pidfd = os.pidfd_open(process.pid)
 
     def _spawn(self) -> subprocess.Popen[bytes]:
@@ -314,7 +314,7 @@ class Guard:
         """If the last guardian has killed the server, log its reason. Each kill is reported only once."""
         if self._memory is not None:
             text = self._memory[guardian.REASON_AT :].split(b"\0")[0].decode(errors="replace")
-            if text and self._kills.log(logging.CRITICAL, "The guardian has acted. %s", text):
+            if text and self._kills.log(logging.CRITICAL, "The guardian has killed PostgreSQL: %s", text):
                 self._on_kill(text)
 
     def _forget(self) -> None:

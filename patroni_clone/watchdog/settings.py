@@ -55,7 +55,7 @@ class Settings(Struct, frozen=True):
         """Read the `watchdog` section. An unknown mode turns the watchdog off, with a warning."""
         word = str(section.get("mode", default_of("watchdog.mode"))).strip().lower()
         if word not in _MODES:
-            logger.warning("watchdog.mode %r is unknown, the watchdog is off. Use off, automatic or required.", word)
+            logger.warning("watchdog.mode %r is unknown, so the watchdog is off. Use off, automatic or required.", word)
         values = Section("watchdog", section, _report_invalid)
         given = parse_int(section.get("safety_margin"))  # The default depends on ttl, so it applies only below.
         default_margin = min(default_of("watchdog.safety_margin"), timing.ttl // 4)
@@ -66,7 +66,7 @@ class Settings(Struct, frozen=True):
 
 
 def _report_invalid(key: Key, value: object) -> None:
-    logger.warning("%s %r is unknown: using the default", key.path, value)
+    logger.warning("%s %r is unknown, so the default is used", key.path, value)
 
 
 def seconds_to_give(timeout: int, latest: int, since: float | None, now: float) -> int:

@@ -72,7 +72,7 @@ def test_a_full_disk(cluster: TestCluster) -> None:
     assert cluster.leader() is one
     cluster.sql(one, "CREATE TABLE t AS SELECT 1 AS n")
     cluster.start("n2")
-    advice = f"Make room on the file system of {two.data_dir}"
+    advice = f"Free disk space on the file system of {two.data_dir}"
     cluster.until_logged(two, "pg_basebackup from n1", "No space left on device", advice)
     disk.empty()
     cluster.settle()

@@ -88,7 +88,7 @@ def no_write_too_many(cluster: TestCluster, leader: Member, strike: Callable[[],
         deadline = ended_in_time(cluster, leader)
         assert time.monotonic() > deadline, "a daemon that returns until then finds its server"
         replaced(cluster, leader, writer)
-    cluster.until_logged(leader, "guardian: the lease on the leader key was not renewed in time")
+    cluster.until_logged(leader, "guardian: the leader lock was not renewed in time")
 
 
 def test_killed_daemon(cluster: TestCluster) -> None:
@@ -221,7 +221,7 @@ def test_daemon_that_returns_in_time(cluster: TestCluster) -> None:
         cluster.wait(lambda: deadline_of(leader) > deadline, 60, "a later deadline")
         cluster.until_written(writer)
         assert (leader.postmaster(), guardian_of(leader)) == (server, watching)
-        cluster.until_logged(leader, f"Guardian (pid {watching.pid}) of {leader.data_dir} is taken over")
+        cluster.until_logged(leader, f"Adopted the running guardian (pid {watching.pid}) of {leader.data_dir}")
 
 
 def test_orderly_ways_out_never_trigger_it(cluster: TestCluster) -> None:

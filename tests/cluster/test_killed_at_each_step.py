@@ -166,7 +166,7 @@ def test_clone(pair: Steps, when: str, word: str) -> None:
     since = pair.start_again(member)
     healed(pair)
     if when == "during":
-        cluster.until_logged(member, "but the daemon that started it", since=since)  # the orphan was ended
+        cluster.until_logged(member, "although the daemon that started it", since=since)  # the orphan was ended
 
 
 @pytest.mark.parametrize(

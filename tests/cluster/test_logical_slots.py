@@ -44,7 +44,7 @@ def leave_old_wal(cluster: TestCluster, leader: Member) -> None:
 
 
 def trusted(cluster: TestCluster, member: Member) -> None:
-    text = f"Logical replication slot {SLOT} can be relied on after a failover"
+    text = f"Logical replication slot {SLOT} is safe to use after a failover"
     cluster.until_logged(member, text)
 
 

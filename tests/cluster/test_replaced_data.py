@@ -55,7 +55,7 @@ def test_what_is_no_database_cluster_is_kept(pair: TestCluster) -> None:
     pair.until_logged(replica, text, since=since)
     reinitialized(pair, replica)
     assert [(path / "PG_VERSION").exists() for path in kept(replica)] == [True]
-    assert "It is kept because its pg_control cannot be read" in replica.log_text()
+    assert "The old data directory is kept because its pg_control cannot be read" in replica.log_text()
 
 
 def test_of_a_diverged_primary_it_is_kept(pair: TestCluster) -> None:

@@ -216,7 +216,7 @@ def test_reinitialize_leaves_the_files_to_a_method_with_keep_data(cluster: TestC
         replica.send(signal.SIGHUP)
         cluster.wait(lambda: "delta" in cluster.published(replica).get("tags", {}), 60, "the reload")
         assert cluster.rest(replica, "POST", "/reinitialize")[0] == 200
-        cluster.until_logged(replica, "Creating the replica by delta")
+        cluster.until_logged(replica, "Creating the replica with delta")
         assert "PG_VERSION" in found.read_text()
         cluster.settle()
     finally:

@@ -120,7 +120,7 @@ def test_switchover_goes_to_a_synchronous_standby_only(cluster: TestCluster) -> 
 def test_what_alter_system_has_set_is_reset(cluster: TestCluster) -> None:
     """It would win over the daemon's file: nobody could be named in `/sync`, and so nobody could take over. First on
     the leader, then on a standby that is promoted."""
-    warning = "Resetting synchronous_standby_names after ALTER SYSTEM has set it"
+    warning = "Resetting synchronous_standby_names, which ALTER SYSTEM has set"
     left = "SELECT count(*) FROM pg_file_settings WHERE name = 'synchronous_standby_names' AND setting = '*'"
 
     def alter(member: Member) -> int:

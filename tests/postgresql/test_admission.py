@@ -20,7 +20,7 @@ def test_lines_of_pg_hba_that_keep_the_daemon_out_are_not_applied(
         before = path.read_text()
         server.config["postgresql"]["pg_hba"] = APPLICATIONS_ONLY
         server.reload()
-        assert "postgresql.pg_hba would keep this daemon out" in caplog.text
+        assert "postgresql.pg_hba would lock the daemon out" in caplog.text
         assert server.server.stop()
         later = Member.of(server.config)  # as after a reboot
         assert later.server.start(Role.PRIMARY) is StartResult.UP
@@ -36,7 +36,7 @@ def test_a_server_that_is_taken_over_keeps_the_lines_that_admit_the_daemon(
         config = {**server.config, "postgresql": {**server.config["postgresql"], "pg_hba": APPLICATIONS_ONLY}}
         later = Member.of(config)
         assert later.server.observe().primary
-        assert "postgresql.pg_hba would keep this daemon out" in caplog.text
+        assert "postgresql.pg_hba would lock the daemon out" in caplog.text
         assert later.query("SELECT 1") == [(1,)]
 
 

@@ -74,7 +74,7 @@ def test_nothing_is_fetched_to_a_disk_that_is_nearly_full(leader: PgSettings, mo
     monkeypatch.setattr(archive_gap, "_SPACE_FACTOR", 1 << 60)
     asked = Path(leader.data_dir).parent / "asked"
     leader.raw["recovery_conf"]["restore_command"] = "echo %f >> ../asked; false"
-    with pytest.raises(OSError, match="too little room"):
+    with pytest.raises(OSError, match="too little free space"):
         archive_gap.close(leader, Commands())
     assert not asked.exists()
 

@@ -134,7 +134,7 @@ def test_a_missing_archive_is_told(backup: Member, tmp_path: Path, caplog: pytes
     try:
         assert not member.server.bootstrap()
         assert "PostgreSQL did not start: " in caplog.text
-        assert "check that the archive is there and complete" in caplog.text
+        assert "check that the archive exists and is complete" in caplog.text
     finally:
         member.end()
 
@@ -147,7 +147,7 @@ def test_a_target_that_the_archive_does_not_reach(
         assert not member.server.bootstrap() or eventually(
             lambda: member.server.observe().state is PgState.START_FAILED
         )
-        assert "that the recovery target lies in it" in caplog.text
+        assert "that it contains the recovery target" in caplog.text
     finally:
         member.end()
 
@@ -211,7 +211,7 @@ def test_a_rewind_goes_on_without_the_archive_but_loses_nothing(
         assert one.server.rewind(two.upstream) is RewindResult.OK
         assert saved.read_bytes() == content
         assert f"archive_command failed for WAL segment {segment}" in caplog.text
-        assert f"they are in {saved.parent}" in caplog.text
+        assert f"They were saved in {saved.parent}" in caplog.text
         assert one.server.follow(two.upstream, Role.REPLICA) is StartResult.UP
         assert one.query("SELECT n FROM t") == [(1,)]
 
@@ -438,7 +438,7 @@ def test_a_target_that_was_set_by_hand_is_not_passed_over(tmp_path: Path, caplog
         with open(data / "postgresql.auto.conf", "a", encoding="utf-8") as stream:
             stream.write("recovery_target_time = '2026-01-31 12:00:00+00'\n")
         assert member.server.follow(None, Role.REPLICA) is StartResult.FAILED
-        assert "to be recovered up to recovery_target_time = '2026-01-31 12:00:00+00'" in caplog.text
+        assert "for point-in-time recovery up to recovery_target_time = '2026-01-31 12:00:00+00'" in caplog.text
         (data / "recovery.signal").unlink()
         assert member.server.follow(None, Role.REPLICA) is StartResult.UP
 

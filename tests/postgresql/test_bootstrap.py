@@ -145,7 +145,7 @@ def test_what_is_wrong_in_bootstrap_users_costs_neither_the_cluster_nor_the_logi
         assert member.query(f"SELECT rolsuper FROM pg_roles WHERE rolname = '{REPLICATION[0]}'") == [(False,)]
         connect(member.settings, user=REPLICATION[0], password=REPLICATION[1], replication="1").close()
         assert member.query("SELECT 1", user=REWIND[0], password=REWIND[1]) == [(1,)]
-    assert "bootstrap.users.a.options: FLYING is no attribute of a role" in caplog.text
+    assert "bootstrap.users.a.options: FLYING is not a role attribute" in caplog.text
     assert "bootstrap.users.postgres is not used" in caplog.text
     assert "outdated" not in caplog.text
 
@@ -265,7 +265,7 @@ def test_a_custom_method_that_brings_no_cluster(tmp_path: Path, caplog: pytest.L
     with fresh(config) as member:
         assert not member.server.bootstrap()
         assert member.server.runtime.state is PgState.CUSTOM_BOOTSTRAP_FAILED
-        assert "The bootstrap command true ended without an error, but there is no database cluster in" in caplog.text
+        assert "The bootstrap command true succeeded, but there is no database cluster in" in caplog.text
 
 
 def test_failing_custom_method(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

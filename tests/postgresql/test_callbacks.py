@@ -171,7 +171,7 @@ def test_the_end_of_the_daemon_waits_for_the_last_script(tmp_path: Path, caplog:
     callbacks.finish(60.0)
     callbacks.fire("on_stop", Role.PRIMARY)
     callbacks.finish(0.1)
-    assert "A callback still runs after 0.1 seconds" in caplog.text
+    assert "A callback is still running after 0.1 seconds" in caplog.text
     threading.Thread(target=go.write_text, args=("\n",), daemon=True).start()
     callbacks.finish(60.0)
     assert lines(path) == ["on_stop primary demo"]

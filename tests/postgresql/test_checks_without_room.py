@@ -71,7 +71,7 @@ def test_without_any_place_the_log_says_so_and_the_check_is_made_up_for(
         assert check.certificate_problem(NO_CERTIFICATE, data_dir) == ""
     finally:
         beside.chmod(mode)
-    assert "The libraries of session_preload_libraries are not checked" in caplog.text
-    assert "It is not checked whether PostgreSQL can load its certificate" in caplog.text
+    assert "The libraries in session_preload_libraries could not be checked" in caplog.text
+    assert "Could not check whether PostgreSQL can load its certificate" in caplog.text
     assert check.connectable(WRONG, data_dir) == CORRECTED
     assert set(beside.iterdir()) == before

@@ -95,7 +95,7 @@ def test_missing_replication_line(tmp_path: Path, caplog: pytest.LogCaptureFixtu
     with primary(member_config(tmp_path, pg_hba=only_sql)) as leader:
         text = first_failure_then_cancel(Member.of(member_config(tmp_path, "n2")), leader.upstream, caplog)
     assert "no pg_hba.conf entry for replication connection" in text
-    assert "Add a line like `host replication replicator <address of this node> scram-sha-256`" in text
+    assert "Add a line like `host replication replicator <address of this member> scram-sha-256`" in text
     assert "rep-pass" not in caplog.text
 
 
@@ -148,9 +148,9 @@ def test_methods_in_their_order(leader: Member, tmp_path: Path, caplog: pytest.L
     }
     member = Member.of(member_config(tmp_path, "n2", **methods))
     assert member.server.clone(leader.upstream)
-    assert f"Creating the replica by failing ({failing}) failed with code 3: it is broken" in caplog.text
+    assert f"Creating the replica with failing ({failing}) failed with code 3: it is broken" in caplog.text
     assert "absent cannot be run" in caplog.text
-    assert "old has restored data of PostgreSQL 9.5, from before an upgrade: removed" in caplog.text
+    assert "old restored data of PostgreSQL 9.5 from before an upgrade, so the restored data are removed" in caplog.text
     assert os.path.exists(os.path.join(member.settings.data_dir, "PG_VERSION"))
 
 
@@ -189,7 +189,7 @@ def test_what_a_method_is_given(leader: Member, tmp_path: Path, caplog: pytest.L
     section = {"command": f"{dump} first 'second word'", "no_leader": 1, "threads": 4}
     member = Member.of(member_config(tmp_path, "n2", create_replica_methods=["own"], own=section))
     assert not member.server.clone(leader.upstream)
-    assert f"own ended without an error, but there is no database cluster in {member.settings.data_dir}" in caplog.text
+    assert f"own succeeded, but there is no database cluster in {member.settings.data_dir}" in caplog.text
     port = leader.settings.port
     assert out.read_text().splitlines() == [
         *("first", "second word", "--no_leader=1", "--threads=4", "--scope=demo", "--role=replica"),
@@ -324,7 +324,7 @@ def test_a_copy_takes_no_wal_from_another_server(
     note.parent.mkdir(parents=True, exist_ok=True)
     note.write_text(json.dumps({"since": 0, "devices": {str(wal): wal.stat().st_dev}}))
     assert not member.server.clone(leader.upstream)
-    assert "give this member another waldir" in caplog.text
+    assert "Give this member another waldir" in caplog.text
     assert list(wal.glob("0000*"))
 
 
@@ -366,7 +366,7 @@ def test_a_backup_from_beyond_the_leaders_history_is_not_used(tmp_path: Path, ca
         )
         with standby(config, two, NO_SLOTS) as replica:
             eventually(lambda: replica.server.observe().replication_state == "streaming")
-        assert "on timeline 1, which the leader has left at" in caplog.text
+        assert "on timeline 1, but the leader left that timeline at" in caplog.text
 
 
 @pytest.mark.parametrize("behind", [3600, -3600])
@@ -401,7 +401,7 @@ def test_data_that_are_moved_into_a_running_copy_are_kept(tmp_path: Path, caplog
         for _ in ("this daemon", "the next one"):
             assert not Member.of(old.config).set_limits(basebackup_retry=0.01).server.clone(leader.upstream)
             assert (data / "away" / "global" / "pg_control").exists()
-        assert f"{data / 'away'} is a database cluster that this copy did not create" in caplog.text
+        assert f"{data / 'away'} is a database cluster that this base backup did not create" in caplog.text
         del old.config["postgresql"]["bin_name"]
         server = Member.of(old.config).server
         assert server.clear_data_directory(), "as by patronictl reinit"

@@ -24,7 +24,7 @@ def test_another_version_of_the_collations_is_told_after_each_start(
         member.query("UPDATE pg_database SET datcollversion = '1' WHERE datname = 'app'")
         assert member.server.restart() is StartResult.UP
         member.server.observe()
-        eventually(lambda: "databases of version 1 (app): rows may not be found" in caplog.text)
+        eventually(lambda: "created with version 1 (app). As a result, queries may miss rows" in caplog.text)
         eventually(lambda: member.server.observe().collation_mismatch)
 
 
@@ -47,7 +47,7 @@ def test_a_standby_notices_when_the_primary_changes_the_recorded_version(tmp_pat
 def test_what_a_standby_is_told() -> None:
     rows = [(name, "2.31", "2.36") for name in ("a", "b", "c", "d")]
     told = complaint(rows, standby=True)
-    assert "by version 2.36 of the collations, but there are databases of version 2.31 (a, b, c, ...): if this" in told
+    assert "2.36, but some databases were created with version 2.31 (a, b, c, ...). As a result, if this" in told
     assert "nofailover" in told
     assert complaint([], standby=True) == ""
 
@@ -59,4 +59,6 @@ def test_a_locale_that_this_machine_lacks_is_told(tmp_path: Path, caplog: pytest
         member.query("UPDATE pg_database SET datcollate = 'xx_XX.UTF-8' WHERE datname = 'app'")
         assert member.server.restart() is StartResult.UP
         member.server.observe()
-        eventually(lambda: "lacks the locale xx_XX.UTF-8: nobody can connect to the database app here" in caplog.text)
+        eventually(
+            lambda: "lacks the locale xx_XX.UTF-8, so no client can connect to the database app here" in caplog.text
+        )

@@ -101,7 +101,7 @@ def test_no_timeout_of_users_ends_the_sessions_of_the_daemon(server: Member, cap
     one = ["idle_in_transaction_session_timeout", *(["idle_session_timeout"] if version >= 140000 else [])]
     one += ["transaction_timeout"] if version >= 170000 else []
     change(server, {**dict.fromkeys(one, 1), "my.flag": "short"})
-    assert ("transaction_timeout value=1 from the config: PostgreSQL would end logins" in caplog.text) is (
+    assert ("transaction_timeout value=1 from the config: PostgreSQL would also time out logins" in caplog.text) is (
         version >= 170000
     )
     heartbeat = server.server.runtime.heartbeat
@@ -344,12 +344,12 @@ def test_lines_of_pg_hba_that_the_server_cannot_read(server: Member, caplog: pyt
     """A running server ignores such a file, but none starts with it."""
     right = list(server.config["postgresql"]["pg_hba"])
     path = Path(server.settings.data_dir, "pg_hba.conf")
-    for wrong, reason in (([*right, "hostt all all all md5"], "line 6: "), (["# nothing"], "there is no rule in it")):
+    for wrong, reason in (([*right, "hostt all all all md5"], "line 6: "), (["# nothing"], "it contains no rule")):
         before = path.read_text()
         caplog.clear()
         server.config["postgresql"]["pg_hba"] = wrong
         server.reload()
-        assert any("cannot read the configured lines of pg_hba" in m and reason in m for m in caplog.messages)
+        assert any("cannot read the configured pg_hba lines" in m and reason in m for m in caplog.messages)
         assert path.read_text() == before
         assert server.server.restart() is StartResult.UP
         again = Member.of(server.config)  # a later daemon, after a reboot
@@ -405,7 +405,10 @@ def test_a_library_that_sessions_cannot_load_shuts_nobody_out(
     names = ("session_preload_libraries", "local_preload_libraries")
     assert running(server, *names) == {names[0]: '"auto_explain"', names[1]: ""}
     assert running(server, "auto_explain.log_min_duration") == {"auto_explain.log_min_duration": "-1"}, "a new session"
-    assert "Removing no_such_library from session_preload_libraries, or nobody could connect" in caplog.text
+    assert (
+        "Removing no_such_library from session_preload_libraries, because otherwise no client could connect"
+        in caplog.text
+    )
 
 
 def test_a_library_in_a_directory_that_another_file_names_is_no_missing_one(server: Member, tmp_path: Path) -> None:

@@ -109,8 +109,8 @@ def test_the_deadline_ends_the_server_with_everything_below_it(
     eventually(lambda: all(gone(p) for p in everybody), PATIENCE)
     assert deadline < time.monotonic()
     eventually(lambda: not guard.alive)
-    assert "The guardian has acted." in caplog.text
-    assert f"CRITICAL: guardian: the lease on the leader key was not renewed in time, and the daemon did not stop " \
+    assert "The guardian has killed PostgreSQL:" in caplog.text
+    assert f"CRITICAL: guardian: the leader lock was not renewed in time, and the daemon did not stop " \
         f"PostgreSQL in {member.settings.data_dir}" in capfd.readouterr().err  # fmt: skip
 
 
@@ -137,7 +137,7 @@ def test_it_ends_and_leaves_its_reason_when_nobody_reads_the_log(
     finally:
         with contextlib.suppress(psutil.NoSuchProcess):
             process.kill()
-    assert "The guardian has acted." in caplog.text
+    assert "The guardian has killed PostgreSQL:" in caplog.text
 
 
 def test_nobody_escapes_by_the_death_of_its_parent() -> None:
@@ -399,9 +399,9 @@ def test_what_it_did_is_told_to_the_next_daemon(member: Member, caplog: pytest.L
     told: list[str] = []
     guard = Guard(member.settings.data_dir, on_kill=told.append)
     eventually(lambda: not guard.adopt() and not path.exists())
-    assert ["before another member can take over" in text for text in told] == [True]
-    assert "The guardian has acted." in caplog.text
-    assert "before another member can take over" in caplog.text
+    assert ["before another member can be promoted" in text for text in told] == [True]
+    assert "The guardian has killed PostgreSQL:" in caplog.text
+    assert "before another member can be promoted" in caplog.text
 
 
 def test_what_it_did_is_told_once_though_its_file_outlives_it(member: Member) -> None:

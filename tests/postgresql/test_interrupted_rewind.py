@@ -87,7 +87,7 @@ def test_nothing_starts_on_mixed_data_and_the_rewind_is_repeated(
         ):
             caplog.clear()
             assert start() is StartResult.FAILED
-            assert f"{case.mark} says that a pg_rewind" in caplog.text
+            assert f"did not complete (see {case.mark})" in caplog.text
         assert not server.crash_recovery()
         assert not os.path.exists(os.path.join(restarted.settings.data_dir, "postmaster.pid"))
         facts = DivergenceFacts(server.local_position(), server.remote_position(case.two.upstream))
@@ -107,7 +107,7 @@ def test_it_is_not_repeated_from_another_history(case: Interrupted, caplog: pyte
         assert three.server.promote(wait_seconds=60)
         assert three.server.checkpoint() is None
         assert restarted.server.rewind(three.upstream) is RewindResult.FAILED
-        assert "n3 is not on the timeline that it was being rewound to" in caplog.text
+        assert "n3 is not on the timeline that was its target" in caplog.text
         assert case.mark.exists()
 
 

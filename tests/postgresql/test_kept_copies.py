@@ -127,11 +127,13 @@ def test_without_room_nothing_is_replaced(tmp_path: Path, caplog: pytest.LogCapt
     data, huge = data_directory(tmp_path, "x"), shutil.disk_usage(tmp_path).total * 2
     assert not keeper(tmp_path).clear(WHY, huge)
     assert (data / "pg_wal" / "000000010000000000000001").read_text() == "x"
-    assert f"{data} is not replaced: it has diverged, so a copy must be kept, but a new copy needs" in caplog.text
+    assert (
+        f"{data} is not replaced. It must be kept because it has diverged, but a new base backup needs" in caplog.text
+    )
     assert "postgresql.keep_data_directories.required: false" in caplog.text
     assert keeper(tmp_path, required=False).clear(WHY, huge)
     assert not data.exists()
-    assert "is removed although it has diverged" in caplog.text
+    assert " although it has diverged, because" in caplog.text
 
 
 def test_what_cannot_be_renamed_is_not_replaced(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -104,7 +104,7 @@ def test_nobody_but_a_standby_is_told_to_promote(server: Member, caplog: pytest.
     server.server.set_role(Role.REPLICA)
     try:
         assert not server.server.promote(wait_seconds=1)
-        assert "there is no running standby, pg_control says 'in production'" in caplog.text
+        assert "there is no running standby (the state in pg_control is 'in production')" in caplog.text
         assert not Path(server.settings.data_dir, "promote").exists()
     finally:
         server.server.set_role(Role.PRIMARY)
@@ -291,7 +291,7 @@ def test_other_major_version_is_named(tmp_path: Path, caplog: pytest.LogCaptureF
     with primary(member_config(tmp_path), start=False) as member:
         (Path(member.settings.data_dir) / "PG_VERSION").write_text("11\n")
         assert member.server.start(Role.PRIMARY) is StartResult.FAILED
-        assert "The data directory is of PostgreSQL 11, but the programs" in caplog.text
+        assert "The data directory belongs to PostgreSQL 11, but the programs" in caplog.text
 
 
 def test_wrong_password_keeps_the_primary_and_names_the_login(server: Member, caplog: pytest.LogCaptureFixture) -> None:

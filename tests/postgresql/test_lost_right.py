@@ -93,7 +93,7 @@ def test_a_promotion_does_not_wait_for_a_disk_that_hangs(tmp_path: Path, caplog:
         order = os.path.join(member.settings.data_dir, "promote")
         os.mkfifo(order)
         assert not member.server.promote(wait_seconds=60)
-        assert "the disk of its data directory does not answer" in caplog.text
+        assert "the disk of its data directory does not respond" in caplog.text
         with suppress(FileNotFoundError):  # the server may have found it, as any signal makes it look
             os.close(os.open(order, os.O_RDONLY | os.O_NONBLOCK))
         eventually(lambda: not os.path.exists(order), what="the order is taken back")

@@ -113,7 +113,7 @@ def test_a_source_with_its_configuration_elsewhere(tmp_path: Path, caplog: pytes
             assert replica.server.clone(source.upstream)
             assert replica.server.follow(source.upstream, Role.REPLICA) is StartResult.UP
             assert replica.query("SELECT pg_is_in_recovery()") == [(True,)]
-            assert "is not part of the copy: its source keeps it elsewhere" in caplog.text
+            assert "is not part of the base backup, because the source server keeps it elsewhere" in caplog.text
         finally:
             replica.end()
             source.end()

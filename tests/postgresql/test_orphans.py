@@ -45,7 +45,7 @@ def test_of_a_daemon_that_lives(tmp_path: Path, caplog: pytest.LogCaptureFixture
             worker = workers(data_dir)[0]
             told = stop_orphans(data_dir)
             assert told == (
-                f"sleep (pid {worker.pid}) of another daemon (pid {other.pid}) is working on {data_dir}: stop one of "
+                f"sleep (pid {worker.pid}) of another daemon (pid {other.pid}) is working on {data_dir}. Stop one of "
                 "the two daemons"
             )
             assert member.server.start(Role.PRIMARY) is StartResult.FAILED
@@ -66,7 +66,7 @@ def test_of_a_killed_daemon(tmp_path: Path, caplog: pytest.LogCaptureFixture) ->
         assert workers(str(tmp_path / "elsewhere")) == []
         assert stop_orphans(str(tmp_path / "data"), TimeLimits(orphan_exit=0.2)) == ""
     assert not any(os.path.exists(f"/proc/{w.pid}") and w in workers(str(tmp_path / "data")) for w in found)
-    assert f"but the daemon that started it (pid {other.pid}) is gone" in caplog.text
+    assert f"although the daemon that started it (pid {other.pid}) has exited" in caplog.text
 
 
 def test_a_server_that_a_script_has_started_is_none(tmp_path: Path) -> None:

@@ -56,7 +56,7 @@ def test_a_rewind(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
         done: list[RewindResult] = []
         seen = watched(one, threading.Thread(target=lambda: done.append(one.server.rewind(two.upstream))))
     assert done == [RewindResult.OK]
-    assert {p.what for p in seen} <= {"pg_rewind from n2 (rehearsal)", "pg_rewind from n2"}
+    assert {p.what for p in seen} <= {"pg_rewind from n2 (dry run)", "pg_rewind from n2"}
     assert "pg_rewind from n2: copying, 100 % (" in caplog.text
     assert "pg_rewind from n2: syncing to disk" in caplog.text
 

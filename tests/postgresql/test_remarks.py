@@ -73,7 +73,7 @@ def test_slot_that_cannot_be_created(server: Member) -> None:
 
 
 def test_failed_callback(server: Member) -> None:
-    for script, expected in (("false", "The last callback, false, ended with exit code 1"), ("true", "")):
+    for script, expected in (("false", "The last callback, false, exited with code 1"), ("true", "")):
         server.config["postgresql"]["callbacks"] = {"on_start": script}
         server.reload()
         server.server.runtime.fire("on_start")
@@ -112,7 +112,7 @@ def test_failed_clone_does_not_publish_the_output_of_a_script(server: Member, tm
     method = {"command": "sh -c 'echo secret >&2; exit 3'"}
     replica = Member.of(member_config(tmp_path, "n2", create_replica_methods=["own"], own=method))
     assert not replica.server.clone(server.upstream)
-    assert remarks(replica) == "Creating the replica by own (sh) failed with code 3"
+    assert remarks(replica) == "Creating the replica with own (sh) failed with code 3"
 
 
 def test_rejected_recovery_setting_causes_no_further_reloads(server: Member, tmp_path: Path) -> None:

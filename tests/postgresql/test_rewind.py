@@ -221,13 +221,17 @@ def test_a_refused_replication_login_does_not_hide_the_divergence(
         hba.write_text("local all all trust\nhost all all all trust\n")
         assert one.query("SELECT pg_reload_conf()") == [(True,)]
         eventually(lambda: one.server.observe().in_recovery)
-        eventually(lambda: one.server.local_position() and "login" in caplog.text)
+        eventually(lambda: one.server.local_position() and "replication connection" in caplog.text)
         local, remote = one.server.local_position(), one.server.remote_position(two.upstream)
         assert local
         assert local.timeline == 1
         assert verdict(DivergenceFacts(local, remote))[0] is Rewind.NEED
         assert one.server.local_position() == local
-        assert [r.getMessage().count("replication login") for r in caplog.records if "login" in r.getMessage()] == [1]
+        assert [
+            r.getMessage().count("replication connection")
+            for r in caplog.records
+            if "replication connection" in r.getMessage()
+        ] == [1]
         (Path(one.server.settings.data_dir) / "pg_wal" / ("00000002" + "0" * 16)).touch()
         assert one.server.local_position() is None, "it may have replayed that one"
 
@@ -336,7 +340,7 @@ def test_wrong_rewind_password_is_no_failure_of_the_data(tmp_path: Path, caplog:
         one.config["postgresql"]["authentication"]["rewind"]["password"] = "not-the-one"
         other = Member.of(one.config, NO_SLOTS)
         assert other.server.rewind(two.upstream) is RewindResult.RETRY
-        assert "could not be asked with the rewind credentials (user rewind_user)" in caplog.text
+        assert "could not be queried with the rewind credentials (user rewind_user)" in caplog.text
         assert 'password authentication failed for user "rewind_user"' in caplog.text
         assert "not-the-one" not in caplog.text
 
@@ -360,7 +364,7 @@ def test_silent_leader(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None
         nobody = Upstream("n9", {"host": "127.0.0.1", "port": free_ports(1)[0]})
         assert one.server.remote_position(nobody) is None
         assert one.server.rewind(nobody) is RewindResult.RETRY
-        assert "n9 could not be asked for its timeline" in caplog.text
+        assert "n9 did not report its timeline" in caplog.text
         assert not any(record.exc_info for record in caplog.records)
 
 
@@ -372,7 +376,7 @@ def test_rewind_waits_for_the_checkpoint_of_the_new_primary(tmp_path: Path, capl
         assert one.server.rewind(not_yet) is RewindResult.RETRY
         assert "Waiting for checkpoint on n2 before rewind" in caplog.messages
         assert one.server.rewind(two.upstream) is RewindResult.RETRY
-        assert "No rewind yet: n2 is still in recovery" in caplog.messages
+        assert "pg_rewind is postponed, because n2 is still in recovery" in caplog.messages
 
 
 def test_unrelated_cluster_fails_and_says_why(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -408,7 +412,7 @@ def test_timelines_of_the_same_number_are_not_taken_for_the_same(
         assert [line.timeline for line in local.history] == [1]
         assert local.history[0].lsn > remote.history[0].lsn
         assert three.server.rewind(two.upstream) is RewindResult.FAILED
-        assert "timeline 2 there has another history, but the same number" in caplog.text
+        assert "timeline 2 has a different history there" in caplog.text
 
 
 def test_without_use_pg_rewind(tmp_path: Path) -> None:

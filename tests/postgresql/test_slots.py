@@ -100,7 +100,7 @@ def test_slot_in_use_is_not_dropped_and_told_once(
         for _ in range(2):
             apply(server, SlotPlan({}))
             assert sorted(slots(server)) == ["n2"]
-    warning = "Replication slot n2 is to be dropped (not wanted), but it is in use"
+    warning = "Replication slot n2 must be dropped (no member or configuration entry needs it), but it is in use"
     assert [record.getMessage() for record in caplog.records if record.levelname == "WARNING"].count(warning) == 1
 
 
@@ -168,11 +168,11 @@ def test_logical_slot_in_its_database(server: Member, caplog: pytest.LogCaptureF
     assert (made.type, made.database, made.plugin) == ("logical", "app", "test_decoding")
     assert "m" not in slots(server)
     assert "Logical replication slot m could not be created in absent" in caplog.text
-    assert "was created again" not in caplog.text
+    assert "was recreated" not in caplog.text
     apply(server, SlotPlan({}))
     assert slots(server) == {}
     apply(server, SlotPlan({}, logical={"l": {**LOGICAL, "lsn": 0x3000060}}))
-    assert "Replication slot l was created again: its client misses all changes after 0/3000060" in caplog.messages
+    assert "Replication slot l was recreated, so its client misses all changes after 0/3000060" in caplog.messages
 
 
 def test_a_logical_slot_waits_for_transactions_beside_the_loop(server: Member) -> None:

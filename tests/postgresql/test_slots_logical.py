@@ -80,7 +80,7 @@ def test_client_goes_on_after_a_failover(pair: Pair, caplog: pytest.LogCaptureFi
     decoding.insert(pair.leader.query, 1, 10)
     assert decoding.read(pair.leader.settings.port, 10) == list(range(1, 11))
     pair.copy()
-    eventually(lambda: pair.cycle() == [] and "can be relied on after a failover" in caplog.text)
+    eventually(lambda: pair.cycle() == [] and "is safe to use after a failover" in caplog.text)
     decoding.insert(pair.leader.query, 11, 20)
     assert decoding.read(pair.leader.settings.port, 20) == list(range(11, 21))
     eventually(pair.in_step)
@@ -112,16 +112,16 @@ def test_what_stands_against_a_copy_is_found_out_without_a_restart(
     pair.lead()
     position = pair.confirmed(pair.leader)
     other = {SLOT: {**WANTED, "plugin": "test_decoding", "lsn": position}}
-    told("it is logical of postgres, pgoutput there, and not as configured", logical=other)
+    told("differs from the configuration (type logical, database postgres, plugin pgoutput)", logical=other)
     pair.replica.query("ALTER SYSTEM SET hot_standby_feedback = off")
     pair.replica.query("SELECT pg_reload_conf()")
-    told("hot_standby_feedback is off here")
+    told("hot_standby_feedback is off on this member")
     pair.replica.query("ALTER SYSTEM RESET hot_standby_feedback")
     pair.replica.query("SELECT pg_reload_conf()")
     names = [f"filler{number}" for number in range(10)]
     for name in names:
         pair.replica.query(f"SELECT pg_create_physical_replication_slot('{name}')")
-    told("all 10 slots of max_replication_slots are taken here")
+    told("all 10 slots of max_replication_slots are in use on this member")
     for name in names:
         pair.replica.query(f"SELECT pg_drop_replication_slot('{name}')")
     eventually(lambda: pair.cycle() == [SLOT])
@@ -193,7 +193,7 @@ def test_promotion_tells_of_slots_that_are_not_proven(pair: Pair, caplog: pytest
     caplog.set_level("INFO")
     pair.lead()
     pair.copy()
-    eventually(lambda: pair.cycle() == [] and "can be relied on after a failover" in caplog.text)
+    eventually(lambda: pair.cycle() == [] and "is safe to use after a failover" in caplog.text)
     pair.replica.query(f"SELECT pg_drop_replication_slot('{SLOT}')")
     pair.copy()  # once more, though its client has not moved
     pair.leader.server.stop(StopMode.IMMEDIATE)
@@ -201,7 +201,7 @@ def test_promotion_tells_of_slots_that_are_not_proven(pair: Pair, caplog: pytest
     pair.replica.server.observe()
     pair.replica.server.apply_slots(plan)
     assert pair.replica.server.promote(wait_seconds=60)
-    assert f"removed what they need: {SLOT}. If a client fails" in caplog.text
+    assert f"removed catalog rows that they need: {SLOT}. If a client fails" in caplog.text
 
 
 def test_invalidated_copy_is_made_anew(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
@@ -231,7 +231,7 @@ def test_invalidated_copy_is_made_anew(pair: Pair, caplog: pytest.LogCaptureFixt
     pair.replica.query("SELECT pg_reload_conf()")
     pair.copy()
     assert "Dropped replication slot cdc: the WAL that it needs has been removed" in caplog.text
-    eventually(lambda: pair.cycle() == [] and "can be relied on after a failover" in caplog.text)
+    eventually(lambda: pair.cycle() == [] and "is safe to use after a failover" in caplog.text)
 
 
 def test_the_servers_own_synchronization_is_left_alone(tmp_path: Path) -> None:

@@ -81,7 +81,7 @@ def test_a_copy_needs_an_address_or_a_method(tmp_path: Path, caplog: pytest.LogC
         remote = replace(source.upstream, remote=True, conn_kwargs={}, restore_command="true")
         member = Member.of(member_config(tmp_path, "n2"))
         assert not member.server.clone(remote)
-        assert "pg_basebackup needs an address: set standby_cluster.host" in caplog.text
+        assert "pg_basebackup needs an address. Set standby_cluster.host" in caplog.text
         member.end()
 
 

@@ -30,7 +30,7 @@ def test_no_standby_goes_on_without_the_rows_of_a_tablespace(tmp_path: Path, cap
         disk = place.rename(f"{place}.disk")
         place.mkdir(0o700)
         assert two.server.follow(one.upstream, Role.REPLICA) is StartResult.FAILED
-        assert f"the tablespace in {place} is empty or unreadable: is its file system mounted?" in caplog.text
+        assert f"the tablespace in {place} is empty or unreadable. Is its file system mounted?" in caplog.text
         assert not two.server.crash_recovery()
         assert two.server.rewind(one.upstream) is RewindResult.RETRY
         place.rmdir()  # nothing was made below the mount point

@@ -121,7 +121,7 @@ def test_the_guardian_reports_with_the_arguments_of_both_releases(tmp_path: Path
     for arguments in (("/data", 0.25, 7), (memory, "/data", 0.25, 7)):
         with (tmp_path / "report").open("w+b") as file:
             guardian.report(file.fileno(), *arguments)
-            assert b"in /data: killed its 7 processes, 0.250 seconds after" in file.read()
+            assert b"in /data. The guardian killed its 7 processes 0.250 seconds after" in file.read()
     assert b"killed its 7 processes" in memory[:]
 
 

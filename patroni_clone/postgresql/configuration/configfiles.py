@@ -61,8 +61,8 @@ class ConfigFiles:
                 ours = stream.read(len(HEADER)) == HEADER
         except OSError as error:
             raise ConfigError(
-                f"{self.conf} cannot be read: {error.strerror}. Let postgresql.config_dir name the directory of "
-                "the original configuration, or postgresql.custom_conf a file to be included instead"
+                f"{self.conf} cannot be read: {error.strerror}. Set postgresql.config_dir to the directory of the "
+                "original configuration, or postgresql.custom_conf to a file to include instead"
             ) from None
         if ours:
             self._restore_base()
@@ -82,7 +82,7 @@ class ConfigFiles:
         if content.startswith(HEADER.encode()):
             content = b""
         origin = f"restored from {backup}" if content else "created empty"
-        logger.warning("%s is missing, it has been %s", self.base, origin)
+        logger.warning("%s is missing, so it has been %s", self.base, origin)
         self._write(self.base, content)
 
     def write_postgresql_conf(
@@ -167,7 +167,7 @@ class ConfigFiles:
         if kept == lines:
             return False
         if names is RECOVERY_PARAMETERS:
-            logger.info("Removing recovery settings from %s: they belong into postgresql.recovery_conf", path)
+            logger.info("Removing recovery settings from %s, because they belong in postgresql.recovery_conf", path)
         self._write(path, b"".join(kept))
         return True
 
@@ -208,7 +208,7 @@ class ConfigFiles:
         if not content:
             return False
         if path == self.hba and not again and content.encode() == _content(self._refused_hba()):
-            logger.error("The configured lines of pg_hba have been refused: %s stays as it is", self.hba)
+            logger.error("The configured pg_hba lines were rejected earlier, so %s is left unchanged", self.hba)
             return False
         return self._write_if_changed(path, content)
 
@@ -226,9 +226,9 @@ class ConfigFiles:
                 os.unlink(self._refused_hba())
             return True
         logger.error(
-            "PostgreSQL cannot read the configured lines of pg_hba, the former ones stay in force. Correct "
-            "postgresql.pg_hba (line numbers are those of %s): %s",
-            *(self._refused_hba(), "; ".join(faults) or "there is no rule in it"),
+            "PostgreSQL cannot read the configured pg_hba lines, so the previous ones stay in force. Correct "
+            "postgresql.pg_hba (the line numbers refer to %s): %s",
+            *(self._refused_hba(), "; ".join(faults) or "it contains no rule"),
         )
         self.refuse_hba(former)
         return False
@@ -396,9 +396,9 @@ class ConfigFiles:
             made.append((self.hba, _LOCAL_HBA))
         for path, content in made:
             logger.warning(
-                "%s is not part of the copy: its source keeps it elsewhere. It was created %s. Put what this server "
-                "needs into postgresql.parameters and postgresql.pg_hba",
-                *(path, "for connections from this machine" if content else "empty"),
+                "%s is not part of the base backup, because the source server keeps it elsewhere. It was created %s. "
+                "Add what this server needs to postgresql.parameters and postgresql.pg_hba",
+                *(path, "with rules for local connections" if content else "empty"),
             )
             self._write_logged(path, content)
 
@@ -438,8 +438,8 @@ class ConfigFiles:
     @staticmethod
     def _write_error(path: str, error: OSError) -> ConfigError:
         return ConfigError(
-            f"{path} cannot be written: {error.strerror}. The old file is unchanged; make room, or give the daemon's "
-            "account the right to write there (postgresql.data_dir, postgresql.config_dir)"
+            f"{path} cannot be written: {error.strerror}. The old file is unchanged. Free disk space, or give the "
+            "daemon's OS user write permission there (postgresql.data_dir, postgresql.config_dir)"
         )
 
 

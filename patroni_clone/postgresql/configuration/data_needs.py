@@ -82,14 +82,19 @@ def raised_for_data(
         configured = parse_int({**unset, **parameters}.get(name, ""))
         if configured is not None and configured < number:
             number = number if name in parameters else max(number, _ORIGINS_ROOM)
-            logger.warning("Using %s=%d, not %d: the data directory needs as many", name, number, configured)
+            logger.warning(
+                "Using %s=%d instead of %d, because the data directory requires at least that value",
+                name,
+                number,
+                configured,
+            )
             result[name] = str(number)
             pending[name] = PendingChange(str(number), str(configured))
     level = parameters.get("wal_level", "logical")
     if logical and major < _LOGICAL_BY_ITSELF and level != "logical":
         logger.warning(
-            "Using wal_level=logical, not %s: PostgreSQL does not start without it while there are logical replication "
-            "slots. Drop them first: %s",
+            "Using wal_level=logical instead of %s, because PostgreSQL cannot start with a lower level while logical "
+            "replication slots exist. To lower it, drop these slots first: %s",
             *(level, ", ".join(logical)),
         )
         result["wal_level"] = "logical"

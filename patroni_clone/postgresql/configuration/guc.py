@@ -55,7 +55,9 @@ _SESSION_LIBRARIES = {"session_preload_libraries": "", "local_preload_libraries"
 """The libraries that each new session loads, and where PostgreSQL looks for a name without a directory."""
 _LOGIN_MS = 100
 """A login counts as a transaction, and may take this long on a busy machine."""
-_NO_LOGIN = "PostgreSQL would end logins, too, so nobody could connect. A number without a unit means milliseconds"
+_NO_LOGIN = (
+    "PostgreSQL would also time out logins, so no client could connect. A number without a unit means milliseconds"
+)
 _WAL_SEGMENTS = 'must be at least twice "wal_segment_size"'
 _SHARED_MEMORY = "shared_memory_size"
 _IN_MEMORY = "/dev/shm"
@@ -143,11 +145,11 @@ def _run_program(program: str, timeout: float, *arguments: str) -> Completed:
     The loop waits for it, and one change takes up to a dozen runs, during which a primary's leader lock would expire.
     """
     if time.monotonic() < _timed_out.get(program, 0.0):
-        return Completed(None, "", f"{program} has not answered in time")
+        return Completed(None, "", f"{program} did not respond in time")
     began = time.monotonic()
     done = run_tool([program, *arguments], timeout=timeout)
     if done.code is None and time.monotonic() >= began + timeout:
-        logger.warning("%s has not answered within %g s: the parameters are not checked", program, timeout)
+        logger.warning("%s did not respond within %g s, so the parameters are not checked", program, timeout)
         _timed_out[program] = time.monotonic() + _PAUSE_SECONDS
     return done
 
@@ -212,12 +214,12 @@ class GucCheck:
             if name.lower() == "unix_socket_group" and (why := _group_problem(value)):
                 self._leave_out(parameters, name, why)
             if name.lower() == "io_method" and value.strip().lower() == "io_uring" and (why := io_uring.refusal()):
-                text = f"Using io_method=worker in place of {value}: io_uring cannot be used here: {why}"
+                text = f"Using io_method=worker instead of {value}, because io_uring cannot be used here: {why}"
                 parameters[name] = "worker"
                 self._tell(Correction(name, value, text, why, used="worker"))
             if name.lower() == "huge_pages" and parse_bool(value) and no_huge_pages(megabytes):
-                why = "this machine has too few huge pages, see vm.nr_hugepages"
-                text = f"Using huge_pages=try in place of {value}: {why}"
+                why = "this machine has too few huge pages (see vm.nr_hugepages)"
+                text = f"Using huge_pages=try instead of {value}: {why}"
                 parameters[name] = "try"
                 self._tell(Correction(name, value, text, why, used="try"))
 
@@ -229,7 +231,7 @@ class GucCheck:
                 why = _REFUSAL.search(done.stderr)
                 return why[1] if done.code and why and self._simulate_start({}, scratch).code == 0 else ""
         except _Unchecked as error:
-            logger.warning("It is not checked whether PostgreSQL can load its certificate: %s", error)
+            logger.warning("Could not check whether PostgreSQL can load its certificate: %s", error)
             return ""
 
     def unreadable(self, included: str, parameters: Mapping[str, str], data_dir: str) -> str:
@@ -269,7 +271,7 @@ class GucCheck:
             found = self._cached("sessions", libraries, lambda some: self._loadable(some, data_dir, config_file))
         except _Unchecked as error:
             logger.warning(
-                "The libraries of %s are not checked. If one is missing, nobody can connect: %s", names, error
+                "The libraries in %s could not be checked. If one is missing, no client can connect: %s", names, error
             )
             return dict(parameters)
         return {**parameters, **found}
@@ -281,7 +283,7 @@ class GucCheck:
             file = (f"--config-file={config_file}",) if config_file else ()
             done = _run_program(self._program, self._limits.parameter_check, "-C", _LIBRARY_PATH, "-D", data_dir, *file)
             if done.code != 0:
-                raise _Unchecked(f"PostgreSQL does not tell its {_LIBRARY_PATH}: {done.tail()}")
+                raise _Unchecked(f"PostgreSQL did not report its {_LIBRARY_PATH}: {done.tail()}")
             path = done.stdout.strip()
         with _scratch_directory(data_dir) as scratch:
             return {
@@ -302,7 +304,7 @@ class GucCheck:
             return value
         value = ",".join(f'"{library}"' for library in good)
         for library, why in refused.items():
-            text = f"Removing {library} from {name}, or nobody could connect: {why}"
+            text = f"Removing {library} from {name}, because otherwise no client could connect: {why}"
             self._tell(Correction(name, library, text, why, used=value))
         return value
 
@@ -369,7 +371,7 @@ class GucCheck:
             parameters[name] = used
             self._tell(Correction(name, value, told, text, used=used))
         elif name.lower() in time_zones.SETTINGS and (zone := time_zones.present(value)):
-            told = f"Using {name}={zone} in place of {value}, a former name that this machine does not know"
+            told = f"Using {name}={zone} instead of {value}, which is an obsolete name that this machine does not know"
             parameters[name] = zone
             self._tell(Correction(name, value, told, text, used=zone))
         else:
@@ -382,7 +384,7 @@ class GucCheck:
             self._leave_out(parameters, name, why, "" if why else self._similar(name))
         if others := names[MOST_NAMED:]:
             values = [parameters.pop(name) for name in others]
-            told = f"Removing {len(others)} more from the config, from parameter={_line(others[0])} on"
+            told = f"Removing {len(others)} more parameters from the config, starting with parameter={_line(others[0])}"
             self._tell(Correction(others[0], values[0], f"{told}: {why or 'PostgreSQL does not know them'}", why))
 
     def _leave_out(self, parameters: dict[str, str], name: str, why: str, similar: str = "") -> None:
@@ -520,7 +522,7 @@ def _scratch_directory(data_dir: str) -> Iterator[str]:
                 continue
             yield scratch
             return
-    raise _Unchecked(f"a small copy of {data_dir} cannot be made anywhere ({'; '.join(refusals)})")
+    raise _Unchecked(f"a temporary directory that mimics {data_dir} could not be created ({'; '.join(refusals)})")
 
 
 def _fill_scratch(scratch: str, data_dir: str) -> None:
@@ -542,7 +544,7 @@ def _group_problem(group: str) -> str:
     except KeyError:
         return "there is no such group"
     mine = number in (os.getegid(), *os.getgroups())
-    return "" if mine or os.geteuid() == 0 else "this account is no member of the group"
+    return "" if mine or os.geteuid() == 0 else "the daemon's OS user is not a member of that group"
 
 
 def _listed(value: str) -> list[str]:

@@ -182,7 +182,7 @@ class Configuration:
             try:
                 os.makedirs(path, mode)
             except OSError as error:
-                raise ConfigError(f"the directory {path} cannot be made: {error.strerror}") from None
+                raise ConfigError(f"the directory {path} cannot be created: {error.strerror}") from None
 
     # -- a running server
 
@@ -276,7 +276,7 @@ class Configuration:
             with self._lock:
                 self._try_configured_hba()
         except (ConfigError, QueryError) as error:
-            logger.error("The refused lines of pg_hba could not be tried again: %s", error)
+            logger.error("The rejected pg_hba lines could not be applied again: %s", error)
 
     def _compare_and_apply(self, force: bool) -> None:
         runtime = self.runtime
@@ -326,8 +326,8 @@ class Configuration:
             self.reload_server(announce=False)
             self._report_hba(f"It would lock the daemon out. Add a rule that admits the superuser: {error}")
             logger.error(
-                "The PostgreSQL configuration was not applied: postgresql.pg_hba would keep this daemon out of its own "
-                "server, so the former lines stay in force. Add one that admits the superuser from there: %s",
+                "The PostgreSQL configuration was not applied, because postgresql.pg_hba would lock the daemon out "
+                "of its own server. The previous lines stay in force. Add a rule that admits the superuser: %s",
                 error,
             )
         finally:
@@ -367,7 +367,7 @@ class Configuration:
     def rewrite(self) -> bool:
         """Write postgresql.conf again and reload. Return False, and log why, if that fails."""
         if self.runtime.disk_silent():
-            logger.error("postgresql.conf cannot be written: the disk does not answer")
+            logger.error("postgresql.conf cannot be written, because the disk does not respond")
             return False
         try:
             with self._lock:
@@ -398,7 +398,7 @@ class Configuration:
             return False
         if altered:
             logger.warning(
-                "Resetting synchronous_standby_names after ALTER SYSTEM has set it: synchronous_mode manages it"
+                "Resetting synchronous_standby_names, which ALTER SYSTEM has set, because synchronous_mode manages it"
             )
         return altered
 

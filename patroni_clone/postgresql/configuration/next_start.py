@@ -27,7 +27,7 @@ def fault(settings: PgSettings, written: Mapping[str, str], running: Mapping[str
     `written` has the parameters for the next start, and `running` the rows of `RUNNING`.
     """
     if parse_bool(written.get("huge_pages")) and no_huge_pages():
-        return "huge_pages is on, but this machine has no huge pages: set vm.nr_hugepages, or huge_pages: try"
+        return "huge_pages is on, but this machine has no huge pages. Set vm.nr_hugepages, or set huge_pages to try"
     if problem := _unusable_file({name.lower(): value for name, value in written.items()}, running, settings):
         return problem
     # The server itself occupies its current port.
@@ -54,7 +54,7 @@ def _unusable_file(written: Mapping[str, str], running: Mapping[str, str], setti
         path = os.path.join(settings.data_dir, running.get("log_directory", ""))
         place = path if os.path.isdir(path) else os.path.dirname(path.rstrip("/"))
         if not os.access(place, os.W_OK | os.X_OK):
-            return f"log_directory: nothing can be written to {path}"
+            return f"log_directory: {path} is not writable"
     return ""
 
 

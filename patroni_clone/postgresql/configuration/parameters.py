@@ -158,7 +158,9 @@ def _local_parameters(settings: PgSettings, role: str) -> dict[str, str]:
             logger.warning("Parameter %s is set by the daemon itself and is ignored", name)
     # The value is not logged, because it may contain a password.
     for name in sorted(RECOVERY_PARAMETERS & merged.keys()):
-        logger.warning("Parameter %s is ignored: recovery settings are taken from postgresql.recovery_conf only", name)
+        logger.warning(
+            "Parameter %s is ignored, because recovery settings are taken from postgresql.recovery_conf only", name
+        )
     skipped = _PROTECTED | _SET_BY_DAEMON | RECOVERY_PARAMETERS
     return {spelling: text(value) for name, (spelling, value) in merged.items() if name not in skipped}
 
@@ -251,7 +253,7 @@ def raised_for_standby(
         needed, configured = parse_int(control.labels.get(label, "")), parse_int(parameters[name])
         if needed is None:
             logger.warning(
-                "pg_controldata does not report '%s': the configured %s=%s is used", label, name, parameters[name]
+                "pg_controldata does not report '%s', so the configured %s=%s is used", label, name, parameters[name]
             )
         elif configured is not None and needed > configured:
             logger.warning(

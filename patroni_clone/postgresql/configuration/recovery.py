@@ -180,7 +180,8 @@ def write_passfile(settings: PgSettings, upstream: Upstream | None, major: int) 
         write_pgpass(settings.pgpass, lines)
     except OSError as error:
         logger.error(
-            "Cannot write the password file %s: %s; the standby cannot log in. Give postgresql.pgpass a writable path",
+            "Cannot write the password file %s: %s. The standby cannot log in until postgresql.pgpass is a writable "
+            "path",
             *(settings.pgpass, error.strerror or error),
         )
         return False
@@ -218,9 +219,9 @@ def forgotten_target(settings: PgSettings, wanted: Mapping[str, str]) -> str:
     if not target:
         return ""
     return (
-        f"{settings.data_dir} was restored to be recovered up to {target}, but the daemon would recover all WAL. "
-        "Restore it by bootstrap.method, as the manual says under Backup, with the target in its recovery_conf or with "
-        "keep_existing_recovery_conf: true. To have everything, remove recovery.signal"
+        f"{settings.data_dir} was restored for point-in-time recovery up to {target}, but the daemon would replay all "
+        "WAL. Restore it with bootstrap.method (see Backup in the manual), and either put the target in its "
+        "recovery_conf or set keep_existing_recovery_conf: true. To replay all WAL instead, remove recovery.signal"
     )
 
 
@@ -267,7 +268,7 @@ def become_standby(settings: PgSettings) -> None:
         try:
             write_signal(settings, {"standby_mode": "on"}, 120000)
         except OSError as error:
-            logger.error("%s cannot be made a standby: %s", settings.data_dir, error)
+            logger.error("%s cannot be configured as a standby: %s", settings.data_dir, error)
 
 
 def remove_stale_signal(settings: PgSettings) -> None:
@@ -278,7 +279,9 @@ def remove_stale_signal(settings: PgSettings) -> None:
     path = os.path.join(settings.data_dir, RECOVERY_SIGNAL)
     with contextlib.suppress(OSError):
         os.unlink(path)
-        logger.warning("Removed %s: PostgreSQL is running as a primary, and would start in recovery with it", path)
+        logger.warning(
+            "Removed %s, because PostgreSQL is running as a primary and the file would make it start in recovery", path
+        )
 
 
 def last_written(settings: PgSettings) -> dict[str, str] | None:
@@ -374,7 +377,7 @@ def compare(
     try:
         marked = marker_present(settings, major)
     except OSError as error:
-        logger.error("Cannot look for a recovery marker in %s: %s", settings.data_dir, error)
+        logger.error("Cannot check whether %s has a signal file or recovery.conf: %s", settings.data_dir, error)
         return RecoveryChange.NONE
     running = [row for row in rows if row.name.lower() in RECOVERY_PARAMETERS - _NOT_COMPARED]
     if not running or not marked:

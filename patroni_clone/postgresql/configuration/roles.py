@@ -73,7 +73,7 @@ def usable_users(users: Mapping[str, Any], own: Container[str | None]) -> tuple[
     left_out = []
     for name, definition in users.items():
         if str(name) in own:
-            left_out.append(f"bootstrap.users.{name} is not used: postgresql.authentication describes this role")
+            left_out.append(f"bootstrap.users.{name} is ignored, because postgresql.authentication defines this role")
             continue
         wanted[name] = details = dict(definition) if isinstance(definition, Mapping) else {}
         options = details.get("options") or []
@@ -82,7 +82,7 @@ def usable_users(users: Mapping[str, Any], own: Container[str | None]) -> tuple[
         unknown = [_attribute(word) for word in words if _attribute(word) not in ROLE_ATTRIBUTES]
         if unknown:
             left_out.append(
-                f"bootstrap.users.{name}.options: {', '.join(unknown)} is no attribute of a role. The role is created "
+                f"bootstrap.users.{name}.options: {', '.join(unknown)} is not a role attribute. The role is created "
                 "without it"
             )
     return wanted, left_out
@@ -101,7 +101,7 @@ def application_roles(users: Mapping[str, Any]) -> list[str]:
         words = [_attribute(option) for option in (options if isinstance(options, list) else [options])]
         unknown = [word for word in words if word not in ROLE_ATTRIBUTES]
         if unknown:
-            raise ValueError(f"bootstrap.users.{name}.options: {', '.join(unknown)} is no attribute of a role")
+            raise ValueError(f"bootstrap.users.{name}.options: {', '.join(unknown)} is not a role attribute")
         if not {"LOGIN", "NOLOGIN"} & set(words):
             words.append("LOGIN")
         password = details.get("password")

@@ -47,10 +47,8 @@ class UsersFile:
         found = next((path for path in self._substitutes(parameters) if not self._unreadable(path, parameters)), "")
         if why != self._error:
             self._error = why
-            instead = (
-                f"{found} is used until" if found else "PostgreSQL takes no new settings, and does not start, before"
-            )
-            logger.error("PostgreSQL cannot read %s: %s. %s that is corrected", self.path, why, instead)
+            instead = f"{found} is used until" if found else "PostgreSQL cannot reload or start until"
+            logger.error("PostgreSQL cannot read %s: %s. %s the file is corrected", self.path, why, instead)
         return found
 
     def fault(self, parameters: Mapping[str, str]) -> str:

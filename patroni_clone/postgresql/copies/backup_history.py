@@ -35,10 +35,10 @@ def why_unusable(settings: PgSettings, conn: Mapping[str, Any]) -> str:
         return ""  # a standby leader reports its replay position, which may be delayed by hours
     ends = {line.timeline: line.lsn for line in parse_history(history, f"history of timeline {now}")} | {now: end}
     if timeline not in ends:
-        return f"it is of timeline {timeline}, which the leader does not come from"
+        return f"it is from timeline {timeline}, which is not in the leader's timeline history"
     if position > ends[timeline]:
         left = format_lsn(ends[timeline])
-        return f"it goes to {format_lsn(position)} on timeline {timeline}, which the leader has left at {left}"
+        return f"it reaches {format_lsn(position)} on timeline {timeline}, but the leader left that timeline at {left}"
     return ""
 
 

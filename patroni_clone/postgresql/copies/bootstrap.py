@@ -34,8 +34,9 @@ logger = logging.getLogger(__name__)
 _CONTROL_KEYS = frozenset(("command", "no_params", "keep_existing_recovery_conf", "recovery_conf", "scope", "datadir"))
 _SET_PROMOTE = "set recovery_target_action to promote (pgBackRest: --target-action=promote)"
 _AT_TARGET = {
-    "pause": f"The bootstrap will pause at its recovery target and wait for you. To avoid that, {_SET_PROMOTE}",
-    "shutdown": f"The bootstrap will fail, because PostgreSQL is to shut down at its recovery target: {_SET_PROMOTE}",
+    "pause": f"The bootstrap will pause at its recovery target and wait for an operator. To avoid that, {_SET_PROMOTE}",
+    "shutdown": "The bootstrap will fail, because PostgreSQL is configured to shut down at its recovery target. To "
+    f"avoid that, {_SET_PROMOTE}",
 }
 _PAUSED = (
     "The bootstrap is waiting, because recovery is paused. If it has reached its target and the data are right, run "
@@ -87,7 +88,10 @@ class Bootstrapper:
         if '"' in (settings.superuser.username or ""):
             # initdb would not quote the name, and its error message would show the statement with the password.
             runtime.set_state(PgState.INITDB_FAILED)
-            raise ValueError('postgresql.authentication.superuser.username: initdb cannot create a role with a " in it')
+            raise ValueError(
+                "postgresql.authentication.superuser.username: initdb cannot create a role whose name contains a "
+                "double quote"
+            )
         if settings.superuser.username:
             options.append(f"--username={settings.superuser.username}")
         with _password_file(settings.superuser.password) as password:
@@ -117,8 +121,7 @@ class Bootstrapper:
             return False
         if not major_version(settings.data_dir):
             logger.error(
-                "The bootstrap command %s ended without an error, but there is no database cluster in %s (no readable "
-                "PG_VERSION)",
+                "The bootstrap command %s succeeded, but there is no database cluster in %s (no readable PG_VERSION)",
                 *(argv[0], settings.data_dir),
             )
             runtime.set_state(PgState.CUSTOM_BOOTSTRAP_FAILED)
@@ -190,7 +193,7 @@ class Bootstrapper:
             if self._custom and not self._finish_custom():
                 return False
         except (QueryError, ValueError) as error:
-            logger.error("The new cluster could not be given its roles: %s", error)
+            logger.error("The roles of the new cluster could not be created: %s", error)
             return False
         runtime.bootstrapping = False
         runtime.set_role(Role.PRIMARY)
@@ -209,8 +212,8 @@ class Bootstrapper:
             logger.warning("%s", sentence)
         if wanted:
             logger.warning(
-                "bootstrap.users creates the roles %s with passwords from the configuration file; "
-                "a bootstrap.post_bootstrap script avoids that",
+                "bootstrap.users creates the roles %s with passwords from the configuration file. To keep passwords "
+                "out of that file, use a bootstrap.post_bootstrap script",
                 ", ".join(map(str, wanted)),
             )
         return roles.application_roles(wanted)
@@ -261,7 +264,7 @@ class Bootstrapper:
         try:
             rows = self.runtime.heartbeat.query("SHOW hot_standby", timeout=self.runtime.query_seconds)
         except QueryError as error:
-            logger.warning("The new server could not be asked for hot_standby, it is restarted: %s", error)
+            logger.warning("Restarting the new server, because its hot_standby setting could not be read: %s", error)
             return {"hot_standby"}
         return set() if rows[0][0] == "on" else {"hot_standby"}
 

@@ -54,7 +54,7 @@ def same_wal(
             file.seek(start - first)
             here, there = file.read(end - start), session.query(sql, timeout=_SECONDS)[0][0]
     except (OSError, QueryError) as error:
-        logger.info("The end of the WAL here cannot be compared with the leader's: %s", error)
+        logger.info("The end of the local WAL could not be compared with the leader's: %s", error)
         return None
     return None if there is None else here == bytes(there)
 

@@ -124,7 +124,7 @@ class MissingWal:
                 while file.tell() < size:
                     sql = f"SELECT pg_catalog.pg_read_binary_file('{name}', {file.tell()}, {_PIECE}, false)"
                     if not file.write(bytes(session.query(sql, timeout=_PIECE_SECONDS)[0][0])):
-                        raise OSError("it is too short there")
+                        raise OSError("the file on that server is too short")
         except (OSError, QueryError) as error:
             logger.error("WAL segment %s, which pg_rewind needs, cannot be fetched from %s: %s", name, leader, error)
             return False

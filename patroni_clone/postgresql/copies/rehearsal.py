@@ -25,7 +25,10 @@ def missing_privilege(session: Connection, user: str, limits: TimeLimits = DEFAU
     """Return why the source would refuse to read blocks, or ''. The dry run itself tests the other privileges."""
     if session.query(_MAY_READ, timeout=limits.source_query)[0][0]:
         return ""
-    return f"user {user} may not read blocks on the leader. Run there: GRANT EXECUTE ON function {_BLOCKS} TO {user}"
+    return (
+        f"user {user} lacks a privilege that pg_rewind needs. Run on the leader: GRANT EXECUTE ON function {_BLOCKS} "
+        f"TO {user}"
+    )
 
 
 def missing_space(data_dir: str, said: str, taken: int = 0) -> str:
@@ -43,7 +46,7 @@ def missing_space(data_dir: str, said: str, taken: int = 0) -> str:
         return ""
     return (
         f"the leader has {plan[2]} MB of files, {data_dir} has {have // _MB} MB, and only {free // _MB} MB are free "
-        "there. Make room, or enlarge the disk"
+        "there. Free disk space, or enlarge the disk"
     )
 
 

@@ -86,15 +86,19 @@ class ReplicaBuilder:
             done = self._basebackup(source) if method == BASEBACKUP else self._run_custom_method(method, source)
             if done and not major_version(self._settings.data_dir):
                 logger.error(
-                    "%s ended without an error, but there is no database cluster in %s (no readable PG_VERSION)",
+                    "%s succeeded, but there is no database cluster in %s (no readable PG_VERSION)",
                     *(method, self._settings.data_dir),
                 )
             elif done and method != BASEBACKUP and (old := self._other_version(source)):
-                logger.error("%s has restored data of PostgreSQL %s, from before an upgrade: removed", method, old)
+                logger.error(
+                    "%s restored data of PostgreSQL %s from before an upgrade, so the restored data are removed",
+                    method,
+                    old,
+                )
                 if not self._clear():
                     return False
             elif done and method != BASEBACKUP and (why := self._backup_problem(source)):
-                logger.error("The backup that %s has restored is of no use here: %s. Make a new one", method, why)
+                logger.error("The backup that %s restored cannot be used, because %s. Take a new backup", method, why)
                 if not self._clear():
                     return False
             elif done:
@@ -126,7 +130,7 @@ class ReplicaBuilder:
         """Return True if the method needs a program that was removed together with Debian's Patroni package."""
         gone = self._settings.method(method).get("command") == DEBIANS_COPY and not os.path.exists(DEBIANS_COPY)
         if gone:
-            logger.info("%s is not installed: pg_basebackup takes its place", DEBIANS_COPY)
+            logger.info("%s is not installed, so pg_basebackup is used instead", DEBIANS_COPY)
         return gone
 
     # -- pg_basebackup
@@ -136,7 +140,7 @@ class ReplicaBuilder:
             return False
         if source.remote and not source.conn_kwargs.get("host"):
             logger.error(
-                "pg_basebackup needs an address: set standby_cluster.host, or name another method in "
+                "pg_basebackup needs an address. Set standby_cluster.host, or name another method in "
                 "standby_cluster.create_replica_methods"
             )
             return False
@@ -191,7 +195,7 @@ class ReplicaBuilder:
         try:
             make_durable(self._settings.data_dir, lambda: self._commands.cancelled)
         except OSError as error:
-            logger.error("The copy of %s cannot be written to disk: %s", source.name, error)
+            logger.error("The base backup of %s could not be flushed to disk: %s", source.name, error)
             return False
         return True
 
@@ -213,12 +217,16 @@ class ReplicaBuilder:
             if not os.path.isdir(path) or not os.path.samestat(os.fstat(place), os.stat(path)):
                 empty_directory(f"/proc/self/fd/{place}")
                 self._began = None  # no file in the new directory is from this clone, however recent it is
-                return Completed(None, "", f"{path} has become another directory: was its volume mounted late?")
+                return Completed(
+                    None,
+                    "",
+                    f"{path} was replaced by another directory during the base backup. Was its volume mounted late?",
+                )
             if done.ok and made:
                 os.chmod(path, os.stat(os.path.join(path, "base")).st_mode & 0o777)  # the source's mode
             return done
         except OSError as error:
-            return Completed(None, "", f"the copy in {path} cannot be used: {error}")
+            return Completed(None, "", f"the base backup in {path} cannot be used: {error}")
         finally:
             os.close(place)
 
@@ -227,11 +235,14 @@ class ReplicaBuilder:
         kept = []
         for argument in arguments:
             if argument.startswith("--compress") and not self._may_compress(argument):
-                problems.append(f"option {argument.lstrip('-')} of pg_basebackup needs version 15 and server-side work")
+                problems.append(
+                    f"option {argument.lstrip('-')} of pg_basebackup requires PostgreSQL 15 or later and server-side "
+                    "compression"
+                )
             else:
                 kept.append(argument)
         for problem in problems:
-            logger.error("postgresql.basebackup: %s; it is left out", problem)
+            logger.error("postgresql.basebackup: %s. The option is ignored", problem)
         return kept
 
     def _may_compress(self, argument: str) -> bool:
@@ -269,7 +280,7 @@ class ReplicaBuilder:
 
     def _explain_failure(self, source: Upstream, done: Completed) -> str:
         """Return why pg_basebackup failed, with the server's message and a remedy."""
-        user = self._settings.replication.username or "the operating system's account"
+        user = self._settings.replication.username or "named after the OS user"
         text = (
             f"pg_basebackup from {source.name} with the replication credentials (user {user}) failed with code "
             f"{done.code}: {done.tail()}"
@@ -278,20 +289,21 @@ class ReplicaBuilder:
         leftover = _LEFTOVER.search(said)
         if "no pg_hba.conf entry" in said:
             text += (
-                f". Add a line like `host replication {user} <address of this node> scram-sha-256` to "
-                f"postgresql.pg_hba of {source.name}; `all` in the database column does not stand for replication"
+                f". Add a line like `host replication {user} <address of this member> scram-sha-256` to "
+                f"postgresql.pg_hba of {source.name}. In the database column, `all` does not match replication "
+                "connections"
             )
         elif "password authentication failed" in said or "no password supplied" in said:
             text += ". Check username and password in postgresql.authentication.replication"
         elif "No space left on device" in said:
             text += (
-                f". Make room on the file system of {self._settings.data_dir} (or where its WAL and tablespaces are): "
-                "the copy is tried again"
+                f". Free disk space on the file system of {self._settings.data_dir} (or of its WAL and tablespaces). "
+                "The base backup will be retried"
             )
         elif leftover:
             text += (
-                f". Empty the directory {leftover[1]} if it is a leftover of an earlier copy; if another server has a "
-                "tablespace there, give this member another place by the option tablespace-mapping"
+                f". Empty the directory {leftover[1]} if an earlier base backup left it. If another server has a "
+                "tablespace there, give this member another location with the option tablespace-mapping"
             )
         elif "all replication slots are in use" in said or "max_wal_senders" in said:
             text += ". Raise max_wal_senders or max_replication_slots in the dynamic configuration"
@@ -308,7 +320,7 @@ class ReplicaBuilder:
         try:
             argv = shlex.split(str(section.get("command") or method))
         except ValueError as error:
-            logger.error("The command of create_replica_methods %s cannot be split into words: %s", method, error)
+            logger.error("The command of create_replica_methods %s is not a valid shell command: %s", method, error)
             return False
         if not keep_data and not self._clear():
             return False
@@ -316,7 +328,7 @@ class ReplicaBuilder:
         found_files = os.path.exists(os.path.join(self._settings.data_dir, "PG_VERSION"))
         done = self._run(argv, conn, method, script=True)
         if not done.ok:
-            text = f"Creating the replica by {method} ({argv[0]}) failed with code {done.code}"
+            text = f"Creating the replica with {method} ({argv[0]}) failed with code {done.code}"
             if found_files:
                 text += " (it has keep_data, so the previous files were in the data directory)"
             logger.error("%s: %s", text, done.tail(), extra={"remark": text})
@@ -359,17 +371,17 @@ class ReplicaBuilder:
         if self._is_foreign():
             self._refused = True
             logger.error(
-                "%s is not replaced: it holds a database cluster that this copy did not create (was its volume mounted "
-                "late?). If it is not needed, remove it or run patronictl reinit",
+                "%s is not replaced, because it holds a database cluster that this base backup did not create (was "
+                "its volume mounted late?). If it is not needed, remove it or run patronictl reinit",
                 self._settings.data_dir,
             )
             return False
         if below := self._foreign_below():
             self._refused = True
             logger.error(
-                "%s is not emptied: %s is a database cluster that this copy did not create. Move it elsewhere, or "
-                "remove it. To use it, stop the daemon, put it in the place of the data directory, and remove the file "
-                "beside that whose name ends in .unfinished",
+                "%s is not emptied, because %s is a database cluster that this base backup did not create. Move it "
+                "elsewhere, or remove it. To use it instead, stop the daemon, make it the data directory, and remove "
+                "the file next to the data directory whose name ends in .unfinished",
                 *(self._settings.data_dir, below),
             )
             return False

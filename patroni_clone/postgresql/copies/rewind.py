@@ -149,11 +149,15 @@ class Rewinder:
             least = max(parse_int(control.labels.get(name, "0")) or 0 for name in names)
             most = newest_segment(wal_dir(self._settings.data_dir, major_version(self._settings.data_dir)))
             known = least if least == most else 0
-            text = f"The local server could not be asked for its timeline (replication login): {error}"
+            text = f"The local server did not report its timeline over a replication connection: {error}"
             if text not in self._complaints:
                 self._complaints.add(text)
-                found = f"By its files it is {known}." if known else "pg_rewind cannot run before that."
-                hint = "Let the daemon in: a line for replication from the server's own address in postgresql.pg_hba"
+                found = (
+                    f"According to its files, the timeline is {known}."
+                    if known
+                    else "pg_rewind cannot run until it does."
+                )
+                hint = "Add a replication rule for the server's own address to postgresql.pg_hba"
                 logger.warning("%s. %s %s", text.rstrip("."), found, hint)
             return known
 
@@ -206,7 +210,7 @@ class Rewinder:
                 return found
             standbys.append(found)
         if not standbys:
-            logger.warning("%s could not be asked for its timeline: %s", source.name, "; ".join(errors))
+            logger.warning("%s did not report its timeline: %s", source.name, "; ".join(errors))
         return max(standbys, key=lambda standby: (standby.timeline, standby.position), default=None)
 
     def same_wal(self, source: Upstream, local: LocalPosition, remote: RemotePosition) -> bool | None:
@@ -219,7 +223,7 @@ class Rewinder:
             with _session(self._sql_conn(source)) as session:
                 return int(session.query(_SIZE, timeout=_SIZE_SECONDS)[0][0])
         except QueryError as error:
-            logger.warning("%s could not be asked for its size: %s", source.name, error)
+            logger.warning("%s did not report its size: %s", source.name, error)
             return 0
 
     def _login(self) -> Credentials:
@@ -249,7 +253,7 @@ class Rewinder:
         The data directory is marked while files are being copied; see `directory.rewind_marker`.
         """
         if problem := missing_external_dirs(self._settings.data_dir):
-            logger.error("No rewind yet: %s", problem)
+            logger.error("pg_rewind is postponed: %s", problem)
             return RewindResult.RETRY
         archive_ready_segments(self._settings, self._commands)
         if not self._source_ready(source):
@@ -261,8 +265,8 @@ class Rewinder:
         if marked(data_dir) and marked_source(data_dir) != _origin(remote):
             # A rewind to another history would neither find nor replace the files that were already copied.
             logger.error(
-                "A pg_rewind of %s has been interrupted, and %s is not on the timeline that it was being rewound to "
-                "(see %s). This member must be reinitialized",
+                "A pg_rewind of %s was interrupted, and %s is not on the timeline that was its target (see %s). This "
+                "member must be reinitialized",
                 *(data_dir, source.name, mark_path(data_dir)),
             )
             return RewindResult.FAILED
@@ -297,18 +301,19 @@ class Rewinder:
                 return self._same_timeline(source, repeated)
             full = rehearsal.missing_space(data_dir, done.stderr, unarchived_bytes(self._settings))
             if full:
-                logger.error("No rewind yet: %s", full)
+                logger.error("pg_rewind is postponed: %s", full)
                 return RewindResult.RETRY
         problem = keep_unarchived(self._settings)
         if problem:
-            logger.error("No rewind: %s", problem)
+            logger.error("pg_rewind cannot run: %s", problem)
             return RewindResult.RETRY
         try:
             mark(data_dir, origin)
         except OSError as error:
             logger.error(
-                "No rewind: its marker %s cannot be written: %s. Allow this account to "
-                "write there (put the data directory into a directory of its own), or reinitialize this member",
+                "pg_rewind cannot run, because its marker file %s cannot be written: %s. Give the daemon's OS user "
+                "write permission there (put the data directory in a parent directory of its own), or reinitialize "
+                "this member",
                 *(mark_path(data_dir), error.strerror or error),
             )
             return RewindResult.RETRY
@@ -343,10 +348,14 @@ class Rewinder:
             with _session(self._sql_conn(source)) as session:
                 refused = rehearsal.missing_privilege(session, self._login().username or "", self._settings.limits)
         except QueryError as error:
-            logger.warning("No rewind yet: %s could not be asked for the rights of a rewind: %s", source.name, error)
+            logger.warning(
+                "pg_rewind is postponed, because the privileges of its user could not be checked on %s: %s",
+                source.name,
+                error,
+            )
             return RewindResult.RETRY
         if refused:
-            logger.error("No rewind: %s", refused)
+            logger.error("pg_rewind cannot run: %s", refused)
         return RewindResult.FAILED if refused else RewindResult.OK
 
     def _handle_failure(self, source: Upstream, done: Completed) -> RewindResult | None:
@@ -360,7 +369,7 @@ class Rewinder:
             extra={"remark": " ".join((f"pg_rewind from {source.name} failed.", *_OWN_ERROR.findall(done.stderr)))},
         )
         if not read_control_data(self._settings).state:
-            logger.error("pg_control is damaged: %s can no longer be rewound", self._settings.data_dir)
+            logger.error("pg_control is damaged, so %s can no longer be rewound", self._settings.data_dir)
             return RewindResult.FAILED
         replaceable = self._settings.remove_on_rewind_failure or self._settings.remove_on_diverged_timelines
         if self._commands.cancelled or ("No space left on device" in done.stderr and not replaceable):
@@ -376,9 +385,9 @@ class Rewinder:
         try:
             make_durable(self._settings.data_dir)
         except OSError as error:
-            logger.error("What pg_rewind has copied cannot be written to disk: %s", error)
+            logger.error("The files that pg_rewind copied could not be flushed to disk: %s", error)
             return RewindResult.RETRY
-        logger.info("The interrupted pg_rewind had copied everything")
+        logger.info("The interrupted pg_rewind had already copied all files")
         return self._finish()
 
     def _finish(self) -> RewindResult:
@@ -390,8 +399,8 @@ class Rewinder:
 
     def _not_repeatable(self) -> RewindResult:
         logger.error(
-            "The interrupted pg_rewind cannot be repeated: %s no longer shows which files are missing. "
-            "This member must be reinitialized",
+            "The interrupted pg_rewind cannot be repeated, because %s no longer shows which files are missing. This "
+            "member must be reinitialized",
             self._settings.data_dir,
         )
         return RewindResult.FAILED
@@ -407,8 +416,8 @@ class Rewinder:
         if all(theirs.get(line.timeline) == line.lsn for line in self._history(remote.timeline)):
             return RewindResult.OK
         logger.error(
-            "pg_rewind cannot repair this server from %s: timeline %d there has another history, but the same "
-            "number. This member must be reinitialized",
+            "pg_rewind cannot repair this server from %s, because timeline %d has a different history there. This "
+            "member must be reinitialized",
             *(source.name, remote.timeline),
         )
         return RewindResult.FAILED
@@ -424,14 +433,14 @@ class Rewinder:
                 return self._ensure_checkpoint(session, source)
         except QueryError as error:
             logger.warning(
-                "No rewind yet: %s could not be asked with the rewind credentials (user %s): %s",
+                "pg_rewind is postponed, because %s could not be queried with the rewind credentials (user %s): %s",
                 *(source.name, self._login().username, error),
             )
             return False
 
     def _ensure_checkpoint(self, session: Connection, source: Upstream) -> bool:
         if session.query("SELECT pg_catalog.pg_is_in_recovery()", timeout=self._settings.limits.source_query)[0][0]:
-            logger.info("No rewind yet: %s is still in recovery", source.name)
+            logger.info("pg_rewind is postponed, because %s is still in recovery", source.name)
             return False
         current = "pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn())"
         if session.server_version < 100000:
@@ -458,7 +467,7 @@ class Rewinder:
         options = wal.options() if len(archives) == 1 and wal.restore_command() else []
         arguments, problems = user_options(self._settings.rewind_options, _REFUSED, "pg_rewind")
         for problem in problems:
-            logger.error("postgresql.rewind: %s; it is left out", problem)
+            logger.error("postgresql.rewind: %s. The option is ignored", problem)
         text = public_conninfo({key: value for key, value in conn.items() if key != "connect_timeout"})
         argv = [self._settings.program("pg_rewind"), *options, "-D", self._settings.data_dir]
         argv += ["--source-server", text, "--progress", *arguments, *more]
@@ -467,7 +476,7 @@ class Rewinder:
             argv.append("--no-sync")  # see make_durable
         fetched: set[str] = set()
         reader = ProgressReader(
-            f"pg_rewind from {source.name}{' (rehearsal)' if more else ''}", self._publish, self._settings.limits
+            f"pg_rewind from {source.name}{' (dry run)' if more else ''}", self._publish, self._settings.limits
         )
         with contextlib.closing(reader), secret_environment(conn) as secrets:
             env = {**secrets, "PGOPTIONS": self._session_options(), **marker_environment(self._settings.data_dir)}
@@ -486,7 +495,7 @@ class Rewinder:
             try:
                 make_durable(self._settings.data_dir)
             except OSError as error:
-                done = replace(done, code=1, stderr=f"what it has copied cannot be written to disk: {error}")
+                done = replace(done, code=1, stderr=f"the copied files could not be flushed to disk: {error}")
         return replace(done, stderr=without_counts(done.stderr))
 
     def _session_options(self) -> str:

@@ -100,14 +100,14 @@ class TablespaceCopies:
             self._external.empty()
             full = bool(self._waldir) and os.path.isdir(self._waldir) and bool(os.listdir(self._waldir))
             if full and (user := user_of(self._waldir, self._programs)):
-                text = "The server in %s has its WAL in %s: give this member another waldir in postgresql.basebackup"
+                text = "The server in %s keeps its WAL in %s. Give this member another waldir in postgresql.basebackup"
                 logger.error(text, user, self._waldir)
                 return False
             if self._waldir and not vacate(self._waldir):
                 return False
             self._external.begin(self._directories())
         except OSError as error:
-            logger.warning("The tablespaces of an earlier copy could not be emptied: %s", error)
+            logger.warning("The tablespaces of an earlier base backup could not be emptied: %s", error)
         return True
 
     def make_room(self) -> None:
@@ -116,7 +116,7 @@ class TablespaceCopies:
             try:
                 remove_renamed(f"{os.path.realpath(self._waldir)}{ASIDE}")
             except OSError as error:
-                logger.warning("The WAL of an earlier copy could not be removed: %s", error)
+                logger.warning("The WAL of an earlier base backup could not be removed: %s", error)
 
     def abandon(self) -> None:
         """Empty the directories and release them for use by other servers."""
@@ -124,28 +124,28 @@ class TablespaceCopies:
             self._external.empty()
             self._external.end()
         except OSError as error:
-            logger.warning("The tablespaces of the copy could not be emptied: %s", error)
+            logger.warning("The tablespaces of the base backup could not be emptied: %s", error)
 
     def settle(self) -> None:
         """Release the directories after other data have appeared in the data directory."""
         try:
             self._external.settle()
         except OSError as error:
-            logger.warning("What the copy has left in tablespaces could not be removed: %s", error)
+            logger.warning("The files that the base backup left in tablespaces could not be removed: %s", error)
 
     def done(self) -> None:
         """Record that the directories now belong to a complete backup."""
         try:
             self._external.end()
         except OSError as error:
-            logger.warning("The note about the tablespaces of the copy could not be removed: %s", error)
+            logger.warning("The list of the base backup's tablespaces could not be removed: %s", error)
 
     def disown(self, path: str) -> None:
         """Release a directory that pg_basebackup has found non-empty, because another program has filled it."""
         try:
             self._external.drop(path)
         except OSError as error:
-            logger.warning("The note about the tablespaces of the copy could not be corrected: %s", error)
+            logger.warning("The list of the base backup's tablespaces could not be updated: %s", error)
 
     def _directories(self) -> list[str]:
         """Return the directories in which pg_basebackup will put the source's tablespaces and WAL."""

@@ -46,4 +46,4 @@ def release(data_dir: str) -> None:
 def _remove(path: str) -> None:
     with contextlib.suppress(OSError):
         os.unlink(path)
-        logger.info("%s is removed to make room", path)
+        logger.info("Removed %s to free disk space", path)

@@ -49,9 +49,9 @@ def check_tablespace_mounts(data_dir: str) -> str:
                 found = os.listdir(link)
             if os.path.islink(link) and not any(entry.startswith(f"PG_{version}_") for entry in found):
                 return (
-                    f"the tablespace in {os.path.realpath(link)} is empty or unreadable: is its file system mounted? "
-                    "If it is lost, reinitialize this member (patronictl reinit). To start without its tables, create "
-                    f"the directory PG_{version}_<catalog version number, see pg_controldata> there"
+                    f"the tablespace in {os.path.realpath(link)} is empty or unreadable. Is its file system mounted? "
+                    "If it is lost, reinitialize this member (patronictl reinit). To start without its tables, "
+                    f"create the directory PG_{version}_<catalog version number from pg_controldata> there"
                 )
     return ""
 
@@ -115,7 +115,7 @@ def remove_data_directory(data_dir: str) -> bool:
                 logger.warning("%s, to which the data directory links, could not be removed: %s", target, error)
         empty_directory(path)
     except OSError as error:
-        logger.error("Data directory %s could not be removed: %s; it is moved aside", path, error)
+        logger.error("Data directory %s could not be removed: %s. It is renamed instead", path, error)
         return move_aside(path)
     unmark(path)
     with contextlib.suppress(OSError):
@@ -132,7 +132,7 @@ def _remove_target(data_dir: str, target: str) -> None:
         return
     for name in own:
         shutil.rmtree(os.path.join(target, name))
-    logger.info("%s is kept: a server of another version also has a tablespace there", target)
+    logger.info("%s is kept, because a server of another version also has a tablespace there", target)
 
 
 def move_aside(data_dir: str) -> bool:
@@ -146,11 +146,16 @@ def move_aside(data_dir: str) -> bool:
         for target in (os.path.realpath(path), *linked_directories(path).values()):
             remove_renamed(f"{target}.failed")
     except OSError as error:
-        logger.error("Data directory %s stays: what stood at %s.failed could not be removed: %s", path, path, error)
+        logger.error(
+            "Data directory %s is not renamed, because the existing %s.failed could not be removed: %s",
+            path,
+            path,
+            error,
+        )
         return False
     problem = rename_aside(path, ".failed")
     if problem:
-        logger.error("Data directory %s stays: %s", path, problem)
+        logger.error("Data directory %s is left in place: %s", path, problem)
     return not problem
 
 
@@ -168,7 +173,7 @@ def vacate(path: str) -> bool:
         logger.error("%s is not empty and could not be renamed: %s. Empty it if its content is not needed", path, error)
         return False
     logger.warning(
-        "%s was not empty and has been renamed to %s.kept-...; remove that copy if it is not needed", path, path
+        "%s was not empty and has been renamed to %s.kept-... Remove that directory if it is not needed", path, path
     )
     return True
 
@@ -230,11 +235,11 @@ def undo_interrupted(data_dir: str) -> None:
             continue
         new, target = os.readlink(f"{link}.new"), os.path.realpath(link)
         if os.path.isdir(new):
-            logger.warning("Moving %s back to %s: an earlier rename was interrupted", new, target)
+            logger.warning("Moving %s back to %s, because an earlier rename was interrupted", new, target)
             os.makedirs(target, 0o700, exist_ok=True)
             for name in os.listdir(new):
                 if os.path.lexists(os.path.join(target, name)):
-                    raise FileExistsError(errno.EEXIST, f"it is in {new}, too", os.path.join(target, name))
+                    raise FileExistsError(errno.EEXIST, f"it also exists in {new}", os.path.join(target, name))
                 os.rename(os.path.join(new, name), os.path.join(target, name))
             os.rmdir(new)
         os.unlink(f"{link}.new")

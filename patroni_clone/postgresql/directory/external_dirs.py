@@ -87,9 +87,12 @@ class ExternalDirs:
             if not os.path.isdir(path) or not os.listdir(path):
                 continue
             if not _filled_by_backup(path, record, identity, self._programs):
-                logger.warning("%s is not emptied: another program has written data there since the copy began", path)
+                logger.warning(
+                    "%s is not emptied, because another program has written data there since the base backup began",
+                    path,
+                )
             elif self._own is not None or any(map(_is_tablespace, os.listdir(path))) or not _put_aside(path):
-                logger.info("Emptying %s: an earlier copy did not complete there", path)
+                logger.info("Emptying %s, because an earlier base backup did not complete there", path)
                 empty_directory(path)
 
     def end(self) -> None:
@@ -112,7 +115,7 @@ class ExternalDirs:
         for path, identity in record.places.items() if made < record.since else ():
             half = [name for name in os.listdir(path) if _is_tablespace(name)] if os.path.isdir(path) else []
             for name in half if half and _filled_by_backup(path, record, identity, self._programs) else ():
-                logger.warning("%s has half a copy, which is renamed: is its file system not mounted?", path)
+                logger.warning("Renaming an incomplete base backup in %s. Check that its file system is mounted", path)
                 os.rename(os.path.join(path, name), os.path.join(path, f"{_HALF}{name}"))
         self.end()
 
@@ -164,7 +167,7 @@ def missing_external_dirs(data_dir: str) -> str:
     try:
         places.settle()
     except OSError as error:
-        logger.error("What a copy has left outside %s cannot be removed: %s", data_dir, error)
+        logger.error("The files that a base backup left outside %s could not be removed: %s", data_dir, error)
     return check_tablespace_mounts(data_dir)
 
 
@@ -250,7 +253,7 @@ def _put_aside(path: str) -> bool:
         rename_and_recreate(path, aside)
     except OSError:
         return False  # a mount point, for example
-    logger.warning("%s has been renamed to %s: a copy did not complete there", path, aside)
+    logger.warning("%s has been renamed to %s, because a base backup did not complete there", path, aside)
     return True
 
 

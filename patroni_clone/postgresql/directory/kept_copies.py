@@ -75,7 +75,7 @@ def move_kept_copies(before: str, after: str) -> None:
         try:
             os.rename(path, f"{after}{path[len(before.rstrip('/')) :]}")
         except OSError as error:
-            logger.warning("%s stays there, as it cannot be renamed: %s; remove it by hand", path, error)
+            logger.warning("%s could not be renamed: %s. Remove it manually", path, error)
 
 
 def _is_kept_suffix(ending: str) -> bool:
@@ -116,21 +116,25 @@ class Keeper:
         if not os.path.lexists(path) or not keep:
             return self._remove()
         if not self._count:
-            logger.warning("%s is removed although %s: postgresql.keep_data_directories.count is 0", path, keep)
+            logger.warning("Removing %s although %s, because postgresql.keep_data_directories.count is 0", path, keep)
             return self._remove()
         problem = self._space_problem(needed) or self._move()
         if not problem:
-            logger.warning("It is kept because %s; postgresql.keep_data_directories says for how long", keep)
+            logger.warning(
+                "The old data directory is kept because %s. postgresql.keep_data_directories sets for how long", keep
+            )
             return True
         if not self._required:
             logger.warning(
-                "%s is removed although %s, as postgresql.keep_data_directories.required is off: %s",
+                "Removing %s although %s, because postgresql.keep_data_directories.required is off and it cannot be "
+                "kept: %s",
                 *(path, keep, problem),
             )
             return self._remove()
         logger.error(
-            "%s is not replaced: %s, so a copy must be kept, but %s. Free disk space, or move or remove it if it is "
-            "not needed; postgresql.keep_data_directories.required: false lets the daemon remove it",
+            "%s is not replaced. It must be kept because %s, but %s. Free disk space, or move or remove the "
+            "directory if it is not needed. With postgresql.keep_data_directories.required: false, the daemon "
+            "removes it",
             *(path, keep, problem),
         )
         return False
@@ -168,7 +172,7 @@ class Keeper:
                 leaving = kept_directories(self._data_dir)[self._count - 1 :]
                 free += sum(_by_file_system(path).get(device, ("", 0))[1] for path in leaving)
             if free < wanted:
-                return f"a new copy needs {wanted >> 20} MB beside it, and {place} has {free >> 20} MB free"
+                return f"a new base backup needs another {wanted >> 20} MB, and {place} has {free >> 20} MB free"
         return self._wal_space_problem(present)
 
     def _wal_space_problem(self, checked: Container[int]) -> str:
@@ -184,7 +188,10 @@ class Keeper:
                 leaving = kept_directories(self._data_dir)[self._count - 1 :]
                 free += sum(_by_file_system(path).get(device, ("", 0))[1] for path in leaving)
                 if free < _WAL_BYTES:
-                    return f"a new copy needs {_WAL_BYTES >> 20} MB for its WAL, and {place} has {free >> 20} MB free"
+                    return (
+                        f"a new base backup needs {_WAL_BYTES >> 20} MB for its WAL, and {place} has {free >> 20} MB "
+                        "free"
+                    )
         return ""
 
     def _move(self) -> str:
@@ -196,7 +203,10 @@ class Keeper:
             try:
                 reuse.copy_back(self._data_dir, suffix, self._cancelled)
             except OSError as error:
-                logger.warning("The replica method starts with an empty directory, because the copy failed: %s", error)
+                logger.warning(
+                    "The replica method starts with an empty directory, because the old files could not be copied: %s",
+                    error,
+                )
                 remove_data_directory(self._data_dir)
         return ""
 
@@ -223,4 +233,4 @@ class Keeper:
             try:
                 remove_renamed(path)
             except OSError as error:
-                logger.warning("%s could not be removed: %s; remove it by hand", path, error)
+                logger.warning("%s could not be removed: %s. Remove it manually", path, error)

@@ -45,4 +45,4 @@ class NotedVerdict:
             elif note.read() is not None:
                 note.remove()
         except OSError as error:
-            logger.error("What was found out about these data cannot be kept in %s: %s", note, error)
+            logger.error("The result of the divergence check could not be saved in %s: %s", note, error)

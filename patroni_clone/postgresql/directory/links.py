@@ -40,7 +40,11 @@ def remember(data_dir: str) -> None:
     try:
         Note(data_dir, "links").write(json.dumps(links))
     except OSError as error:
-        logger.warning("The new data directory may not link to %s: %s", ", ".join(links.values()), error)
+        logger.warning(
+            "The symbolic links to %s could not be saved, so the new data directory may lack them: %s",
+            ", ".join(links.values()),
+            error,
+        )
 
 
 def forget(data_dir: str) -> None:

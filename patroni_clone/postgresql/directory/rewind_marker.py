@@ -25,8 +25,8 @@ def marked(data_dir: str) -> bool:
 def refusal(data_dir: str) -> str:
     """Return the message that explains why the server must not be started."""
     return (
-        f"{mark_path(data_dir)} says that a pg_rewind of {data_dir} did not complete: it is repeated when the "
-        "same leader is there; otherwise reinitialize this member (patronictl reinit)"
+        f"A pg_rewind of {data_dir} did not complete (see {mark_path(data_dir)}). It will be repeated when the same "
+        "leader is reachable. Otherwise, reinitialize this member (patronictl reinit)"
     )
 
 

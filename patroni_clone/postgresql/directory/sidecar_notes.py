@@ -80,7 +80,7 @@ class Note:
         try:
             self.remove()
         except OSError as error:
-            logger.error("%s could not be removed: %s; remove it by hand", self, error)
+            logger.error("%s could not be removed: %s. Remove it manually", self, error)
 
     def older_than(self, path: str) -> bool:
         """Return True if `path` existed before the note, or if that cannot be determined.

@@ -56,13 +56,15 @@ def find_leftover(data_dir: str, *, running: bool = False) -> Unfinished | None:
         return None
     kind = Unfinished.BOOTSTRAP if text.strip() == Unfinished.BOOTSTRAP else Unfinished.COPY
     if running and kind is Unfinished.COPY and not note.older_than(os.path.join(data_dir, "postmaster.pid")):
-        logger.warning("%s is removed: a server has been started in %s since, so the data are complete", note, data_dir)
+        logger.warning(
+            "Removing %s, because a server has since been started in %s, so the data are complete", note, data_dir
+        )
         end(data_dir)
         return None
     if inspect(data_dir)[0] is DataDir.PRESENT:
         logger.warning(
-            "An earlier %s did not complete, so %s is incomplete (noted in %s): the %s starts over. If you have "
-            "restored complete data there since, stop the daemon, remove that file, and start the daemon",
+            "An earlier %s did not complete, so %s is incomplete (recorded in %s) and the %s starts over. If you "
+            "have restored complete data there since, stop the daemon, remove that file, and start the daemon",
             *(kind, data_dir, note, kind),
         )
         return kind
@@ -113,7 +115,7 @@ def begin(data_dir: str, kind: Unfinished, *, emptying: bool = False) -> bool:
         return True
     except OSError as error:
         logger.info(
-            "%s cannot be written (%s): if the daemon is killed now, this member must be reinitialized by hand",
+            "%s cannot be written (%s). If the daemon is killed now, this member must be reinitialized manually",
             *(note, error.strerror or error),
         )
         return False
@@ -130,7 +132,7 @@ def mark_complete(data_dir: str) -> None:
             os.unlink(os.path.join(data_dir, CACHE))
             fsync_directory(data_dir)
     except OSError as error:
-        logger.error("%s of another cluster cannot be removed: %s", CACHE, error)
+        logger.error("%s belongs to another cluster and cannot be removed: %s", CACHE, error)
     if not begin(data_dir, Unfinished.KEY, emptying=True):
         end(data_dir)  # complete data must not count as incomplete
 

@@ -85,18 +85,19 @@ class HealthChecker:
         self._prober.place = self._prober.place or processes.home(postmaster.pid)
         if not self._prober.place:
             logger.warning(
-                "PostgreSQL is not frozen, because its working directory is not known: it could not be killed"
+                "PostgreSQL is not frozen, because its working directory is unknown, so it could not be killed "
+                "afterwards"
             )
             return False
         if not postmaster.held:
             self._log_once.log(
                 logging.WARNING,
-                "This system has no pidfds, or refuses them (Linux before 5.3, a seccomp profile), so PostgreSQL "
-                "could not be killed for certain. This leader stays when its server or its disk hangs",
+                "This system does not provide pidfds (Linux before 5.3, or a seccomp profile), so PostgreSQL cannot "
+                "be killed reliably. This primary will not step down if its server or its disk hangs",
             )
             return False
         if not self._ready(self._prober.place, _READY_SECONDS):
-            logger.warning("PostgreSQL is not frozen, because the process that would kill it does not get ready")
+            logger.warning("PostgreSQL is not frozen, because the process that would kill it did not become ready")
             return False
         positions = runtime.positions or Positions()
         self._flushed = positions.flushed
@@ -124,7 +125,7 @@ class HealthChecker:
         try:
             rows = self._runtime.heartbeat.query(_POSITION, timeout=_ANSWER_SECONDS, connect=connect)
         except QueryError as error:
-            logger.debug("No position of the frozen server: %s", error)
+            logger.debug("The frozen server did not report its WAL position: %s", error)
             return False
         self._flushed = max(self._flushed, int(rows[0][0]))
         return True

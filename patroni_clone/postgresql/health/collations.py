@@ -75,12 +75,13 @@ def complaint(rows: Sequence[Sequence[Any]], *, standby: bool) -> str:
     names = ", ".join(str(row[0]) for row in rows[:_SHOWN]) + (", ..." if len(rows) > _SHOWN else "")
     _, made, here = rows[0]
     return (
-        f"This machine sorts text by version {here} of the collations, but there are databases of version {made} "
-        f"({names}): {'if this member leads, ' if standby else ''}rows may not be found, and unique keys come twice. "
+        f"This machine has collation version {here}, but some databases were created with version {made} ({names}). "
+        f"As a result, {'if this member is promoted, ' if standby else ''}queries may miss rows and unique indexes "
+        "may accept duplicates. "
     ) + (
-        "It is the last choice in a failover. To rule it out, give it the tag nofailover"
+        "This member is the last choice in a failover. To exclude it, set the tag nofailover"
         if standby
-        else "In each of them: REINDEX DATABASE, then ALTER DATABASE ... REFRESH COLLATION VERSION"
+        else "In each of these databases, run REINDEX DATABASE, then ALTER DATABASE ... REFRESH COLLATION VERSION"
     )
 
 
@@ -94,6 +95,6 @@ def unknown(rows: Sequence[Sequence[Any]], known: Callable[[str], bool]) -> str:
     if not without:
         return ""
     return (
-        f"This machine lacks the locale {' and '.join(sorted(missing))}: nobody can connect to the database "
+        f"This machine lacks the locale {' and '.join(sorted(missing))}, so no client can connect to the database "
         f"{' or '.join(without)} here. Install it (locale-gen), and restart this member"
     )

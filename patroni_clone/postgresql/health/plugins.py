@@ -23,6 +23,6 @@ def complaint(rows: Sequence[Sequence[Any]]) -> str:
         return ""
     names, plugins = (", ".join(sorted(map(str, set(column)))) for column in zip(*rows, strict=True))
     return (
-        f"PostgreSQL refuses the clients of the logical slots {names}, and the slots "
-        f"retain WAL: add {plugins} to output_plugin_libraries (patronictl edit-config)"
+        f"PostgreSQL refuses the clients of the logical slots {names}, and the slots retain WAL. Add {plugins} to "
+        "output_plugin_libraries (patronictl edit-config)"
     )

@@ -338,7 +338,7 @@ class Prober:
         at, self._crashed_at = self._crashed_at, None
         same, self._checkpointer_of = self._checkpointer_of == postmaster, postmaster
         if at is not None and same:  # otherwise the server was restarted quickly
-            logger.warning("PostgreSQL has crashed and recovers by itself")
+            logger.warning("PostgreSQL has crashed and is recovering automatically")
             self._runtime.crashed(at)
 
     def _check_for_crash(self) -> None:
@@ -482,7 +482,7 @@ class Prober:
         if answered:
             trial.succeeded(now)
         elif answered is False:
-            trial.failed(now, Fault.SILENT, "the connection was closed without an answer")
+            trial.failed(now, Fault.SILENT, "the connection was closed without a response")
 
     def _disk_answered(self, proof: Probe, now: float) -> None:
         prover, trial = self._disks[proof], self._trials[proof]

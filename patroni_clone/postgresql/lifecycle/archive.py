@@ -72,12 +72,16 @@ def archive_ready_segments(settings: PgSettings, commands: Commands, seconds: fl
         return
     command = _command(settings)
     if not command:
-        logger.warning("%d WAL segments wait for archiving, but there is no archive_command to run", len(segments))
+        logger.warning(
+            "%d WAL segments are waiting to be archived, but there is no archive_command to run", len(segments)
+        )
         return
     until = time.monotonic() + seconds
     for number, segment in enumerate(segments):
         if time.monotonic() >= until:
-            logger.warning("%d WAL segments have to wait: the archive is slow", len(segments) - number)
+            logger.warning(
+                "%d WAL segments are left unarchived for now, because the archive is slow", len(segments) - number
+            )
             return
         end = time.monotonic() + min(_QUICK_SECONDS, settings.limits.archive_command)
         if not _archive(command, settings, segment, commands, settings.limits.archive_command):
@@ -197,9 +201,11 @@ def skip_incomplete_segments(settings: PgSettings, *, copied: bool = False) -> N
         if left and value_after_restart(settings, "archive_mode") in ("on", "off"):
             for name in left:
                 _set_status(directory, f"{name}.done")
-                logger.info("%s was left when its timeline ended, or is the leader's: it is not archived", name)
+                logger.info(
+                    "%s is not archived, because it is left over from an ended timeline or belongs to the leader", name
+                )
     except OSError as error:
-        logger.error("A WAL segment that was left when its timeline ended may be archived: %s", error)
+        logger.error("A WAL segment that is left over from an ended timeline may be archived by mistake: %s", error)
 
 
 def mark_finished(settings: PgSettings) -> None:
@@ -217,9 +223,9 @@ def mark_finished(settings: PgSettings) -> None:
         if finished and _archive_mode(settings):
             for name in finished:
                 _set_status(directory, f"{name}.ready")
-                logger.info("WAL segment %s was not marked for archive_command: it is now", name)
+                logger.info("WAL segment %s was not marked for archive_command, and has been marked now", name)
     except OSError as error:
-        logger.error("WAL segments that are not marked for archive_command may be missing in the archive: %s", error)
+        logger.error("WAL segments that are not marked for archive_command may be missing from the archive: %s", error)
 
 
 def _complete_segments(directory: str, segments: list[str], unmarked: set[str]) -> list[str]:
@@ -307,12 +313,12 @@ def keep_unarchived(settings: PgSettings) -> str:
             with contextlib.suppress(OSError):
                 os.unlink(path)
         return (
-            f"{len(segments)} WAL segments that archive_command has not taken would be lost, and cannot be saved in "
-            f"{place}: {error.strerror or error}. Repair archive_command, or make room there"
+            f"{len(segments)} WAL segments that archive_command has not archived would be lost, and cannot be saved "
+            f"in {place}: {error.strerror or error}. Fix archive_command, or free disk space there"
         )
     logger.warning(
-        "archive_command has not archived %d WAL segments (%s ...), which pg_rewind would remove: they are in %s. Copy "
-        "them to the archive when it works again, then remove that directory",
+        "archive_command has not archived %d WAL segments (%s ...), which pg_rewind would remove. They were saved in "
+        "%s. Copy them to the archive when it works again, then remove that directory",
         *(len(segments), segments[0], place),
     )
     return ""
@@ -328,7 +334,8 @@ def archive_shutdown_checkpoint(settings: PgSettings, commands: Commands, contro
     segment = control.labels.get("Latest checkpoint's REDO WAL file", "")
     if control.state != "shut down" or not segment:
         logger.error(
-            "The WAL file of the latest checkpoint is not archived: PostgreSQL was not shut down cleanly (state '%s')",
+            "The WAL file of the latest checkpoint is not archived, because PostgreSQL was not shut down cleanly "
+            "(state '%s')",
             control.state,
         )
         return False

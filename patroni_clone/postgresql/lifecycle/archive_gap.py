@@ -59,7 +59,7 @@ class ArchiveGap:
             try:
                 start_thread("archive gap", self._close)
             except RuntimeError as error:
-                logger.warning("WAL that the former leader has not archived has to wait: %s", error)
+                logger.warning("Archiving of the WAL that the former leader left unarchived is postponed: %s", error)
 
     def end(self) -> None:
         """Cancel all attempts, because the daemon is exiting."""
@@ -76,18 +76,18 @@ class ArchiveGap:
             left = close(self._runtime.settings, self._commands, self._is_primary)
             self._tries = max(0, self._tries - 1) if left else 0
         except OSError as error:
-            logger.error("WAL that the former leader has not archived cannot be found: %s", error)
+            logger.error("Could not determine which WAL files the former leader left unarchived: %s", error)
             return
         finally:
             self._lock.release()
         if left:
             logger.error(
-                "The archive lacks %d WAL files that the former leader has not archived, and archive_command does not "
-                "take them: %s%s. %s",
+                "The archive lacks %d WAL files that the former leader did not archive, and archive_command fails "
+                "for them: %s%s. %s",
                 *(len(left), ", ".join(left[:3]), ", ..." if len(left) > 3 else ""),
-                "It is tried again"
+                "The daemon will retry"
                 if self._tries
-                else "No backup from before can be recovered beyond them: make a new one",
+                else "Point-in-time recovery from an earlier backup cannot pass this gap, so take a new backup",
             )
 
 
@@ -128,7 +128,7 @@ def _missing(settings: PgSettings, commands: Commands, directory: str, names: It
         if _is_ready(directory, name) or not os.path.exists(path):
             continue
         if shutil.disk_usage(directory).free < _SPACE_FACTOR * os.path.getsize(path):
-            raise OSError(f"{directory} has too little room to fetch {name} from the archive")
+            raise OSError(f"{directory} has too little free space to fetch {name} from the archive")
         if archive.can_restore(settings, name, commands):
             present += 1
             if present == _ENOUGH:

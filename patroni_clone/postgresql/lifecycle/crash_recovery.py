@@ -55,19 +55,24 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
     """Bring a crashed server to a clean shutdown state. Return False, and log why, if that fails or is not allowed."""
     major = major_version(settings.data_dir)
     if not major:
-        logger.error("No crash recovery: %s/PG_VERSION cannot be read", settings.data_dir)
+        logger.error("Crash recovery is skipped, because %s/PG_VERSION cannot be read", settings.data_dir)
         return False
     if marked(settings.data_dir):
-        logger.error("No crash recovery: %s", refusal(settings.data_dir))
+        logger.error("Crash recovery is skipped: %s", refusal(settings.data_dir))
         return False
     if problem := missing_external_dirs(settings.data_dir):
-        logger.error("No crash recovery: %s", problem)
+        logger.error("Crash recovery is skipped: %s", problem)
         return False
     if has_unfinished_backup(settings.data_dir, major):
-        logger.info("No single-user crash recovery of %s: it is a restored backup (backup_label)", settings.data_dir)
+        logger.info(
+            "Single-user crash recovery of %s is skipped, because it is a restored backup (backup_label)",
+            settings.data_dir,
+        )
         return False
     if running := find(settings.data_dir, os.path.basename(settings.program("postgres"))):
-        logger.error("No crash recovery of %s: its server is running (pid %d)", settings.data_dir, running.pid)
+        logger.error(
+            "Crash recovery of %s is skipped, because its server is running (pid %d)", settings.data_dir, running.pid
+        )
         return False
     fix_directory_mode(settings.data_dir, major)
     archive_ready_segments(settings, commands, _ARCHIVING_SECONDS)
@@ -85,7 +90,7 @@ def crash_recovery(settings: PgSettings, commands: Commands) -> bool:
     argv = [settings.program("postgres"), "--single", "-D", settings.data_dir]
     for name, value in options.items():
         argv += ["-c", f"{name}={value}"]
-    logger.info("Crash recovery of %s by a single-user server", settings.data_dir)
+    logger.info("Running crash recovery of %s in single-user mode", settings.data_dir)
     done = _run([*argv, "template1"], settings.data_dir, commands)
     try:
         recall_archived(wal_dir(settings.data_dir, major))  # nothing removes them before the next start

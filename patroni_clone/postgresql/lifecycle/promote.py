@@ -96,10 +96,10 @@ def _request_promotion(runtime: Runtime) -> str:
     data_dir, postmaster = runtime.settings.data_dir, runtime.postmaster()
     state = controldata.read_head(data_dir).state
     if postmaster is None or postmaster.single_user or state != "in archive recovery":
-        return f"there is no running standby, pg_control says '{state}'"
+        return f"there is no running standby (the state in pg_control is '{state}')"
     try:
         if not _create_promote_file(data_dir, runtime.settings.limits.promote_file):
-            return "the disk of its data directory does not answer"
+            return "the disk of its data directory does not respond"
         postmaster.signal(signal.SIGUSR1)
     except (OSError, RuntimeError) as error:
         withdraw(data_dir)
@@ -191,7 +191,7 @@ def end_slot_sync(postmaster: Postmaster) -> None:
     for child in postmaster.children():
         with contextlib.suppress(psutil.Error, IndexError):
             if _SLOT_SYNC.match(child.cmdline()[0]):
-                logger.info("Ending the synchronization of logical slots, which may hold up the promotion")
+                logger.info("Stopping the slot synchronization worker, because it may delay the promotion")
                 child.terminate()
 
 
@@ -210,8 +210,8 @@ def _kill_hung_restore(runtime: Runtime, postmaster: Postmaster) -> None:
             hanging = [p for p in child.children() if time.time() - p.create_time() >= timeout]
             if hanging:
                 logger.error(
-                    "restore_command has not ended for %d seconds, and holds up the promotion: it is killed, and the "
-                    "server starts again without the archive",
+                    "restore_command has been running for %d seconds and blocks the promotion. Killing it, and "
+                    "restarting the server without the archive",
                     timeout,
                 )
                 runtime.without_archive = True
@@ -233,10 +233,10 @@ def _terminate_conflicts(runtime: Runtime, before: int) -> int:
         still = runtime.known_major < 140000 and replayed == before
         [(ended,)] = runtime.heartbeat.query(_END_QUERIES, (still,), timeout=_QUERY_SECONDS)
     except QueryError as error:
-        logger.debug("The promoted server cannot be asked what holds up its replay: %s", error)
+        logger.debug("Could not query the promoted server for sessions that block its replay: %s", error)
         return before
     if ended:
-        logger.warning("%d sessions are ended: their queries held up the promotion", ended)
+        logger.warning("Terminated %d sessions, because their queries blocked the promotion", ended)
     return int(replayed or 0)
 
 

@@ -184,7 +184,7 @@ class ReplicationMonitor:
         for pid in suspects:
             count = unacknowledged(pid)
             if count >= UNACKNOWLEDGED:
-                self._terminate(pid, "the other side no longer acknowledges anything")
+                self._terminate(pid, "the remote host no longer acknowledges TCP packets")
             if not 0 < count < UNACKNOWLEDGED:
                 with self._lock:
                     self._suspects.discard(pid)
@@ -222,7 +222,7 @@ class ReplicationMonitor:
                 *self._session.query(_STATEMENT, timeout=self._runtime.settings.limits.replication_query)[0]
             )
         except QueryError as error:
-            logger.debug("The standby does not answer: %s", error)
+            logger.debug("The standby does not respond: %s", error)
             return None
         return found if found.startup_pid else None
 
@@ -237,15 +237,19 @@ class ReplicationMonitor:
         self._retry_seconds = min(self._retry_seconds * 1.5, MOST_PATIENCE)
         new, self._connecting = found.pid != self._connecting, found.pid
         if found.pid and behind:
-            self._terminate(found.pid, "the upstream has more WAL and accepts connections, but this one is silent")
+            self._terminate(
+                found.pid, "the upstream has more WAL and accepts connections, but this connection receives nothing"
+            )
             with self._lock:
                 self._behind, self._lost = False, True
         elif found.pid:
             if not new:
-                self._terminate(found.pid, "the upstream accepts connections, but this one does not start streaming")
+                self._terminate(
+                    found.pid, "the upstream accepts connections, but this connection does not start streaming"
+                )
         elif found.startup_pid:
             level = logging.INFO if first else logging.DEBUG
-            logger.log(level, "The upstream answers: the standby connects again")
+            logger.log(level, "The upstream server is reachable, so the standby reconnects")
             self._signal(found.startup_pid, signal.SIGHUP)  # this sets the latch on which it waits
 
     def _upstream_answers(self, conninfo: str) -> bool:
@@ -261,12 +265,12 @@ class ReplicationMonitor:
                 timeout=self._runtime.settings.limits.replication_query,
             )
         except QueryError as error:
-            logger.debug("The upstream does not answer: %s", error)
+            logger.debug("The upstream server does not respond: %s", error)
             return False
         return True
 
     def _terminate(self, pid: int, why: str) -> None:
-        logger.warning("Ending replication process %d: %s", pid, why)
+        logger.warning("Terminating replication process %d: %s", pid, why)
         self._signal(pid, signal.SIGTERM)
 
     def _signal(self, pid: int, number: signal.Signals) -> None:

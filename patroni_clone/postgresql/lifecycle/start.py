@@ -67,7 +67,7 @@ class Starter:
         """
         runtime = self.runtime
         if running := runtime.postmaster():
-            logger.error("PostgreSQL is already running (pid %d), it is not started again", running.pid)
+            logger.error("PostgreSQL is already running (pid %d), so it is not started again", running.pid)
             runtime.set_state(PgState.STARTING)
             self.look()
             return StartResult.UP
@@ -100,7 +100,7 @@ class Starter:
         if rewind_marker.marked(settings.data_dir):
             raise ConfigError(rewind_marker.refusal(settings.data_dir))
         if upgrading(settings.data_dir):
-            raise ConfigError("an upgrade to another major version is in progress, or is being undone")
+            raise ConfigError("an upgrade to another major version is in progress, or is being rolled back")
         if problem := orphans.stop_orphans(settings.data_dir, settings.limits):
             raise ConfigError(problem)
         kill_backends(settings.data_dir)
@@ -141,8 +141,8 @@ class Starter:
         program_major = version // 10000 * 10000 if version >= 100000 else version // 100 * 100
         if program_major and program_major != major:
             logger.error(
-                "The data directory is of PostgreSQL %s, but the programs in postgresql.bin_dir are of %s; "
-                "install matching programs or run pg_upgrade",
+                "The data directory belongs to PostgreSQL %s, but the programs in postgresql.bin_dir are version %s. "
+                "Install matching programs, or run pg_upgrade",
                 *(format_major(major), format_major(program_major)),
             )
 
@@ -222,7 +222,7 @@ class Starter:
         done = controldata.run_tool(argv)
         if done.code not in (0, 1, 2):
             logger.warning(
-                "pg_isready could not check the server (%s): assuming that PostgreSQL is running",
+                "pg_isready could not check the server (%s). Assuming that PostgreSQL is running",
                 done.tail() or done.code,
             )
         return 3 if done.code is None else done.code
@@ -259,8 +259,9 @@ class Starter:
             reasons.append(taken)
         if not reasons and (self.configuration.recovery or {}).get("restore_command"):
             reasons.append(
-                "see its messages above. It was recovering from an archive: check that the archive is there and "
-                "complete, that this account can read it by restore_command, and that the recovery target lies in it"
+                "see its messages above. It was recovering from an archive, so check that the archive exists and is "
+                "complete, that the daemon's OS user can read it with restore_command, and that it contains the "
+                "recovery target"
             )
         return " | ".join(filter(None, reasons)) or "see its messages above, or in its log_directory"
 
@@ -298,6 +299,6 @@ class Starter:
         except OSError as error:
             return (
                 f"it cannot listen on {settings.local_host}:{settings.port} (postgresql.listen): "
-                f"{error.strerror or error}; is another server there?"
+                f"{error.strerror or error}; is another server using that port?"
             )
         return ""

@@ -141,11 +141,11 @@ class Stopping:
                 next_doubt, idle = now + 1.0, idle + 1 if self._shutdown_is_stuck() else 0
                 if idle == _IDLE_TIMES:
                     quit_at = now
-                    logger.warning("PostgreSQL does not finish its shutdown; stopping it immediately")
+                    logger.warning("PostgreSQL has not finished its shutdown; stopping it immediately")
                     self._request_immediate_shutdown()
             if quit_at is None and self._archiver_overdue(now) and not self._interrupt_archiving():
                 quit_at = now
-                logger.warning("PostgreSQL does not finish its shutdown; stopping it immediately")
+                logger.warning("PostgreSQL has not finished its shutdown; stopping it immediately")
                 self._request_immediate_shutdown()
             if now >= next_report:
                 next_report = now + self._limits.stop_report_interval
@@ -159,7 +159,9 @@ class Stopping:
                     quit_at = now
                     self._escalate()
             elif now - quit_at > patience:
-                logger.warning("Killing PostgreSQL (pid %d): it did not stop immediately", self.postmaster.pid)
+                logger.warning(
+                    "Killing PostgreSQL (pid %d), because an immediate shutdown did not stop it", self.postmaster.pid
+                )
                 if not self.postmaster.kill():
                     return False
                 if not self.postmaster.wait(_END_SECONDS):
@@ -203,8 +205,8 @@ class Stopping:
             return False
         if not self.impatient:
             logger.warning(
-                "The server is shut down, but its archiver or a receiver of WAL has not finished for %g seconds: it is "
-                "told to end, as the server starts again. That archives the rest",
+                "The server is shut down, but its archiver or a WAL sender has not finished for %g seconds. "
+                "Terminating it, because the server will be restarted and will then archive the remaining WAL",
                 self._limits.archiver_exit,
             )
         for child in self.postmaster.children():
@@ -243,8 +245,8 @@ class Stopping:
         for child in self.postmaster.children():
             if child.pid in consumers:
                 logger.warning(
-                    "A client of logical decoding has not confirmed the last changes for %g seconds, and holds up the "
-                    "shutdown: its connection is ended (pid %d)",
+                    "A logical decoding client has not confirmed the last changes for %g seconds and blocks the "
+                    "shutdown. Terminating its connection (pid %d)",
                     *(self._limits.logical_consumers, child.pid),
                 )
                 self._terminate_walsender(child)
@@ -266,7 +268,7 @@ class Stopping:
 
     def _abandon(self) -> None:
         """Stop waiting for a killed postmaster that cannot exit because its disk hangs."""
-        logger.warning("PostgreSQL (pid %d) is killed, but waits for its disk before it ends", self.postmaster.pid)
+        logger.warning("PostgreSQL (pid %d) was killed, but cannot exit until its disk responds", self.postmaster.pid)
         self.runtime.abandon(self.postmaster)
         self._call_on_safe()
 
@@ -307,7 +309,7 @@ class Stopping:
         state = "nothing" if silent else controldata.read_head(self.runtime.settings.data_dir).state
         waiting = f"client backends: {', '.join(clients[:5])}" if clients else "replication or archiving to finish"
         logger.info(
-            "PostgreSQL has been stopping for %d seconds; pg_control says '%s'; waiting for %s",
+            "PostgreSQL has been stopping for %d seconds (state in pg_control: '%s'); waiting for %s",
             *(now - self.began, state, waiting),
         )
 
@@ -341,7 +343,7 @@ def _await_disk(runtime: Runtime) -> bool:
 
 def _checkpoint_before(runtime: Runtime, timeout: float | None) -> None:
     if not _await_disk(runtime) or runtime.disk_full() or ballast.needed(runtime.settings.data_dir):
-        logger.info("Stopping without a checkpoint before: a disk is full or does not answer")
+        logger.info("Skipping the checkpoint before the stop, because a disk is full or does not respond")
         return
     try:
         run_once(runtime.long_conn_kwargs(), "CHECKPOINT", timeout=timeout)
@@ -452,7 +454,7 @@ def stop(
         stopping.consumers = _logical_walsenders(runtime)  # a shorter stop waits neither for them nor for this query
     try:
         if postmaster.single_user:
-            raise PermissionError("a single-user server holds the data directory")
+            raise PermissionError("a single-user server is using the data directory")
         with _checkpointer_suspended(runtime, postmaster, mode):
             postmaster.signal(_SIGNALS[mode])
             if not runtime.disk_silent():
@@ -472,7 +474,7 @@ def stop(
     finally:
         runtime.held_up_since = None
     if not ended:
-        logger.error("PostgreSQL (pid %d) could not be killed; terminate it by hand", postmaster.pid)
+        logger.error("PostgreSQL (pid %d) could not be killed. Terminate it manually", postmaster.pid)
         runtime.set_state(PgState.STOP_FAILED)
         return False
     runtime.close_sessions()
@@ -486,11 +488,11 @@ def abort_start(runtime: Runtime) -> None:
     postmaster = runtime.postmaster()
     if postmaster is None:
         return
-    logger.info("Ending the starting PostgreSQL (pid %d)", postmaster.pid)
+    logger.info("Stopping PostgreSQL (pid %d), which is still starting", postmaster.pid)
     runtime.start_aborted = True
     try:
         postmaster.signal(signal.SIGQUIT)
     except OSError as error:
         logger.warning("PostgreSQL (pid %d) cannot be signalled: %s", postmaster.pid, error)
     if not postmaster.wait(_QUIT_SECONDS) and not postmaster.kill():
-        logger.error("PostgreSQL (pid %d) could not be killed; terminate it by hand", postmaster.pid)
+        logger.error("PostgreSQL (pid %d) could not be killed. Terminate it manually", postmaster.pid)

@@ -93,12 +93,12 @@ class CallbackRunner:
             code = child.wait() if child else 0  # this also waits for an unkillable one, such as a child of sudo
             with self._changed:
                 if self._next is None:
-                    failure = f"ended with exit code {code}" if code else "" if child else "could not be run"
+                    failure = f"exited with code {code}" if code else "" if child else "could not be run"
                     self._remarks.put(self._name, failure and f"The last callback, {argv[0]}, {failure}")
                 self._child, self._busy = None, False
                 self._changed.notify_all()
                 if code and self._next is None:
-                    logger.warning("Callback %s ended with exit code %d", shlex.join(argv), code)
+                    logger.warning("Callback %s exited with code %d", shlex.join(argv), code)
 
     @staticmethod
     def _start(argv: list[str]) -> subprocess.Popen[bytes] | None:
@@ -143,4 +143,6 @@ class Callbacks:
         Elsewhere it would run concurrently with the next daemon's scripts.
         """
         if not self._runner.finish(seconds):
-            logger.warning("A callback still runs after %g seconds. The daemon ends without waiting for it", seconds)
+            logger.warning(
+                "A callback is still running after %g seconds. The daemon exits without waiting for it", seconds
+            )

@@ -77,7 +77,7 @@ def missing_program(program: str, *, script: bool = False) -> str:
         if script
         else "Set postgresql.bin_dir (and bin_name) to the PostgreSQL programs, or extend PATH"
     )
-    return f"{program} cannot be run: it is not in {where}, or not executable. {remedy}"
+    return f"{program} cannot be run: it is not in {where}, or is not executable. {remedy}"
 
 
 def user_options(options: Any, refused: Iterable[str], tool: str) -> tuple[list[str], list[str]]:
@@ -98,7 +98,7 @@ def user_options(options: Any, refused: Iterable[str], tool: str) -> tuple[list[
             elif isinstance(item, str):
                 pairs.append((item, None))
             else:
-                problems.append(f"option {item!r} of {tool} is neither a name nor one pair name: value")
+                problems.append(f"option {item!r} of {tool} is neither a name nor a single `name: value` pair")
     elif options is not None:
         problems.append(f"the options of {tool} must be a list or a mapping")
     for name, value in pairs:
@@ -107,7 +107,7 @@ def user_options(options: Any, refused: Iterable[str], tool: str) -> tuple[list[
         elif value is None:
             arguments.append(f"--{name.lstrip('-')}")
         elif isinstance(value, (Mapping, list)):
-            problems.append(f"value of option {name} of {tool} must be a text")
+            problems.append(f"value of option {name} of {tool} must be a string")
         else:
             text = str(value)
             if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"":
@@ -138,7 +138,7 @@ def kill_all(processes: Iterable[psutil.Process]) -> None:
         except psutil.NoSuchProcess:
             continue
         except psutil.AccessDenied:
-            logger.warning("Process %d belongs to another account and cannot be killed", process.pid)
+            logger.warning("Process %d belongs to another OS user and cannot be killed", process.pid)
 
 
 def run_short(
@@ -271,7 +271,7 @@ class Commands:
         with _memory_file() as out, _memory_file() as err:
             with self._lock:
                 if self._cancel.is_set():
-                    return Completed(None, "", f"{program} was not run: the action has been cancelled")
+                    return Completed(None, "", f"{program} was not run, because the action has been cancelled")
                 try:
                     self._child = child = subprocess.Popen(
                         argv,
@@ -307,7 +307,7 @@ class Commands:
         except subprocess.TimeoutExpired:
             self._terminate(child)
             child.wait()
-            return f"took longer than {timeout:g} seconds and was ended"
+            return f"took longer than {timeout:g} seconds and was terminated"
         finally:
             with self._lock:
                 self._child = None

@@ -122,7 +122,7 @@ class Connection:
                 raise Unreachable(_error_message(error), state) from None
             raise QueryError(_error_message(error), state) from None
         except UnicodeError as error:  # a database with encoding SQL_ASCII accepts any bytes
-            raise QueryError(f"the answer is no text in UTF-8: {error}") from None
+            raise QueryError(f"the result is not valid UTF-8: {error}") from None
         except Unreachable:
             self._drop(timed_out=True)
             raise
@@ -213,7 +213,7 @@ def _resolve_hosts(kwargs: Mapping[str, Any], deadline: Deadline) -> dict[str, s
             port = ports[number] if len(ports) == len(hosts) else ports[0]
             found += [(host, address, port) for address in _names.lookup(host, deadline.remaining() / len(hosts))]
     if not found:
-        raise Unreachable(f"the address of {', '.join(hosts)} is not known")
+        raise Unreachable(f"the host name {', '.join(hosts)} cannot be resolved")
     return {key: ",".join(row[i] for row in found) for i, key in enumerate(("host", "hostaddr", "port"))}
 
 
@@ -226,7 +226,7 @@ def _await(session: Any, deadline: Deadline | None) -> None:
         poller = select.poll()
         poller.register(session.fileno(), select.POLLIN if state == extensions.POLL_READ else select.POLLOUT)
         if not poller.poll(None if deadline is None else milliseconds(deadline.remaining())):
-            raise Unreachable("no answer from the server in time")
+            raise Unreachable("the server did not respond in time")
 
 
 def run_once(

@@ -69,7 +69,7 @@ class InstalledVersion:
         try:
             start_thread("installed version", self._check, program)
         except RuntimeError as error:  # no thread is available
-            logger.debug("The installed version is not looked at: %s", error)
+            logger.debug("The installed version could not be checked: %s", error)
             self._checked.set()
 
     def _check(self, program: str) -> None:

@@ -89,15 +89,16 @@ def stop_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
     foreign = next((w for w in found if w.daemon != mine and _start_ticks(w.daemon[0]) == w.daemon[1]), None)
     if foreign:
         return (
-            f"{foreign.name} (pid {foreign.pid}) of another daemon (pid {foreign.daemon[0]}) is working on {data_dir}: "
-            "stop one of the two daemons"
+            f"{foreign.name} (pid {foreign.pid}) of another daemon (pid {foreign.daemon[0]}) is working on "
+            f"{data_dir}. Stop one of the two daemons"
         )
     orphans = [w for w in found if w.daemon != mine]
     if not orphans:
         return ""
     for orphan in orphans:
         logger.warning(
-            "Terminating %s (pid %d): it still works on %s, but the daemon that started it (pid %d) is gone",
+            "Terminating %s (pid %d), because it is still working on %s although the daemon that started it (pid %d) "
+            "has exited",
             *(orphan.name, orphan.pid, data_dir, orphan.daemon[0]),
         )
     for number, seconds in ((signal.SIGTERM, limits.orphan_exit), (signal.SIGKILL, _KILL_SECONDS)):
@@ -107,7 +108,7 @@ def stop_orphans(data_dir: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:
                     held.signal(number)
         orphans = [o for o in orphans if (held := _open_process(o, data_dir)) and not held.wait(seconds)]
     orphans = [w for w in workers(data_dir) if w.daemon != mine]
-    return "".join(f"{w.name} (pid {w.pid}), left by an earlier daemon, cannot be ended; " for w in orphans[:3])
+    return "".join(f"{w.name} (pid {w.pid}), left by an earlier daemon, cannot be terminated; " for w in orphans[:3])
 
 
 def _open_process(worker: Worker, data_dir: str) -> Postmaster | None:

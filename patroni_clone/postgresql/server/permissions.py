@@ -79,7 +79,11 @@ def fix_directory_mode(data_dir: str, major: int) -> None:
     except OSError as error:
         logger.warning("The permissions of %s could not be checked: %s", data_dir, error)
         return
-    logger.warning("PostgreSQL refuses to start while %s has the permissions %04o: they were corrected", data_dir, mode)
+    logger.warning(
+        "PostgreSQL refuses to start while %s has the permissions %04o, so the daemon has corrected them",
+        data_dir,
+        mode,
+    )
 
 
 def fix_key_mode(path: str, data_dir: str) -> None:
@@ -95,7 +99,9 @@ def fix_key_mode(path: str, data_dir: str) -> None:
         logger.warning("The permissions of %s could not be checked: %s", path, error)
         return
     mode = stat.S_IMODE(found.st_mode)
-    logger.warning("PostgreSQL refuses the key %s with the permissions %04o: they were corrected", path, mode)
+    logger.warning(
+        "PostgreSQL refuses the key %s with the permissions %04o, so the daemon has corrected them", path, mode
+    )
 
 
 def _write_in_place(path: str, content: bytes, mode: int) -> None:

@@ -72,7 +72,9 @@ def remove_unusable_pid_file(data_dir: str) -> None:
         with open(path, "rb") as stream:
             first = stream.readline().strip()
         if not first.lstrip(b"-").isdigit() or not int(first):
-            logger.warning("Removing %s: it names no process, as after a power cut", path)
+            logger.warning(
+                "Removing %s, because it contains no process ID (which can happen after a power failure)", path
+            )
             os.unlink(path)
 
 
@@ -96,7 +98,7 @@ class Postmaster:
         except ProcessLookupError:
             raise
         except (OSError, AttributeError):
-            logger.info("No pidfd for process %d, its end is polled for", pid)
+            logger.info("Process %d has no pidfd, so the daemon polls for its exit", pid)
 
     def __del__(self) -> None:
         if getattr(self, "fd", None) is not None:
@@ -187,7 +189,7 @@ def _is_ours(pid_file: PidFile, data_dir: str, postgres_name: str) -> bool:
     try:
         return process.cwd() == os.path.realpath(data_dir)  # cwd is not resolved, because its disk may hang
     except (psutil.AccessDenied, OSError):
-        logger.warning("The working directory of process %d cannot be read; taking it for the postmaster", pid)
+        logger.warning("The working directory of process %d cannot be read; assuming that it is the postmaster", pid)
         return True
 
 

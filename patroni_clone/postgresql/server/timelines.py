@@ -107,7 +107,7 @@ def reserve(wal_dir: str, data_dir: str, local: int, known: Sequence[HistoryLine
             continue
         write_atomically(path, _RESERVED, mode=file_mode(path, data_dir))
         logger.warning(
-            "Timeline %d exists on another member but not in this server's history: its number is reserved", timeline
+            "Timeline %d exists on another member but not in this server's history, so its number is reserved", timeline
         )
 
 

@@ -172,8 +172,9 @@ class LogicalSlots:
             unsafe = sorted(self._found.present - self._found.safe)
         if unsafe:
             logger.warning(
-                "Logical replication slots that may be unusable after the promotion, because the old leader may have "
-                "removed what they need: %s. If a client fails on one, drop the slot and let the client start over",
+                "These logical replication slots may be unusable after the promotion, because the old leader may "
+                "have removed catalog rows that they need: %s. If a client fails on one of them, drop the slot and "
+                "set the client up again",
                 ", ".join(unsafe),
             )
         try:
@@ -190,7 +191,7 @@ class LogicalSlots:
         try:
             self._runtime.heartbeat.query(_INTERRUPT, (_APPLICATION,), timeout=_HALT_SECONDS)
         except QueryError as error:
-            logger.debug("The move of a slot could not be interrupted: %s", error)
+            logger.debug("The advance of a slot could not be interrupted: %s", error)
 
     # -- a round
 
@@ -243,7 +244,7 @@ class LogicalSlots:
         if not local.feedback:
             self._warn(
                 "feedback",
-                "Logical slots need hot_standby_feedback = on, but it is off: look into postgresql.auto.conf",
+                "Logical slots need hot_standby_feedback = on, but it is off. Check postgresql.auto.conf",
             )
         for name in sorted(names):
             leaders = theirs.get(name)
@@ -254,7 +255,7 @@ class LogicalSlots:
                 tether = theirs.get(plan.tether or "")
                 if local.feedback and leaders and is_safe(leaders, tether, local.xmins.get(name)):
                     found.safe.add(name)
-                    logger.info("Logical replication slot %s can be relied on after a failover", name)
+                    logger.info("Logical replication slot %s is safe to use after a failover", name)
                 continue
             if leaders is None:
                 continue
@@ -269,11 +270,13 @@ class LogicalSlots:
         if not local.synchronizing:
             self._warn(
                 name,
-                f"Logical replication slot {name} has failover = true on the leader, but sync_replication_slots is off "
-                "on this member: turn it on, with wal_level = logical, or a failover loses the slot",
+                f"Logical replication slot {name} has failover = true on the leader, but sync_replication_slots is "
+                "off on this member. Turn it on and set wal_level = logical; otherwise a failover loses the slot",
             )
         elif copied and run_once(self._runtime.conn_kwargs(), _DROP_COPY, (name,), timeout=self._runtime.query_seconds):
-            logger.info("Dropped the copy of logical replication slot %s: PostgreSQL synchronizes it from now on", name)
+            logger.info(
+                "Dropped the copy of logical replication slot %s, because PostgreSQL synchronizes it from now on", name
+            )
 
     def _local(self) -> _Local:
         rows = run_once(self._runtime.conn_kwargs(), _LOCAL, timeout=self._runtime.query_seconds)
@@ -283,16 +286,19 @@ class LogicalSlots:
         """Return why a restart to copy this slot would be useless, or None."""
         data_dir = self._runtime.settings.data_dir
         if not slot.fits(wanted):
-            return f"it is {slot.type} of {slot.database}, {slot.plugin} there, and not as configured"
+            return (
+                f"on the leader it differs from the configuration (type {slot.type}, database {slot.database}, plugin "
+                f"{slot.plugin})"
+            )
         if slot.restart_lsn is None or slot.confirmed_flush_lsn is None:
-            return "it is not complete or has lost its WAL there"
+            return "on the leader it is incomplete or has lost its WAL"
         if not local.feedback:
-            return "hot_standby_feedback is off here"
+            return "hot_standby_feedback is off on this member"
         # From PostgreSQL 19, a server with logical slots raises the level itself.
         if self._runtime.major < 190000 and (local.wal_level != "logical" or self._wal_level() != "logical"):
-            return "wal_level is not logical here"
+            return "wal_level is not logical on this member"
         if places_left(data_dir, local.max_slots, [name]) < 1:
-            return f"all {local.max_slots} slots of max_replication_slots are taken here"
+            return f"all {local.max_slots} slots of max_replication_slots are in use on this member"
         if slot.restart_lsn <= local.replay_lsn and not wal_present(data_dir, local.segment_bytes, slot.restart_lsn):
             return (
                 f"the WAL that it needs since {format_lsn(slot.restart_lsn)} is not on this member; "
@@ -350,7 +356,7 @@ class LogicalSlots:
 
         if wait_until(lambda: task.cancelled or reached(), self._runtime.settings.limits.slot_replay, 0.2):
             return not task.cancelled
-        logger.info("Logical slots are not copied yet: this standby has not replayed up to %s", format_lsn(lsn))
+        logger.info("Logical slots are not copied yet, because this standby has not replayed up to %s", format_lsn(lsn))
         return False
 
     def _restart(self, slots: Sequence[LeaderSlot], task: CriticalTask | None) -> bool:

@@ -57,8 +57,8 @@ _RECREATE = (
 This is one statement because the promotion waits for it, and because an error between two would lose the slot.
 """
 _LEFT_BY_PRIMARY = (
-    "it is a logical slot of a former primary, where it only retains WAL. To have it on every primary, add it to "
-    "`slots`. To leave it here, add it to `ignore_slots` or set `keep_former_primary_slots`"
+    "it is a logical slot of a former primary, where it only retains WAL. To create it on every primary, add it to "
+    "`slots`. To keep it on this member, add it to `ignore_slots` or set `keep_former_primary_slots`"
 )
 _AT_ONCE = 20  # slots that are advanced by one statement
 
@@ -131,7 +131,7 @@ class Slots:
             if self._leader_slot and query(_RECREATE, self._leader_slot):
                 logger.info("Replication slot %s keeps the WAL since the last restartpoint", self._leader_slot)
         except QueryError as error:
-            logger.warning("WAL for a rewind of the former leader may be removed: %s", error)
+            logger.warning("WAL that is needed to rewind the former leader could not be reserved: %s", error)
 
     # -- dropping
 
@@ -159,7 +159,7 @@ class Slots:
                     return _LEFT_BY_PRIMARY
                 self._report_unmanaged(slot, standby=bool(snapshot.in_recovery))
                 return None
-            return "not wanted"
+            return "no member or configuration entry needs it"
         if plan.keep_all:
             return None
         if slot.wal_status == "lost":
@@ -169,7 +169,7 @@ class Slots:
         wanted = plan.logical[slot.name]
         if (slot.type, slot.database, slot.plugin) == ("logical", wanted.get("database"), wanted.get("plugin")):
             return None
-        return f"it is {slot.type} of {slot.database}, {slot.plugin} and not as configured"
+        return f"it differs from the configuration (type {slot.type}, database {slot.database}, plugin {slot.plugin})"
 
     def _left_by_primary(self, slot: SlotInfo) -> bool:
         """Return True if a standby's logical slot dates from its time as the primary, and has had no consumer since."""
@@ -183,15 +183,15 @@ class Slots:
         """Warn about an inactive slot that a subscriber, an operator or a backup tool has left on a standby."""
         if standby and not slot.active and slot.restart_lsn is not None:
             self._warn(
-                f"Replication slot {slot.name} is inactive and retains WAL on this standby. The daemon has not created "
-                f"it. If no consumer needs it here: SELECT pg_drop_replication_slot('{slot.name}')",
+                f"Replication slot {slot.name} is inactive and retains WAL on this standby. The daemon did not create "
+                f"it. If no consumer needs it here, run SELECT pg_drop_replication_slot('{slot.name}')",
                 failure=False,
             )
 
     @staticmethod
     def _why_drop_physical(plan: SlotPlan, slot: SlotInfo) -> str | None:
         if slot.type != "physical":
-            return "it is a logical slot and a physical one is wanted"
+            return "it is a logical slot, but a physical one is required"
         if slot.active:
             return None
         if slot.restart_lsn is None:
@@ -202,7 +202,7 @@ class Slots:
 
     def _drop(self, slot: SlotInfo, reason: str) -> bool:
         if slot.active:
-            self._warn(f"Replication slot {slot.name} is to be dropped ({reason}), but it is in use", failure=False)
+            self._warn(f"Replication slot {slot.name} must be dropped ({reason}), but it is in use", failure=False)
             return False
         try:
             dropped = bool(self._query(_DROP, slot.name))
@@ -271,7 +271,7 @@ class Slots:
                 if wanted.get("lsn") is not None:  # it existed on a former primary, or until an operator dropped it
                     last = format_lsn(int(wanted["lsn"]))
                     logger.warning(
-                        "Replication slot %s was created again: its client misses all changes after %s", name, last
+                        "Replication slot %s was recreated, so its client misses all changes after %s", name, last
                     )
             except QueryError as error:  # the database may not exist
                 if time.monotonic() - begun >= _WAITS_SECONDS:
@@ -293,7 +293,7 @@ class Slots:
             finally:
                 self._creating.discard(name)
 
-        logger.info("Logical replication slot %s waits for transactions that have begun before it", name)
+        logger.info("Logical replication slot %s is waiting for older transactions to finish", name)
         self._creating.add(name)
         if not try_start_thread(f"slot {name}", make):
             self._creating.discard(name)  # the next cycle tries again

@@ -74,7 +74,7 @@ def leader_slots(
     wanted = list(names)
     rows = run_once(conn, sql, (wanted,), timeout=settings.limits.slot_query)
     if not rows and run_once(conn, "SELECT pg_catalog.pg_is_in_recovery()", timeout=settings.limits.slot_query)[0][0]:
-        raise Unreachable("it is no primary")
+        raise Unreachable("it is not a primary")
     found = (LeaderSlot(*row) for row in rows)
     return {s.name: replace(s, state=None if s.state is None else bytes(s.state)) for s in found}
 

@@ -167,7 +167,7 @@ def test_another_version_of_the_daemon_leaves_the_servers_running(cluster: Mappi
     follow(cluster, blocks("operations/upgrade.md", "This daemon"))
     assert servers(cluster) == before
     assert "Maintenance mode" not in cluster["db1"].run("patronictl list")
-    told = {name: machine.journal().count("taking it over") for name, machine in cluster.items()}
+    told = {name: machine.journal().count("so the daemon adopts it") for name, machine in cluster.items()}
     assert all(told.values()), told
 
 

@@ -128,7 +128,7 @@ CONTENT: list[tuple[dict[str, Any], str]] = [
     ({"bootstrap": {"dcs": {"postgresql": {"parameters": {"max_connections": "few"}}}}}, "few is not an integer"),
     ({"bootstrap": {"dcs": {}, "initdb": [{"pgdata": "/x"}]}}, "bootstrap.initdb.0 pgdata is not allowed"),
     ({"bootstrap": {"dcs": {}, "initdb": {"pwfile": "/x"}}}, "bootstrap.initdb.pwfile pwfile is not allowed"),
-    ({"bootstrap": {"dcs": {}, "users": {"app": {"options": ["creatdb"]}}}}, "creatdb is no attribute of a role"),
+    ({"bootstrap": {"dcs": {}, "users": {"app": {"options": ["creatdb"]}}}}, "creatdb is not a role attribute"),
     # bad addresses
     ({"postgresql__listen": "*:many"}, "postgresql.listen *:many contains a wrong value"),
     ({"postgresql__listen": "tcp://10.0.0.1:5432"}, "(m.yml, line 13, column 3; expected HOST:PORT: leave out tcp://)"),

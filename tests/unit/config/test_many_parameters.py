@@ -38,7 +38,11 @@ def test_the_server_gets_what_it_can_bear(caplog: pytest.LogCaptureFixture) -> N
     assert len(taken) == 4001
     assert RIGHT.items() <= taken.items()
     assert len(caplog.messages) == 3 * 101 + 1
-    for told in ("16900 more from the config, from parameter=nothing_100 on", "12902 more", "parameter=jit "):
+    for told in (
+        "16900 more parameters from the config, starting with parameter=nothing_100",
+        "12902 more",
+        "parameter=jit ",
+    ):
         assert told in caplog.text
 
 

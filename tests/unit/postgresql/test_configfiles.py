@@ -81,7 +81,7 @@ def test_deleted_base_file_does_not_lead_to_an_include_of_itself(member, caplog)
     os.unlink(files.base)
     files.write_postgresql_conf({}, None, 150000)
     assert read(files.base) == "work_mem = 1MB\n"
-    assert "is missing, it has been restored" in caplog.text
+    assert "is missing, so it has been restored" in caplog.text
     os.unlink(files.base)
     os.unlink(f"{settings.data_dir}/postgresql.base.conf.backup")
     files.write_postgresql_conf({}, None, 150000)

@@ -65,7 +65,7 @@ def test_half_a_copy_is_not_the_tablespace_of_data_that_are_mounted_late(tmp_pat
     else:
         rows(space, "half")
     problem = missing_external_dirs(str(old))
-    assert ("is its file system mounted?" in problem) is not moved
+    assert ("Is its file system mounted?" in problem) is not moved
     assert [path.read_text() for path in space.rglob("16401")] == ["all" if moved else "half"]
 
 

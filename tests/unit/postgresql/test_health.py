@@ -306,7 +306,7 @@ def test_a_server_that_could_not_be_killed_is_not_frozen(
             process = processes.read(server.pid)
             assert process is not None
             assert process.state != "T"
-            assert caplog.text.count("no pidfds") == 1
+            assert caplog.text.count("does not provide pidfds") == 1
         finally:
             server.kill()
             fitness.close()

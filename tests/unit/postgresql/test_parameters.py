@@ -112,7 +112,7 @@ def test_recovery_settings_and_places_are_no_parameters(tmp_path):
 def test_a_recovery_setting_among_the_parameters_is_named_without_its_value(tmp_path, caplog):
     given_parameters(tmp_path, dynamic={"Primary_Conninfo": "password=s3cret", "restore_command": None})
     assert caplog.messages == [
-        "Parameter primary_conninfo is ignored: recovery settings are taken from postgresql.recovery_conf only"
+        "Parameter primary_conninfo is ignored, because recovery settings are taken from postgresql.recovery_conf only"
     ]
 
 

@@ -246,7 +246,7 @@ def test_a_leader_goes_on_when_a_device_is_required_that_is_not_there(
     dog.reload(required, Timing(60, 10, 10))  # as after each change of /config
     dog.keepalive()
     assert (dog.running, dog.healthy) == (True, True)
-    assert caplog.text.count("This leader goes on") == 1
+    assert caplog.text.count("This primary keeps its previous") == 1
     dog.disable()
     assert not dog.healthy, "it takes no lock"
     assert dog.spares_leader, "the pause may end"
@@ -279,7 +279,7 @@ def test_device_that_fails_while_fed(device: Device, mode: str, caplog: pytest.L
     device.close()
     dog.keepalive()
     assert not dog.running
-    assert "can not be fed" in caplog.text
+    assert "cannot be fed" in caplog.text
     assert dog.activate() is (mode == "automatic")
 
 
@@ -303,11 +303,11 @@ def test_device_with_a_fixed_timeout(
     dog = watchdog(device.path, mode)
     assert dog.activate() is activated
     assert dog.running is activated
-    assert "resets after 60 seconds; only 25 or less protect" in caplog.text
+    assert "after 60 seconds, but only a timeout of 25 seconds or less protects" in caplog.text
     if activated:
         dog.disable()
         assert device.received() == "1V"
-        assert "cannot be disarmed: this machine is reset in 60 seconds" in caplog.text
+        assert "cannot be disarmed, so this machine will be reset in 60 seconds" in caplog.text
 
 
 def test_linux_device_refuses_what_is_no_watchdog(tmp_path: Path) -> None:
@@ -363,5 +363,5 @@ def test_a_device_that_a_killed_daemon_disarms_is_no_protection(
     dog = watchdog(device.path, mode)
     assert dog.activate()
     assert dog.running is used
-    assert "has no Magic Close" in caplog.text
+    assert "does not support Magic Close" in caplog.text
     assert device.received() == ("Ctimeout=25\n" if used else "V")
