@@ -37,36 +37,48 @@ def _pid(text: str) -> int:
 def argument_parser() -> argparse.ArgumentParser:
     """Return the parser of the command line. The reference page is generated from it."""
     parser = Parser(
-        prog="patroni", description="High availability daemon for one PostgreSQL server.", allow_abbrev=False
+        prog="patroni",
+        description="Run one PostgreSQL server as a member of a high-availability cluster. For example: "
+        "patroni /etc/patroni/patroni.yml",
+        allow_abbrev=False,
+        add_help=False,
     )
-    parser.add_argument("--version", action=_Version, nargs=0, help="print Patroni's and the program's version")
-    mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--validate-config", action="store_true", help="check the configuration and exit")
-    mode.add_argument(
-        "--explain-config", action="store_true", help="print each value, where it comes from and what it hides"
-    )
-    mode.add_argument(
-        "--generate-sample-config", action="store_true", help="write a configuration to start from to CONFIGFILE"
-    )
-    mode.add_argument(
-        "--generate-config", action="store_true", help="write the configuration of a running server to CONFIGFILE"
-    )
-    mode.add_argument("--print-config-schema", action="store_true", help="print a JSON Schema of the file for editors")
-    mode.add_argument(
-        "--reload", type=_pid, metavar="PID", help="make a running daemon reload its files, and fail if it cannot"
-    )
-    parser.add_argument("--dsn", help="with --generate-config: how to connect, as a superuser")
-    group = parser.add_argument_group("with --validate-config")
-    group.add_argument(
-        "--ignore-listen-port", "-i", action="store_true", help="ports may be in use, as they are by a running member"
-    )
-    group.add_argument(
-        "--other-machine", action="store_true", help="the file is for another machine: check nothing of this one"
-    )
-    group.add_argument("--strict", action="store_true", help="warnings are errors")
-    group.add_argument("--print", "-p", action="store_true", help="print the configuration, without secrets, if valid")
+    parser.add_argument("-h", "--help", action="help", help="Show this message and exit.")
     parser.add_argument(
-        "configfile", nargs="?", help="YAML file, or directory of *.yml files; without it the PATRONI_* environment"
+        "--version", action=_Version, nargs=0, help="Show the Patroni version and the release, and exit."
+    )
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--validate-config", action="store_true", help="Check the configuration, and exit.")
+    mode.add_argument(
+        "--explain-config", action="store_true", help="Show each setting, its source, and the values that it overrides."
+    )
+    mode.add_argument("--generate-sample-config", action="store_true", help="Write a sample configuration to the file.")
+    mode.add_argument(
+        "--generate-config",
+        action="store_true",
+        help="Write a configuration for a running PostgreSQL server to the file.",
+    )
+    mode.add_argument("--print-config-schema", action="store_true", help="Print the JSON Schema of the configuration.")
+    mode.add_argument(
+        "--reload",
+        type=_pid,
+        metavar="PID",
+        help="Make a running daemon reload its configuration, and fail if it cannot.",
+    )
+    parser.add_argument("--dsn", help="With --generate-config, connect as a superuser with this connection string.")
+    group = parser.add_argument_group("options for --validate-config")
+    group.add_argument(
+        "--ignore-listen-port", "-i", action="store_true", help="Do not report ports that are already in use."
+    )
+    group.add_argument(
+        "--other-machine", action="store_true", help="Check only the file, because it is meant for another machine."
+    )
+    group.add_argument("--strict", action="store_true", help="Treat warnings as errors.")
+    group.add_argument("--print", "-p", action="store_true", help="Print a valid configuration, without its secrets.")
+    parser.add_argument(
+        "configfile",
+        nargs="?",
+        help="Read this YAML file or directory. Without it, only the PATRONI_* variables are read.",
     )
     return parser
 

@@ -7,33 +7,54 @@ from __future__ import annotations
 
 import gc
 import io
-import logging
-import os
 import sys
-from collections.abc import Callable
-from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Mapping
+from functools import wraps
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from .cli.options import (
+    QUERY_FORMATS,
+    argument_cluster,
+    argument_clusters,
+    argument_default_cluster,
+    argument_members,
+    argument_shown_cluster,
+    check_interval,
+    flag,
+    option_citus_group,
+    option_dry_run,
+    option_force,
+    option_format,
+    option_formats,
+    option_group,
+    option_hold,
+    option_role,
+    option_scheduled,
+    option_site,
+    option_text_or_json,
+    option_wait,
+    option_watch,
+    option_watch_every,
+    text_option,
+)
+from .cli.program import Commands, LazyCommands, print_version, start_logging
+from .features.upgrade.cli import declaration as upgrade_declaration
 from .system import console
 
 if TYPE_CHECKING:
     from .cli.session import Session
 
-F = TypeVar("F", bound=Callable[..., Any])
-
-ROLES = ("leader", "primary", "standby-leader", "replica", "standby", "any")
-FORMATS = ("pretty", "tsv", "json", "yaml", "yml")
-QUERY_FORMATS = ("tsv", "pretty", "json", "yaml", "yml")
-
-_LONGEST_INTERVAL = 365 * 86400
-
-
-def _check_interval(_context: click.Context, _option: click.Parameter, seconds: float | None) -> float | None:
-    if seconds is not None and not seconds <= _LONGEST_INTERVAL:  # This also rejects NaN.
-        raise click.BadParameter(f"give a number of seconds up to {_LONGEST_INTERVAL}")
-    return seconds
+SECTIONS = {
+    "Inspect the cluster": ("status", "list", "topology", "explain", "doctor", "events", "history", "version"),
+    "Change the primary": ("switchover", "failover", "pause", "resume"),
+    "Maintain members": ("restart", "reload", "reinit", "upgrade", "flush"),
+    "Configure the cluster": ("setup", "show-config", "edit-config", "failover-time", "remove"),
+    "Manage standby clusters": ("promote-cluster", "demote-cluster", "swap-cluster"),
+    "Connect and script": ("dsn", "query", "poolers", "completion"),
+}
+"""The headings of `--help`. A test checks that every visible command appears under one of them."""
 
 
 def pass_session(command: Callable[..., None]) -> Callable[..., None]:
@@ -53,114 +74,50 @@ def pass_session(command: Callable[..., None]) -> Callable[..., None]:
     return with_session
 
 
-option_group = click.option("--group", type=int, help="Citus group")
-option_citus_group = click.option("--group", type=int, help="Citus group (default: that of the configuration)")
-option_force = click.option("--force", is_flag=True, help="Do not ask for confirmation at any point")
-option_format = click.option(
-    "-f", "--format", "output", type=click.Choice(FORMATS), default="pretty", help="Output format"
+@click.group(cls=Commands, sections=SECTIONS, context_settings={"help_option_names": ["-h", "--help"]})
+@text_option(
+    "-c",
+    "--config-file",
+    metavar="PATH",
+    envvar="PATRONICTL_CONFIG_FILE",
+    help="Read this configuration file or directory.",
 )
-option_watch = click.option("-W", "watch", is_flag=True, help="Auto update the screen every 2 seconds")
-option_watch_every = click.option(
-    "-w",
-    "--watch",
-    "every",
-    type=click.FloatRange(min=0),
-    callback=_check_interval,
-    help="Auto update the screen every X seconds",
+@click.option(
+    "-d",
+    "--dcs-url",
+    "--dcs",
+    "dcs_url",
+    metavar="URL",
+    envvar="DCS_URL",
+    help="Use this DCS, such as etcd3://db1:2379.",
 )
-option_dry_run = click.option(
-    "--dry-run", is_flag=True, help="Show which member would take over, without changing anything"
-)
-option_hold = click.option(
-    "--hold",
-    type=click.Choice(("must", "try", "off")),
-    help="Whether the connection poolers are paused; overrides poolers.mode",
-)
-option_wait = click.option("--wait", is_flag=True, help="Wait until the operation is completed on all members")
-
-
-if TYPE_CHECKING:
-    _TextType = click.ParamType[str]
-    _TextChoice = click.Choice[str]
-else:
-    _TextType, _TextChoice = click.ParamType, click.Choice  # Only recent versions of click make them generic.
-
-
-class NonEmptyString(_TextType):
-    """A string that must not be empty.
-
-    If a shell variable is unset, `--scheduled "$WHEN"` must not mean "now", and `restart "$CLUSTER"` must not mean the
-    cluster in the configuration file.
-    """
-
-    name = "text"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        if not str(value).strip():
-            self.fail("it is empty. Give a value, or leave the option out", param, ctx)
-        return str(value)
-
-
-text_option = partial(click.option, type=NonEmptyString())
-option_site = text_option("--site", help="Filter members by site")
-argument_cluster = click.argument("cluster_name", type=NonEmptyString())
-argument_default_cluster = click.argument("cluster_name", required=False, type=NonEmptyString())
-argument_shown_cluster = click.argument("cluster_name", required=False)
-"""For read-only commands, where an empty name has always meant the cluster in the configuration file."""
-argument_clusters = click.argument("cluster_names", nargs=-1)
-argument_members = click.argument("member_names", nargs=-1, type=NonEmptyString())
-
-
-class RoleChoice(_TextChoice):
-    """A choice of roles that also accepts `master`, the former name for `primary`."""
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        return super().convert("primary" if value == "master" else value, param, ctx)
-
-
-def option_role(default: str | None = "any") -> Callable[[F], F]:
-    """Return the option `-r`, which selects members by role."""
-    return click.option("-r", "--role", type=RoleChoice(ROLES), default=default, help="Only members with this role")
-
-
-def _start_logging() -> None:
-    names = ("PATRONI_LOG_LEVEL", "PATRONI_LOGLEVEL", "LOGLEVEL")
-    wanted = next((os.environ[n] for n in names if os.environ.get(n)), "WARNING").upper()
-    level = wanted if isinstance(logging.getLevelName(wanted), int) else "WARNING"
-    logging.raiseExceptions = False  # Print no traceback if standard error is closed.
-    logging.basicConfig(level=level, format="%(asctime)s - %(levelname)s - %(message)s")
-
-
-class _Commands(click.Group):
-    """Reports bytes that are invalid in the terminal's encoding, whichever argument or prompt they come from."""
-
-    def invoke(self, ctx: click.Context) -> Any:
-        try:
-            return super().invoke(ctx)
-        except UnicodeError as error:
-            raise click.ClickException(console.encoding_problem(error)) from None
-
-
-@click.group(cls=_Commands, context_settings={"help_option_names": ["--help"]})
-@text_option("-c", "--config-file", envvar="PATRONICTL_CONFIG_FILE", help="Configuration file, or directory of files")
-@click.option("-d", "--dcs-url", "--dcs", "dcs_url", envvar="DCS_URL", help="The DCS connect url")
-@click.option("-k", "--insecure", is_flag=True, help="Allow connections to SSL sites without certs")
+@flag("-k", "--insecure", help="Do not verify the TLS certificates of the REST API.")
+@flag("--version", is_eager=True, expose_value=False, callback=print_version, help="Show the version and exit.")
 @click.pass_context
 def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, insecure: bool) -> None:
-    """Command-line interface for interacting with Patroni."""
-    _start_logging()
+    """Inspect and control a PostgreSQL cluster. For example:
+
+    \b
+      patronictl list                        # Show the members.
+      patronictl doctor                      # Find problems and their remedies.
+      patronictl switchover --candidate db2  # Make db2 the primary.
+      patronictl switchover --help           # Show the options of a command.
+
+    Where CLUSTER_NAME is optional, it defaults to the scope in the configuration.
+    """
+    start_logging()
     context.obj = (config_file, dcs_url, insecure)
 
 
 # ---------------------------------------------------------------- read-only commands
 
 
-@ctl.command("list", help="List the Patroni members for a given Patroni")
+@ctl.command("list", help="List the members with their roles, states and lag.")
 @argument_clusters
 @option_group
 @option_site
-@click.option("-e", "--extended", is_flag=True, help="Show some extra information")
-@click.option("-t", "--timestamp", "with_time", is_flag=True, help="Print timestamp")
+@flag("-e", "--extended", help="Show all columns, including the empty ones.")
+@flag("-t", "--timestamp", "with_time", help="Print the current time above the table.")
 @option_format
 @option_watch
 @option_watch_every
@@ -171,7 +128,7 @@ def list_members(session: Session, /, cluster_names: tuple[str, ...], group: int
     show_members(session, cluster_names, group, **options)
 
 
-@ctl.command("topology", help="Prints ASCII topology for given cluster")
+@ctl.command("topology", help="Show which member replicates from which, as a tree.")
 @argument_clusters
 @option_group
 @option_watch
@@ -183,7 +140,7 @@ def topology(session: Session, /, cluster_names: tuple[str, ...], group: int | N
     show_members(session, cluster_names, group, "topology", **options)
 
 
-@ctl.command("history", help="Show the history of failovers/switchovers")
+@ctl.command("history", help="List the past failovers and switchovers.")
 @argument_shown_cluster
 @option_citus_group
 @option_format
@@ -194,14 +151,14 @@ def history(session: Session, /, cluster_name: str | None, group: int | None, ou
     show_history(session, cluster_name, group, output)
 
 
-@ctl.command("events", help="Show what the members have done and why, in the order of time")
+@ctl.command("events", help="Show what the members have done and why, oldest first.")
 @argument_shown_cluster
 @option_citus_group
-@text_option("--since", help="Only events from this time on, or of this age at most, such as 10min, 2h or 7d")
-@text_option("--until", help="Only events before this time or age")
-@text_option("--kind", help="Only events of these kinds, such as failover,switchover")
+@text_option("--since", help="Start at this time, or this long ago, such as 10min, 2h or 7d.")
+@text_option("--until", help="End at this time, or this long ago.")
+@text_option("--kind", help="Show only these kinds of events, such as failover,switchover.")
 @click.option(
-    "-n", "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Show only the newest events"
+    "-n", "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Show this many events."
 )
 @option_format
 @pass_session
@@ -211,10 +168,10 @@ def events(session: Session, /, cluster_name: str | None, group: int | None, **o
     show(session, cluster_name, group, **options)
 
 
-@ctl.command("dsn", help="Generate a dsn for the provided member, defaults to a dsn of the leader")
+@ctl.command("dsn", help="Print a connection string for the leader or another member.")
 @argument_shown_cluster
 @option_role(None)
-@text_option("-m", "--member", help="Generate a dsn for this member")
+@text_option("-m", "--member", help="Print the connection string of this member.")
 @option_group
 @pass_session
 def dsn(session: Session, /, cluster_name: str | None, role: str | None, member: str | None, group: int | None) -> None:
@@ -223,20 +180,20 @@ def dsn(session: Session, /, cluster_name: str | None, role: str | None, member:
     show_dsn(session, cluster_name, group, role, member)
 
 
-@ctl.command("query", help="Query a Patroni PostgreSQL member")
+@ctl.command("query", help="Run SQL on the leader or another member.")
 @argument_default_cluster
 @option_group
-@click.option("--format", "output", type=click.Choice(QUERY_FORMATS), default="tsv", help="Output format")
-@click.option("-f", "--file", type=click.File("rb"), help="Execute the SQL commands from this file")
-@click.option("--password", "ask_password", is_flag=True, help="Ask for the password")
-@click.option("-U", "--username", help="Database user name")
+@option_formats(QUERY_FORMATS, "--format")
+@click.option("-f", "--file", type=click.File("rb"), help="Run the SQL in this file.")
+@flag("--password", "ask_password", help="Prompt for the password.")
+@click.option("-U", "--username", help="Connect as this database user.")
 @option_watch
 @option_watch_every
 @option_role(None)
-@text_option("-m", "--member", help="Query a specific member")
-@click.option("--delimiter", default="\t", help="The column delimiter")
-@text_option("-c", "--command", help="The SQL commands to execute")
-@click.option("-d", "--dbname", help="Database name to connect to")
+@text_option("-m", "--member", help="Connect to this member.")
+@click.option("--delimiter", default="\t", help="Separate the columns with this string instead of a tab.")
+@text_option("-c", "--command", help="Run this SQL.")
+@click.option("-d", "--dbname", help="Connect to this database.")
 @pass_session
 def query(
     session: Session,
@@ -257,22 +214,23 @@ def query(
     queries.run(session, cluster_name, group, target, **options)
 
 
-@ctl.command("version", help="Output version of patronictl command or a running Patroni instance")
+@ctl.command("version", help="Show the versions of patronictl and of a cluster's members.")
 @argument_shown_cluster
 @argument_members
 @option_group
+@flag("--release", help="Also show the releases of patroni_clone. This is the default on a terminal.")
 @pass_session
-def version(session: Session, /, cluster_name: str | None, member_names: tuple[str, ...], group: int | None) -> None:
+def version(session: Session, /, cluster_name: str | None, member_names: tuple[str, ...], **options: Any) -> None:
     from .cli.state import show_version
 
-    show_version(session, cluster_name, member_names, group)
+    show_version(session, cluster_name, member_names, **options)
 
 
-@ctl.command("explain", help="Explain who leads, who could take over, and what the cluster guarantees")
+@ctl.command("explain", help="Show which standby a failover would promote, and the risks.")
 @argument_shown_cluster
 @click.argument("member_name", required=False)
 @option_group
-@click.option("-f", "--format", "output", type=click.Choice(("text", "json")), default="text", help="Output format")
+@option_text_or_json
 @pass_session
 def explain(
     session: Session, /, cluster_name: str | None, member_name: str | None, group: int | None, output: str
@@ -282,24 +240,32 @@ def explain(
     show(session, cluster_name, group, member_name, output)
 
 
-@ctl.command("doctor", help="Check a cluster and name remedies; exit code 1 for warnings, 2 for errors")
+@ctl.command("doctor")
 @argument_shown_cluster
 @option_group
-@click.option("-f", "--format", "output", type=click.Choice(("text", "json")), default="text", help="Output format")
+@option_text_or_json
 @pass_session
 def doctor(session: Session, /, cluster_name: str | None, group: int | None, output: str) -> None:
+    """Check the cluster for problems, and suggest remedies.
+
+    The exit status is 2 if there are errors, 1 if there are warnings, and otherwise 0.
+    """
     from .cli.doctor.command import run
 
     sys.exit(run(session, cluster_name, group, output))
 
 
-@ctl.command("poolers", help="Show the connection poolers; exit code 1 if one of them could not hold its clients")
+@ctl.command("poolers")
 @argument_default_cluster
 @option_group
-@click.option("--resume", is_flag=True, help="Resume the paused databases of this cluster")
-@click.option("-f", "--format", "output", type=click.Choice(("text", "json")), default="text", help="Output format")
+@flag("--resume", help="Resume this cluster's paused databases in the poolers.")
+@option_text_or_json
 @pass_session
 def poolers(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
+    """Check the connection poolers, or resume them.
+
+    The exit status is 1 if a pooler could not be paused during a switchover.
+    """
     from .features.poolers.cli import command
 
     sys.exit(command.run(session, cluster_name, group, **options))
@@ -308,14 +274,14 @@ def poolers(session: Session, /, cluster_name: str | None, group: int | None, **
 # ---------------------------------------------------------------- switchover and failover
 
 
-@ctl.command("switchover", help="Switchover to a replica")
+@ctl.command("switchover", help="Stop the primary cleanly, and promote a standby.")
 @argument_default_cluster
 @option_group
-@text_option("--leader", "--primary", "leader", help="The name of the current leader")
+@text_option("--leader", "--primary", "leader", help="Refuse unless this member is the current leader.")
 @click.option("--master", "leader_before", hidden=True)
-@click.option("--candidate", help="The name of the candidate")
+@click.option("--candidate", help="Promote this member.")
 @option_site
-@text_option("--scheduled", help="Timestamp of a scheduled switchover in unambiguous format (e.g. ISO 8601)")
+@option_scheduled
 @option_hold
 @option_dry_run
 @option_force
@@ -329,10 +295,10 @@ def switchover(
     run(session, "switchover", cluster_name, group, **options)
 
 
-@ctl.command("failover", help="Failover to a replica")
+@ctl.command("failover", help="Promote a standby, even if commits are lost.")
 @argument_default_cluster
 @option_group
-@text_option("--candidate", help="The name of the candidate")
+@text_option("--candidate", help="Promote this member.")
 @option_site
 @option_dry_run
 @option_force
@@ -346,16 +312,16 @@ def failover(session: Session, /, cluster_name: str | None, group: int | None, *
 # ---------------------------------------------------------------- members
 
 
-@ctl.command("restart", help="Restart cluster member")
+@ctl.command("restart", help="Restart PostgreSQL on the named members, or on all.")
 @argument_cluster
 @argument_members
 @option_group
 @option_role()
-@click.option("--any", "any_one", is_flag=True, help="Restart a single member only")
-@text_option("--scheduled", help="Timestamp of a scheduled restart in unambiguous format (e.g. ISO 8601)")
-@text_option("--pg-version", "version", help="Restart if the PostgreSQL version is less than provided (e.g. 9.5.2)")
-@click.option("--pending", is_flag=True, help="Restart if pending")
-@text_option("--timeout", help="Return error and fail over if necessary when restarting takes longer than this")
+@flag("--any", "any_one", help="Restart only one of the selected members.")
+@option_scheduled
+@text_option("--pg-version", "version", help="Restart only servers older than this version, such as 16.4.")
+@flag("--pending", help="Restart only members that have a pending restart.")
+@text_option("--timeout", help="If the restart takes more seconds than this, report an error and allow a failover.")
 @option_hold
 @option_force
 @pass_session
@@ -367,61 +333,12 @@ def restart(
     maintenance.restart(session, cluster_name, member_names, group, **options)
 
 
-@ctl.command("upgrade", help="Bring all members to the installed minor version, or to another major one")
+@ctl.command("upgrade", help="Upgrade PostgreSQL to a new minor or major version.")
 @argument_default_cluster
 @option_group
-@text_option(
-    "--to",
-    help="Installed version that all members must have, e.g. 16.4; needed to go back to an older one. A number without "
-    "a dot is another major version: the leader converts its data, the others follow",
-)
-@text_option("--bin-dir", help="Where another major version is on every member; needs no --to")
-@text_option("--accept", help="Checks whose findings are accepted, with commas between them")
-@click.option(
-    "--keep",
-    type=click.Choice(("auto", "clone", "replica", "copy", "none")),
-    default="auto",
-    show_default=True,
-    help="How the data of the old major version are kept, for --back. clone: on all members, where the file systems "
-    "can clone files; replica: one stays down with them; copy: one copies them; auto: the first of these that fits",
-)
-@click.option(
-    "--cancel",
-    is_flag=True,
-    help="Cancel an upgrade to another major version that has not replaced the old one yet, or a way back whose first "
-    "leader is lost",
-)
-@click.option(
-    "--back",
-    is_flag=True,
-    help="Go back to the old major version; what was written since is lost. Repeated: by another member, if the "
-    "first one is lost before it leads",
-)
-@click.option(
-    "--finish", is_flag=True, help="Give up the way back: nobody keeps the data of the old major version any more"
-)
-@click.option("--pending", is_flag=True, help="Also restart members with a parameter that waits for it")
-@click.option("--all", "everybody", is_flag=True, help="Restart all members")
-@text_option("--since", help="Also restart members whose server was started before this time")
-@click.option(
-    "--leader",
-    type=click.Choice(("switchover", "restart", "skip")),
-    default="switchover",
-    show_default=True,
-    help="What is done with the leader, after the replicas",
-)
-@click.option(
-    "--parallel", type=click.IntRange(min=1), default=1, show_default=True, help="Replicas to restart at the same time"
-)
-@text_option("--max-lag", default="16MB", show_default=True, help="WAL that a restarted replica may have to replay")
-@text_option(
-    "--timeout",
-    help="Seconds for each member (300). With another major version: for a replica to receive all WAL of the old "
-    "server, which else starts again (60)",
-)
-@click.option("--dry-run", is_flag=True, help="Show the plan, without changing anything")
+@upgrade_declaration.options
 @option_force
-@click.option("-f", "--format", "output", type=click.Choice(("text", "json")), default="text", help="Output format")
+@option_text_or_json
 @pass_session
 def upgrade(session: Session, /, cluster_name: str | None, group: int | None, **options: Any) -> None:
     from .features.upgrade.cli import command
@@ -429,7 +346,7 @@ def upgrade(session: Session, /, cluster_name: str | None, group: int | None, **
     sys.exit(command.run(session, cluster_name, group, **options))
 
 
-@ctl.command("reload", help="Reload cluster member configuration")
+@ctl.command("reload", help="Make members read their configuration files again.")
 @argument_cluster
 @argument_members
 @option_group
@@ -444,12 +361,12 @@ def reload(
     maintenance.reload(session, cluster_name, member_names, group, **options)
 
 
-@ctl.command("reinit", help="Reinitialize cluster member")
+@ctl.command("reinit", help="Replace a standby's data with a new base backup.")
 @argument_cluster
 @argument_members
 @option_group
 @option_force
-@click.option("--from-leader", is_flag=True, help="Get basebackup from leader")
+@flag("--from-leader", help="Take the base backup from the leader.")
 @option_wait
 @pass_session
 def reinit(
@@ -460,7 +377,7 @@ def reinit(
     maintenance.reinit(session, cluster_name, member_names, group, **options)
 
 
-@ctl.command("flush", help="Discard scheduled events")
+@ctl.command("flush", help="Discard scheduled events: a restart or a switchover.")
 @argument_cluster
 @argument_members
 @click.argument("target", type=click.Choice(["restart", "switchover"]))
@@ -488,7 +405,7 @@ def flush(
 # ---------------------------------------------------------------- the cluster
 
 
-@ctl.command("pause", help="Disable auto failover")
+@ctl.command("pause", help="Turn automatic failover off, for maintenance.")
 @argument_default_cluster
 @option_citus_group
 @option_wait
@@ -499,7 +416,7 @@ def pause(session: Session, /, cluster_name: str | None, group: int | None, wait
     set_pause(session, cluster_name, group, paused=True, wait=wait)
 
 
-@ctl.command("resume", help="Resume auto failover")
+@ctl.command("resume", help="Turn automatic failover on again.")
 @argument_default_cluster
 @option_citus_group
 @option_wait
@@ -510,7 +427,7 @@ def resume(session: Session, /, cluster_name: str | None, group: int | None, wai
     set_pause(session, cluster_name, group, paused=False, wait=wait)
 
 
-@ctl.command("show-config", help="Show cluster configuration")
+@ctl.command("show-config", help="Print the dynamic configuration, which all members share.")
 @argument_shown_cluster
 @option_citus_group
 @pass_session
@@ -520,14 +437,16 @@ def show_config(session: Session, /, cluster_name: str | None, group: int | None
     show(session, cluster_name, group)
 
 
-@ctl.command("edit-config", help="Edit cluster configuration")
+@ctl.command("edit-config", help="Change the dynamic configuration, by default in an editor.")
 @argument_default_cluster
 @option_citus_group
-@click.option("-q", "--quiet", is_flag=True, help="Do not show changes")
-@click.option("-s", "--set", "settings", multiple=True, help="Set specific configuration value. Can be repeated")
-@click.option("-p", "--pg", "parameters", multiple=True, help="Set specific PostgreSQL parameter. Can be repeated")
-@click.option("--apply", help="Apply configuration from file. Use - for stdin")
-@click.option("--replace", help="Replace configuration with that of the file. Use - for stdin")
+@flag("-q", "--quiet", help="Do not show the changes.")
+@click.option("-s", "--set", "settings", multiple=True, help="Set KEY=VALUE. This option can be repeated.")
+@click.option(
+    "-p", "--pg", "parameters", multiple=True, help="Set a PostgreSQL NAME=VALUE. This option can be repeated."
+)
+@click.option("--apply", help="Merge this YAML file into the configuration. Use - for standard input.")
+@click.option("--replace", help="Replace the configuration with this YAML file. Use - for standard input.")
 @option_force
 @pass_session
 def edit_config(
@@ -538,10 +457,12 @@ def edit_config(
     edit(session, cluster_name, group, Changes(**changes), force=force, quiet=quiet)
 
 
-@ctl.command("failover-time", help="Show or change how soon a failed primary is replaced")
+@ctl.command("failover-time", help="Show or change how soon a failed primary is replaced.")
 @argument_default_cluster
 @option_citus_group
-@click.option("--set", "seconds", type=click.Choice(("30", "10", "5")), help="The new failover time in seconds")
+@click.option(
+    "--set", "seconds", type=click.Choice(("30", "10", "5")), help="Set the failover time to this many seconds."
+)
 @option_force
 @pass_session
 def failover_time(
@@ -555,13 +476,13 @@ def failover_time(
         change(session, cluster_name, group, int(seconds), force=force)
 
 
-@ctl.command("demote-cluster", help="Demote cluster to a standby cluster")
+@ctl.command("demote-cluster", help="Turn a primary cluster into a standby cluster.")
 @argument_default_cluster
 @option_force
-@click.option("--host", help="Address of the remote node")
-@click.option("--port", type=int, help="Port of the remote node")
-@click.option("--restore-command", help="Command to restore WAL records from the remote primary")
-@click.option("--primary-slot-name", help="Name of the slot on the remote node to use for replication")
+@click.option("--host", help="Replicate from the remote server at this address.")
+@click.option("--port", type=int, help="Connect to this port of the remote server.")
+@click.option("--restore-command", help="Restore the remote primary's WAL with this command.")
+@click.option("--primary-slot-name", help="Use this replication slot on the remote server.")
 @pass_session
 def demote_cluster(session: Session, /, cluster_name: str | None, force: bool, **remote: Any) -> None:
     from .cli import standby
@@ -569,7 +490,7 @@ def demote_cluster(session: Session, /, cluster_name: str | None, force: bool, *
     standby.demote(session, cluster_name, force=force, **remote)
 
 
-@ctl.command("promote-cluster", help="Promote cluster, make it run standalone")
+@ctl.command("promote-cluster", help="Turn a standby cluster into a primary cluster.")
 @argument_default_cluster
 @option_force
 @pass_session
@@ -579,22 +500,24 @@ def promote_cluster(session: Session, /, cluster_name: str | None, force: bool) 
     standby.promote(session, cluster_name, force=force)
 
 
-@ctl.command("swap-cluster", help="Make this standby cluster the primary cluster, and the other one its standby")
+@ctl.command("swap-cluster", help="Swap the roles of this standby cluster and its primary.")
 @argument_default_cluster
-@text_option("--with", "other_file", required=True, help="Configuration file of the current primary cluster")
-@text_option("--host", help="Address that the demoted cluster follows (default: all members of this cluster)")
-@click.option("--port", type=click.IntRange(1, 65535), help="Port that the demoted cluster follows")
-@text_option("--primary-slot-name", help="Slot for the demoted cluster; it is created in this cluster")
-@text_option("--restore-command", help="Command with which the demoted cluster restores WAL")
+@text_option("--with", "other_file", required=True, help="Reach the primary cluster through this configuration file.")
+@text_option(
+    "--host", help="Make the demoted cluster replicate from this address. The default is all members of this cluster."
+)
+@click.option("--port", type=click.IntRange(1, 65535), help="Make the demoted cluster connect to this port.")
+@text_option("--primary-slot-name", help="Create this slot here, for the demoted cluster to use.")
+@text_option("--restore-command", help="Make the demoted cluster restore WAL with this command.")
 @click.option(
     "--timeout",
     type=click.FloatRange(min=0, min_open=True),
-    callback=_check_interval,
+    callback=check_interval,
     default=60,
     show_default=True,
-    help="Seconds for this cluster to receive all WAL, after which the swap is rolled back",
+    help="Roll the swap back unless this cluster receives all WAL within this many seconds.",
 )
-@click.option("--dry-run", is_flag=True, help="Only check both clusters, without changing anything")
+@flag("--dry-run", help="Check both clusters, and change nothing.")
 @option_force
 @pass_session
 def swap_cluster(session: Session, /, cluster_name: str | None, **options: Any) -> None:
@@ -603,7 +526,7 @@ def swap_cluster(session: Session, /, cluster_name: str | None, **options: Any) 
     command.run(session, cluster_name, **options)
 
 
-@ctl.command("remove", help="Remove cluster from DCS")
+@ctl.command("remove", help="Delete all keys of a cluster from the DCS.")
 @argument_cluster
 @option_group
 @option_format
@@ -614,27 +537,19 @@ def remove(session: Session, /, cluster_name: str, group: int | None, output: An
     state.remove(session, cluster_name, group, output)
 
 
-class _SetupCommands(click.Group):
-    """Loads the subcommands of `setup` only when one of them is needed."""
+def _setup_commands() -> Mapping[str, click.Command]:
+    from .features.setup.commands import COMMANDS
 
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        from .features.setup.commands import COMMANDS
-
-        return list(COMMANDS)
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        from .features.setup.commands import COMMANDS
-
-        return COMMANDS.get(cmd_name)
+    return COMMANDS
 
 
-ctl.add_command(_SetupCommands("setup", help="Set up a cluster with TLS and passwords"))
+ctl.add_command(LazyCommands("setup", _setup_commands, help="Set up a cluster with TLS and passwords."))
 
 
 # ---------------------------------------------------------------- completion and legacy commands
 
 
-@ctl.command("completion", help="Print the completion script of a shell")
+@ctl.command("completion", help="Print the completion script for a shell.")
 @click.argument("shell", type=click.Choice(("bash", "zsh", "fish")))
 def completion(shell: str) -> None:
     from click.shell_completion import get_completion_class
@@ -644,10 +559,10 @@ def completion(shell: str) -> None:
     click.echo(found(ctl, {}, "patronictl", "_PATRONICTL_COMPLETE").source())
 
 
-@ctl.command("configure", hidden=True, help="Create a configuration file")
-@click.option("-c", "--config-file", "path", help="Configuration file")
-@click.option("-d", "--dcs", "dcs_url", help="The DCS connect url")
-@click.option("-n", "--namespace", help="The namespace")
+@ctl.command("configure", hidden=True, help="Create a configuration file.")
+@click.option("-c", "--config-file", "path", help="Write to this file.")
+@click.option("-d", "--dcs", "dcs_url", help="Use the DCS at this URL.")
+@click.option("-n", "--namespace", help="Use this namespace in the DCS.")
 @pass_session
 def configure(session: Session, /, **given: Any) -> None:
     from .cli.legacy_commands import configure as ask
@@ -655,9 +570,9 @@ def configure(session: Session, /, **given: Any) -> None:
     ask(session, **given)
 
 
-@ctl.command("scaffold", hidden=True, help="Create the keys of a cluster without a daemon")
+@ctl.command("scaffold", hidden=True, help="Create the keys of a cluster without a daemon.")
 @argument_cluster
-@click.option("-s", "--sysid", default="", help="System identifier of the cluster")
+@click.option("-s", "--sysid", default="", help="Record this system identifier.")
 @pass_session
 def scaffold(session: Session, /, cluster_name: str, sysid: str) -> None:
     from .cli.legacy_commands import scaffold as create

@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 from patroni_clone import RELEASE
+from patroni_clone.cli.program import Commands
 
 
 def escape(text: str) -> str:
@@ -65,10 +66,9 @@ def click_usage(context: click.Context) -> str:
 
 def click_commands(parent: click.Context) -> Iterator[str]:
     group = parent.command
-    for name in group.list_commands(parent) if isinstance(group, click.Group) else ():
-        command = group.get_command(parent, name)
-        if command is not None and not command.hidden:
-            context = click.Context(command, parent, name)
+    for commands in group.by_section(parent).values() if isinstance(group, Commands) else ():
+        for command in commands:
+            context = click.Context(command, parent, command.name)
             yield from (f".SS {escape(click_usage(context))}", *paragraphs(command.help or ""), *click_options(context))
             yield from click_commands(context)
 

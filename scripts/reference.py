@@ -146,7 +146,7 @@ def commands() -> Iterator[str]:
     yield from ("## patroni_raft_controller", "", *parsed(raft_controller.argument_parser()))
     yield from ("## python -m patroni_clone.simulate", "", *parsed(simulate.argument_parser()))
     yield from ("## python -m patroni_clone.replay", "", *parsed(replay.argument_parser()))
-    yield from ("## patronictl", "", cell(ctl.ctl.help or ""), "", *parameters(ctl.ctl))
+    yield from ("## patronictl", "", "Inspect and control a PostgreSQL cluster.", "", *parameters(ctl.ctl))
     yield from subcommands("patronictl", ctl.ctl)
 
 
@@ -155,7 +155,7 @@ def subcommands(prefix: str, group: click.Group) -> Iterator[str]:
     for name in group.list_commands(context):
         command = group.get_command(context, name)
         if command is not None and not command.hidden:
-            yield from (f"### {prefix} {name}", "", cell(command.help or ""), "", *parameters(command))
+            yield from (f"### {prefix} {name}", "", " ".join((command.help or "").split()), "", *parameters(command))
             if isinstance(command, click.Group):
                 yield from subcommands(f"{prefix} {name}", command)
 

@@ -36,7 +36,10 @@ def _upgrader_methods(module: str, *classes: str) -> dict[str, str]:
 NAMES: dict[str, dict[str, str]] = {
     # ------------------------------------------------------------------------------------ entry points
     "ctl": {
-        "Filled": "ctl:NonEmptyString",
+        "FORMATS": "cli.options:FORMATS",
+        "Filled": "cli.options:NonEmptyString",
+        "ROLES": "cli.options:ROLES",
+        "RoleChoice": "cli.options:RoleChoice",
     },
     "startup_guard": {"Unattended": "startup_guard:StartupGuard"},
     # ------------------------------------------------------------------------------------ cli

@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from typing import Any
 
 import click
 
@@ -47,8 +48,8 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
             click.echo(f"Success: cluster management is {'paused' if paused else 'resumed'}")
         if leader_missed and not paused:
             logger.warning(
-                "The last leader did not receive the request. While paused it remains primary without the store: "
-                "stop its PostgreSQL before another member is promoted, or pause again"
+                "The last leader did not receive the request. If it cannot reach the DCS either, it stays paused and "
+                "remains a primary. To avoid split brain, stop its PostgreSQL server now, or pause the cluster again"
             )
         return
     raise click.ClickException("Can not find accessible cluster member")
@@ -72,11 +73,17 @@ def _wait_for_members(store: Store, cluster: Cluster, paused: bool) -> bool:
         time.sleep(min(1.0, deadline.remaining()))
 
 
-def show_version(session: Session, name: str | None, members: Sequence[str], group: int | None) -> None:
-    """Print the version of patronictl and, if a cluster is named, of its members."""
+def show_version(
+    session: Session, name: str | None, members: Sequence[str], group: int | None, release: bool = False
+) -> None:
+    """Print the version of patronictl and, if a cluster is named, of its members.
+
+    Scripts expect exactly Patroni's lines, so the releases of patroni_clone appear only on request or on a terminal.
+    """
+    release = release or sys.stdout.isatty()
     click.echo(f"patronictl version {__version__}")
-    if sys.stderr.isatty():  # Scripts expect only Patroni's version, and some read stderr too.
-        click.echo(f"patroni_clone {RELEASE}", err=True)
+    if release:
+        click.echo(f"patroni_clone {RELEASE}")
     if not name:
         return
     click.echo("")
@@ -84,19 +91,25 @@ def show_version(session: Session, name: str | None, members: Sequence[str], gro
         if members and member.name not in members:
             continue
         try:
-            click.echo(f"{member.name}: {_member_version(session, member)}")
+            click.echo(f"{member.name}: {_member_version(session, member, release)}")
         except ApiError as error:
             click.echo(f"{member.name}: failed to get version: {error}")
 
 
-def _member_version(session: Session, member: Member) -> str:
+def _member_version(session: Session, member: Member, release: bool) -> str:
     status = session.request(member, "GET", "/patroni").json()
     own = status.get("patroni") if isinstance(status, dict) else None
     if not isinstance(own, dict) or "version" not in own:
         raise ApiError(f"{member.api_url} did not report a version")
     shown = f"Patroni {own['version']}"
-    number = parse_int(status.get("server_version"))
-    return f"{shown} PostgreSQL {format_version(number)}" if number else shown
+    if number := parse_int(status.get("server_version")):
+        shown += f" PostgreSQL {format_version(number)}"
+    return f"{shown} ({program_name(own)})" if release else shown
+
+
+def program_name(about: Mapping[str, Any]) -> str:
+    """Name the program that a member runs, given the field `patroni` of its status."""
+    return f"patroni_clone {about['release']}" if "release" in about else "Patroni, or patroni_clone before 1.0.0"
 
 
 def show_dsn(session: Session, name: str | None, group: int | None, role: str | None, member: str | None) -> None:
@@ -132,4 +145,4 @@ def remove(session: Session, name: str, group: int | None, output: Format) -> No
             raise click.ClickException("You did not specify the current leader of the cluster")
     with session.store_errors():
         if not store.dcs.delete_cluster():
-            raise click.ClickException(f"The store refused to remove the information about cluster {name}")
+            raise click.ClickException(f"The DCS refused to delete the keys of cluster {name}")

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from patroni_clone import __version__
+from patroni_clone import RELEASE, __version__
 from patroni_clone.domain.cluster import Status
 from patroni_clone.domain.demotion import Demotion
 from tests.support.batman import SYSID, Cluster3
@@ -17,6 +17,10 @@ from tests.support.batman import SYSID, Cluster3
 TIME = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"
 STAMP = TIME + r"\.\d{5}"
 LATER = "2030-01-01T10:00:00+00:00"
+RELEASES = {
+    "n0 GET /patroni": (200, '{"patroni": {"version": "4.1.5", "release": "1.0.0"}, "server_version": 160004}'),
+    "n1 GET /patroni": (200, '{"patroni": {"version": "4.1.5"}}'),
+}
 
 Given = Callable[[Cluster3], Any]
 
@@ -389,6 +393,8 @@ CLUSTER = [
     Row("list, the remote standby lacks commits", "list", ("The remote server lacks 256 bytes of WAL",), given=both(dynamic(standby_cluster=SECTION), demoted(received=0x5FFFF00))),
     Row("§7 version", "version", (f"^patronictl version {re.escape(__version__)}\n$",)),
     Row("§7 version of members", "version {c}", ("^patronictl version .*\n\nn0: Patroni 4.1.4 PostgreSQL 16.4\nn1: Patroni 1.6.0 PostgreSQL 9.6.5\nn2: Patroni 4.1.5\n$",), answers={"n0 GET /patroni": (200, '{"patroni": {"version": "4.1.4"}, "server_version": 160004}'), "n1 GET /patroni": (200, '{"patroni": {"version": "1.6.0"}, "server_version": 90605}'), "n2 GET /patroni": (200, '{"patroni": {"version": "4.1.5"}}')}),
+    Row("version with releases", "version {c} n0 n1 --release", (rf"^patronictl version .*\npatroni_clone {re.escape(RELEASE)}\n\nn0: Patroni 4.1.5 PostgreSQL 16.4 \(patroni_clone 1.0.0\)\nn1: Patroni 4.1.5 \(Patroni, or patroni_clone before 1.0.0\)\n$",), answers=RELEASES),
+    Row("version hides the releases from scripts", "version {c} n0", ("^patronictl version .*\n\nn0: Patroni 4.1.5 PostgreSQL 16.4\n$",), answers=RELEASES),
     Row("§7 version, unreachable", "version {c} n1", ("\n\nn1: failed to get version: no answer",), given=away("n1")),
     Row("§7 dsn", "dsn", ("^host=10.0.0.1 port=5432\n$",)),
     Row("§7 dsn -r", "dsn -r replica", ("^host=10.0.0.2 port=5432\n$",)),

@@ -29,46 +29,39 @@ from tests.support.patronictl import run
 
 GROUP, FORMAT, FORCE, ROLE = ["--group"], ["-f", "--format"], ["--force"], ["-r", "--role"]
 WATCH = ["-W", "-w", "--watch"]
-COMMANDS: dict[str, tuple[str, str, list[str]]] = {
+COMMANDS: dict[str, tuple[str, list[str]]] = {
     "list": (
-        "List the Patroni members for a given Patroni",
         "[CLUSTER_NAMES]...",
         [*GROUP, "-e", "--extended", "-t", "--timestamp", *FORMAT, *WATCH],
     ),
-    "topology": ("Prints ASCII topology for given cluster", "[CLUSTER_NAMES]...", [*GROUP, *WATCH]),
-    "history": ("Show the history of failovers/switchovers", "[CLUSTER_NAME]", [*GROUP, *FORMAT]),
+    "topology": ("[CLUSTER_NAMES]...", [*GROUP, *WATCH]),
+    "history": ("[CLUSTER_NAME]", [*GROUP, *FORMAT]),
     "switchover": (
-        "Switchover to a replica",
         "[CLUSTER_NAME]",
         [*GROUP, "--leader", "--primary", "--candidate", "--scheduled", *FORCE],
     ),
-    "failover": ("Failover to a replica", "[CLUSTER_NAME]", [*GROUP, "--candidate", *FORCE]),
+    "failover": ("[CLUSTER_NAME]", [*GROUP, "--candidate", *FORCE]),
     "restart": (
-        "Restart cluster member",
         "CLUSTER_NAME [MEMBER_NAMES]...",
         [*GROUP, *ROLE, "--any", "--scheduled", "--pg-version", "--pending", "--timeout", *FORCE],
     ),
-    "reload": ("Reload cluster member configuration", "CLUSTER_NAME [MEMBER_NAMES]...", [*GROUP, *ROLE, *FORCE]),
+    "reload": ("CLUSTER_NAME [MEMBER_NAMES]...", [*GROUP, *ROLE, *FORCE]),
     "reinit": (
-        "Reinitialize cluster member",
         "CLUSTER_NAME [MEMBER_NAMES]...",
         [*GROUP, *FORCE, "--from-leader", "--wait"],
     ),
-    "pause": ("Disable auto failover", "[CLUSTER_NAME]", [*GROUP, "--wait"]),
-    "resume": ("Resume auto failover", "[CLUSTER_NAME]", [*GROUP, "--wait"]),
+    "pause": ("[CLUSTER_NAME]", [*GROUP, "--wait"]),
+    "resume": ("[CLUSTER_NAME]", [*GROUP, "--wait"]),
     "edit-config": (
-        "Edit cluster configuration",
         "[CLUSTER_NAME]",
         [*GROUP, "-q", "--quiet", "-s", "--set", "-p", "--pg", "--apply", "--replace", *FORCE],
     ),
-    "show-config": ("Show cluster configuration", "[CLUSTER_NAME]", GROUP),
+    "show-config": ("[CLUSTER_NAME]", GROUP),
     "dsn": (
-        "Generate a dsn for the provided member, defaults to a dsn of the leader",
         "[CLUSTER_NAME]",
         [*ROLE, "-m", "--member", *GROUP],
     ),
     "query": (
-        "Query a Patroni PostgreSQL member",
         "[CLUSTER_NAME]",
         [
             *("-c", "--command", "-f", "--file", *ROLE, "-m", "--member", "-U", "--username", "--password"),
@@ -76,31 +69,27 @@ COMMANDS: dict[str, tuple[str, str, list[str]]] = {
         ],
     ),
     "flush": (
-        "Discard scheduled events",
         "CLUSTER_NAME [MEMBER_NAMES]... {restart|switchover}",
         [*GROUP, *ROLE, *FORCE],
     ),
-    "remove": ("Remove cluster from DCS", "CLUSTER_NAME", [*GROUP, *FORMAT]),
+    "remove": ("CLUSTER_NAME", [*GROUP, *FORMAT]),
     "version": (
-        "Output version of patronictl command or a running Patroni instance",
         "[CLUSTER_NAME] [MEMBER_NAMES]...",
         GROUP,
     ),
     "demote-cluster": (
-        "Demote cluster to a standby cluster",
         "[CLUSTER_NAME]",
         [*FORCE, "--host", "--port", "--restore-command", "--primary-slot-name"],
     ),
-    "promote-cluster": ("Promote cluster, make it run standalone", "[CLUSTER_NAME]", FORCE),
+    "promote-cluster": ("[CLUSTER_NAME]", FORCE),
 }
 
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_command(name: str) -> None:
-    text, arguments, options = COMMANDS[name]
+    arguments, options = COMMANDS[name]
     command = ctl.commands[name]
     known = {o for p in command.params if isinstance(p, click.Option) for o in (*p.opts, *p.secondary_opts)}
-    assert command.help == text
     assert set(options) <= known
     assert command.collect_usage_pieces(click.Context(command)) == ["[OPTIONS]", *arguments.split(" ")]
 
@@ -111,8 +100,7 @@ def test_global_options() -> None:
         assert known[option] == "PATRONICTL_CONFIG_FILE"
     for option in ("-d", "--dcs-url", "--dcs"):
         assert known[option] == "DCS_URL"
-    assert {"-k", "--insecure"} <= set(known)
-    assert "--version" not in known
+    assert {"-k", "--insecure", "--version"} <= set(known)
 
 
 # ------------------------------------------------------------------------------------------------ §2: the DCS URL

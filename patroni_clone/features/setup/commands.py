@@ -19,15 +19,18 @@ option_directory = click.option(
     default="patroni-setup",
     metavar="PATH",
     callback=lambda _context, _option, path: Path(os.path.abspath(path)),
-    help="The setup directory, which holds the CA, the passwords and the bundles (default: ./patroni-setup)",
+    help="Keep the CA, the passwords and the bundles in this directory (default: ./patroni-setup).",
 )
 option_days = click.option(
-    "--days", type=click.IntRange(1, 3000), default=730, help="Validity of new certificates in days (default: 730)"
+    "--days",
+    type=click.IntRange(1, 3000),
+    default=730,
+    help="Make new certificates valid for this many days (default: 730).",
 )
 option_bin_dir = click.option(
-    "--bin-dir", metavar="PATH", help="Directory of PostgreSQL's programs, if it is unusual. It may contain {version}"
+    "--bin-dir", metavar="PATH", help="Find PostgreSQL's programs in this directory. The path may contain {version}."
 )
-option_dry_run = click.option("--dry-run", is_flag=True, help="Run the checks and list the files, but write nothing")
+option_dry_run = click.option("--dry-run", is_flag=True, help="Run the checks and list the files, but write nothing.")
 
 
 def _require_cryptography() -> None:
@@ -35,47 +38,48 @@ def _require_cryptography() -> None:
         raise click.ClickException("The Python package cryptography is missing. Install it: pip install cryptography")
 
 
-@click.command("create", help="Write a bundle for each member of a new cluster")
+@click.command("create", help="Write a bundle for each member of a new cluster.")
 @click.argument("cluster_name", required=False)
 @click.argument("members", nargs=-1, metavar="NAME=ADDRESS...")
 @click.option(
     "--dcs",
     type=click.Choice(("raft", "etcd", "new-etcd")),
-    help="raft runs inside the daemons (default), etcd uses an existing etcd, new-etcd runs one on the members",
+    help="Choose the DCS. raft runs in the daemons (default), etcd uses an existing etcd, and new-etcd runs "
+    "one on the members.",
 )
 @click.option(
     "--failover-time",
     type=click.Choice([*map(str, CHOICES)]),
-    help=f"Seconds without writes after the primary's machine has failed (default: {FOR_NEW_CLUSTERS})",
+    help=f"Replace a primary whose machine has failed after about this many seconds (default: {FOR_NEW_CLUSTERS}).",
 )
 @click.option(
     "--clients",
     multiple=True,
     metavar="NETWORK",
-    help="Where applications connect from: a network, all, or samenet (default). Can be repeated",
+    help="Admit applications from this network, from all, or from samenet (default). This option can be repeated.",
 )
 @click.option(
     "--alt-name",
     multiple=True,
     metavar="HOST",
-    help="A further name or address for all certificates, such as the load balancer's. Can be repeated",
+    help="Add this name or address, such as the load balancer's, to all certificates. This option can be repeated.",
 )
-@click.option("--port", type=_PORT, default=5432, help="Port of PostgreSQL (default: 5432)")
-@click.option("--rest-port", type=_PORT, default=8008, help="Port of the REST API (default: 8008)")
-@click.option("--raft-port", type=_PORT, default=2222, help="Port of raft (default: 2222)")
-@click.option("--etcd-port", type=_PORT, default=2379, help="Client port of the new etcd (default: 2379)")
-@click.option("--etcd-peer-port", type=_PORT, default=2380, help="Peer port of the new etcd (default: 2380)")
-@click.option("--etcd-url", multiple=True, metavar="URL", help="A server of the existing etcd. Can be repeated")
-@click.option("--etcd-cacert", metavar="FILE", help="The CA of the existing etcd")
-@click.option("--etcd-cert", metavar="FILE", help="The client certificate for the existing etcd")
-@click.option("--etcd-key", metavar="FILE", help="The key of that certificate")
-@click.option("--etcd-username", help="The user of the existing etcd")
-@click.option("--etcd-password-file", metavar="FILE", help="A file with that user's password")
+@click.option("--port", type=_PORT, default=5432, help="Use this port for PostgreSQL (default: 5432).")
+@click.option("--rest-port", type=_PORT, default=8008, help="Use this port for the REST API (default: 8008).")
+@click.option("--raft-port", type=_PORT, default=2222, help="Use this port for raft (default: 2222).")
+@click.option("--etcd-port", type=_PORT, default=2379, help="Use this client port for a new etcd (default: 2379).")
+@click.option("--etcd-peer-port", type=_PORT, default=2380, help="Use this peer port for a new etcd (default: 2380).")
+@click.option("--etcd-url", multiple=True, metavar="URL", help="Use this etcd server. This option can be repeated.")
+@click.option("--etcd-cacert", metavar="FILE", help="Verify the existing etcd with this CA certificate.")
+@click.option("--etcd-cert", metavar="FILE", help="Present this client certificate to the existing etcd.")
+@click.option("--etcd-key", metavar="FILE", help="Read the client certificate's key from this file.")
+@click.option("--etcd-username", help="Log in to the existing etcd as this user.")
+@click.option("--etcd-password-file", metavar="FILE", help="Read the etcd user's password from this file.")
 @option_days
 @option_directory
 @option_bin_dir
-@click.option("--other-machine", is_flag=True, help="This machine will not be a member, so do not check it")
-@click.option("--force", is_flag=True, help="Replace the plan of an earlier run. Keys and passwords are kept")
+@click.option("--other-machine", is_flag=True, help="Do not check this machine, because it will not be a member.")
+@click.option("--force", is_flag=True, help="Replace the plan of an earlier run, but keep its keys and passwords.")
 @option_dry_run
 def create(directory: Path, **given: Any) -> None:
     _require_cryptography()
@@ -92,16 +96,22 @@ def create(directory: Path, **given: Any) -> None:
     setup_directory.create(directory, options.to_plan(given), options.etcd_files(given), **flags)
 
 
-@click.command("install", help="Install a bundle (- for stdin), and start or reload the member")
+@click.command("install", help="Install a bundle, and start or reload the member.\n\nUse - for standard input.")
 @click.argument("bundle")
 @click.option(
-    "--config-dir", default="/etc/patroni", metavar="PATH", help="Where the configuration goes (default: /etc/patroni)"
+    "--config-dir",
+    default="/etc/patroni",
+    metavar="PATH",
+    help="Write the configuration to this directory (default: /etc/patroni).",
 )
-@click.option("--data-dir", metavar="PATH", help="Where all data go (default: /var/lib/postgresql/CLUSTER)")
+@click.option("--data-dir", metavar="PATH", help="Keep all data here (default: /var/lib/postgresql/CLUSTER).")
 @option_bin_dir
-@click.option("--no-start", is_flag=True, help="Do not use systemd. A running daemon is still reloaded")
+@click.option("--no-start", is_flag=True, help="Do not use systemd. A running daemon is still reloaded.")
 @click.option(
-    "--timeout", type=click.IntRange(1, 86400), default=120, help="Seconds to wait for the member (default: 120)"
+    "--timeout",
+    type=click.IntRange(1, 86400),
+    default=120,
+    help="Wait this many seconds for the member (default: 120).",
 )
 @option_dry_run
 def install(bundle: str, no_start: bool, **options: Any) -> None:
@@ -112,7 +122,7 @@ def install(bundle: str, no_start: bool, **options: Any) -> None:
     run(read(bundle), start=not no_start, **options)
 
 
-@click.command("add-member", help="Add a member, and write new bundles")
+@click.command("add-member", help="Add a member, and write new bundles.")
 @click.argument("member", metavar="NAME=ADDRESS")
 @option_days
 @option_directory
@@ -125,7 +135,7 @@ def add_member(directory: Path, member: str, **options: Any) -> None:
     run(directory, parse_member(member), **options)
 
 
-@click.command("remove-member", help="Remove a member, and write new bundles")
+@click.command("remove-member", help="Remove a member, and write new bundles.")
 @click.argument("name")
 @option_days
 @option_directory
@@ -137,7 +147,7 @@ def remove_member(directory: Path, name: str, **options: Any) -> None:
     run(directory, name, **options)
 
 
-@click.command("renew", help="Write bundles with new certificates")
+@click.command("renew", help="Write bundles with new certificates.")
 @option_days
 @option_directory
 @option_dry_run

@@ -1,0 +1,63 @@
+"""The options of `patronictl upgrade`. Every command loads this module, so it must import little."""
+
+from __future__ import annotations
+
+import click
+
+from ....cli.options import combined, flag, text_option
+
+options = combined(
+    text_option(
+        "--to",
+        metavar="VERSION",
+        help="Require this installed version on all members. A number without a dot, such as 18, starts a major "
+        "upgrade. Give a minor version, such as 16.4, to return to an older one.",
+    ),
+    text_option("--bin-dir", metavar="PATH", help="Upgrade to the major version in this directory, instead of --to."),
+    text_option("--accept", metavar="CHECKS", help="Accept the findings of these checks, separated by commas."),
+    click.option(
+        "--keep",
+        type=click.Choice(("auto", "clone", "replica", "copy", "none")),
+        default="auto",
+        show_default=True,
+        help="Choose how a major upgrade keeps the old data for a rollback. clone keeps file clones on all members, "
+        "replica leaves one standby stopped, and copy copies the data on one standby. auto uses the first of these "
+        "that is possible.",
+    ),
+    flag("--cancel", help="Cancel a major upgrade that has not committed, or a rollback whose chosen member is down."),
+    flag(
+        "--back",
+        help="Roll back to the old major version. Everything written since the upgrade is lost. If the chosen member "
+        "fails before it is promoted, repeat the command to choose another.",
+    ),
+    flag("--finish", help="Delete the data of the old major version, after which no rollback is possible."),
+    flag("--pending", help="Also restart the members that have a pending restart."),
+    flag("--all", "everybody", help="Restart all members."),
+    text_option("--since", metavar="TIME", help="Also restart the members whose server started before this time."),
+    click.option(
+        "--leader",
+        type=click.Choice(("switchover", "restart", "skip")),
+        default="switchover",
+        show_default=True,
+        help="Choose what happens to the primary after the standbys have restarted.",
+    ),
+    click.option(
+        "--parallel",
+        type=click.IntRange(min=1),
+        default=1,
+        show_default=True,
+        help="Restart this many standbys at the same time.",
+    ),
+    text_option(
+        "--max-lag",
+        default="16MB",
+        show_default=True,
+        help="Continue when a restarted standby has at most this much WAL left to replay.",
+    ),
+    text_option(
+        "--timeout",
+        help="Wait this many seconds for each member (default: 300). In a major upgrade, wait this long for a standby "
+        "to receive all WAL, and otherwise start the old version again (default: 60).",
+    ),
+    flag("--dry-run", help="Show the plan, and change nothing."),
+)
