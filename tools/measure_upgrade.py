@@ -136,7 +136,7 @@ def full(upgrading: Upgrading) -> None:
     upgrading.until_converting()
     upgrading.fill(replica)
     upgrading.until("done")
-    text = "This member does not get PostgreSQL"
+    text = "This member cannot switch to PostgreSQL"
     upgrading.cluster.wait(lambda: text in replica.log_text(), 180, text)
     upgrading.cluster.wait(lambda: upgrading.cluster.value(replica, "SELECT 1"), 60, "reads on the full disk")
     upgrading.empty(replica)
@@ -159,7 +159,7 @@ def late(upgrading: Upgrading) -> None:
     upgrading.until("done")
     away.start()
     upgrading.until_all_have(upgrading.after)
-    assert "gets a new copy" not in away.log_text()
+    assert "takes a new base backup" not in away.log_text()
 
 
 def subscribed(upgrading: Upgrading) -> None:
@@ -199,7 +199,7 @@ def delayed(upgrading: Upgrading) -> None:
     upgrading.begin()
     upgrading.until("done")
     upgrading.until_all_have(upgrading.after)
-    assert "gets a new copy" not in replica.log_text()
+    assert "takes a new base backup" not in replica.log_text()
     cluster.until_value(replica, "SELECT current_setting('recovery_min_apply_delay')", "1h")
 
 
@@ -211,7 +211,9 @@ def committed(upgrading: Upgrading) -> None:
     leader.send(signal.SIGKILL)
     _restart(leader)
     upgrading.until_all_have(upgrading.after)
-    assert not any("gets a new copy" in member.log_text(before[member.name]) for member in upgrading.cluster.members)
+    assert not any(
+        "takes a new base backup" in member.log_text(before[member.name]) for member in upgrading.cluster.members
+    )
 
 
 def back(upgrading: Upgrading) -> None:
@@ -237,7 +239,7 @@ def kept_beside(way: str) -> Case:
         upgrading.cluster.ctl("upgrade", "--back", "--force", timeout=400)
         print(f"  {', '.join(holders)} kept the data; all members are back after {time.monotonic() - began:.0f} s")
         assert upgrading.until_all_have(upgrading.before).name in holders
-        copied = [m.name for m in upgrading.cluster.members if "gets a new copy" in m.log_text(before[m.name])]
+        copied = [m.name for m in upgrading.cluster.members if "takes a new base backup" in m.log_text(before[m.name])]
         assert set(copied) == {m.name for m in upgrading.cluster.members} - set(holders)
 
     case.__doc__ = f"--keep {way}, and --back."

@@ -93,7 +93,7 @@ def test_a_bad_release_stops_at_the_first_replica_and_the_repeated_command_compl
         failed = upgrade(cluster, "--force", "--timeout", "60")
         assert failed.returncode == 1, failed
         assert f"{first}: " in failed.stdout
-        assert "repeat the command to go on" in failed.stderr
+        assert "Repeat the command to continue" in failed.stderr
         assert versions(cluster)[second] == versions(cluster)[leader.name] == OLD
 
         programs.install("16.15", first)

@@ -64,7 +64,7 @@ def test_all_members_get_the_new_version(upgrading: Upgrading) -> None:
         cluster.sql(new, "CREATE TABLE later AS SELECT 1 AS id")
         for member in standby.cluster.members:
             standby.cluster.until_value(member, "SELECT count(*) FROM later", 1)
-            assert "gets a new copy" not in member.log_text()
+            assert "takes a new base backup" not in member.log_text()
     print("longest silence", writer.longest_silence(0))
     cluster.wait(lambda: upgrading.key()["archive"] == "18", 60, "the archive for the new version")
     names = upgrading.archived("15")

@@ -146,7 +146,7 @@ def test_what_is_wrong_in_bootstrap_users_costs_neither_the_cluster_nor_the_logi
         connect(member.settings, user=REPLICATION[0], password=REPLICATION[1], replication="1").close()
         assert member.query("SELECT 1", user=REWIND[0], password=REWIND[1]) == [(1,)]
     assert "bootstrap.users.a.options: FLYING is not a role attribute" in caplog.text
-    assert "bootstrap.users.postgres is not used" in caplog.text
+    assert "bootstrap.users.postgres is ignored" in caplog.text
     assert "outdated" not in caplog.text
 
 

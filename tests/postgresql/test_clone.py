@@ -268,7 +268,7 @@ def test_nothing_is_copied_into_a_volume_that_is_mounted_meanwhile(
         tool = script(tmp_path / "pg_basebackup", f'{real} "$@" & {begun}; {mount}; wait $!')
         old.config["postgresql"]["bin_name"] = {"pg_basebackup": tool}
         assert not Member.of(old.config).server.clone(leader.upstream)
-        assert "was its volume mounted late?" in caplog.text
+        assert "Was its volume mounted late?" in caplog.text
         assert not os.listdir(below)
         assert old.server.start(Role.PRIMARY) is StartResult.UP
         assert old.query("SELECT n FROM only_here") == [(1,)]

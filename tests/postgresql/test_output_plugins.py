@@ -44,4 +44,4 @@ def test_they_are_permitted_in_the_new_version_and_missing_ones_are_told(
     member.reload({"postgresql": {"parameters": {"wal_level": "logical"}}})
     assert member.server.restart() is StartResult.UP
     member.server.observe()
-    eventually(lambda: f"add {PLUGIN} to output_plugin_libraries" in caplog.text)
+    eventually(lambda: f"Add {PLUGIN} to output_plugin_libraries" in caplog.text)

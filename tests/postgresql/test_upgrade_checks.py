@@ -104,23 +104,20 @@ def test_programs(member: Member, tmp_path: Path) -> None:
         "",
         "/gone/postgres,",
     )
-    assert "is of PostgreSQL 18" in found(examine(member, to=170000))["binaries"]
+    assert "contains PostgreSQL 18" in found(examine(member, to=170000))["binaries"]
     assert "already" in found(examine(member, to=150000, programs=bin_dir()))["binaries"]
 
 
 def test_places(member: Member, tmp_path: Path) -> None:
-    assert (
-        "data_dir does not change with the version"
-        in found(examine(member, data_dir=member.settings.data_dir))["place"]
-    )
-    assert "bin_dir does not change with the version" in found(examine(member, bin_dir=bin_dir()))["place"]
+    assert "data_dir must contain {version}" in found(examine(member, data_dir=member.settings.data_dir))["place"]
+    assert "bin_dir must contain {version}" in found(examine(member, bin_dir=bin_dir()))["place"]
     taken = Path(member.settings.data_dir).parent / "18"
     taken.mkdir()
     (taken / "PG_VERSION").touch()
     assert "is not empty" in found(examine(member, data_dir=str(taken)))["place"]
     shutil.rmtree(taken)
     elsewhere = next(p for p in ("/dev/shm", "/tmp", "/var/tmp") if os.stat(p).st_dev != os.stat(tmp_path).st_dev)
-    assert "can be linked" in found(examine(member, data_dir=f"{elsewhere}/18/data"))["place"]
+    assert "cannot be hard-linked" in found(examine(member, data_dir=f"{elsewhere}/18/data"))["place"]
 
 
 def test_what_would_keep_the_new_server_from_starting_later(member: Member) -> None:

@@ -159,7 +159,7 @@ def test_an_upgrade_that_meets_a_defect_is_undone(world: World, monkeypatch: pyt
     before = identifiers(world)
     monkeypatch.setattr(SimUpgrader, "examine_again", defect)
     node = begun(world, "given up")
-    assert key(world).why == "an unexpected exception: see the log of the leader"  # type: ignore[union-attr]
+    assert key(world).why == "an unexpected exception occurred (see the leader's log)"  # type: ignore[union-attr]
     assert (leader(world), identifiers(world)) == (node, before)
     assert node.server.writable
 

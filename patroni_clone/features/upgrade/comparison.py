@@ -16,14 +16,17 @@ def differences(examined: Collection[Examination]) -> Iterator[Finding]:
     installed = sorted({format_version(one.installed) for one in examined if one.installed})
     if len(installed) > 1:
         text = f"the members have different minor versions: {', '.join(installed)}"
-        yield Finding("binaries", "error", text, "Update them")
-    fix = "Bring their operating systems to the same release: an index of the leader would be wrong on a replica"
+        yield Finding("binaries", "error", text, "Install the same minor version on all members")
+    fix = (
+        "Bring their operating systems to the same release. Otherwise an index that the primary builds is invalid on "
+        "a standby"
+    )
     collations = sorted({one.collation for one in examined if one.collation})
     if disputed := _disagreements({one.member: one.collations for one in examined}):
         details = "; ".join(f"{label} has version {values}" for label, values in disputed.items())
         yield Finding("collation", "error", f"the members would sort text differently: {details}", fix)
     elif len(collations) > 1:
-        text = f"the members sort text differently, by the versions {', '.join(collations)} of the collations"
+        text = f"the members sort text differently, because they have the collation versions {', '.join(collations)}"
         yield Finding("collation", "error", text, fix)
     for label, values in _disagreements({one.member: one.layout for one in examined}).items():
         if label == CHECKSUMS:

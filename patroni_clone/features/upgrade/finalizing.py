@@ -42,9 +42,9 @@ def finalize(state: LoopState) -> None:
         if missing := upgrader.analyze() if serves else "":
             if state.parts.server.current() != (PgState.RUNNING, Role.PRIMARY):
                 return  # the next primary repeats all of this
-            logger.warning("After the upgrade %s", missing)
+            logger.warning("After the upgrade, %s", missing)
         elif serves:
-            logger.info("The statistics for the planner are complete")
+            logger.info("The planner statistics are complete")
         found = dcs.get_cluster().upgrade
         done = found is not None and found.phase == Phase.FOLLOW and replace(found, phase=Phase.DONE, why=missing)
         if done and dcs.write_upgrade(done):

@@ -83,6 +83,6 @@ def _finalize_upgrade(loop: Context, _: s.FinalizeUpgrade, obs: m.Observation) -
         try:
             loop.parts.runtime.spawn("finalize", work)
         except RuntimeError as error:  # no thread is available; the next cycle tries again
-            logger.error("What is left of the upgrade could not be begun: %s", error)
+            logger.error("The final steps of the upgrade could not be started: %s", error)
             state.tidying = False
     return answered(obs, upgrade_settled=True)

@@ -51,7 +51,7 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
         expect_ready({"the cluster": Examination(tuple(differences(examined.values())))})
         key = replace(key, subscriptions=examined[parts.name].subscriptions)
         if problem := parts.server.checkpoint():  # a long checkpoint must not fall into the outage
-            logger.info("No checkpoint before the upgrade: %s", problem)
+            logger.info("The checkpoint before the upgrade failed: %s", problem)
         _repeat_checks(state, procedure)
         raise_if_cancelled(task)
         key = _write_phase(state, replace(key, phase=Phase.STOP, stopped=round(parts.runtime.wall().timestamp(), 1)))
@@ -75,7 +75,7 @@ def upgrade(procedure: UpgradeServer, state: LoopState, task: CriticalTask) -> b
         return True
     except Exception:
         logger.exception(DEFECT)  # without this, the old server would not be started again
-        undo(state, "an unexpected exception: see the log of the leader", task)
+        undo(state, "an unexpected exception occurred (see the leader's log)", task)
         return True
     state.lease.stopped_cleanly(None)  # the new data have other positions, and may count from now on
     try:
@@ -128,7 +128,7 @@ def _repeat_checks(state: LoopState, procedure: UpgradeServer) -> None:
     if obs.cluster.failover is not None and not obs.cluster.failover.empty:
         raise UpgradeError("a switchover or failover is in progress or scheduled")
     if candidates.candidates(obs) and not catchup.wait_for_catchup(state, position, seconds=LAG_SECONDS):
-        raise UpgradeError(f"no replica that may take over has received the leader's WAL within {LAG_SECONDS:.0f} s")
+        raise UpgradeError(f"no replica that can be promoted has received the leader's WAL within {LAG_SECONDS:.0f} s")
 
 
 def begin(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade:
@@ -167,7 +167,7 @@ def _archived_version(before: Upgrade | None, server: ServerSnapshot) -> str:
 def _write_phase(state: LoopState, key: Upgrade) -> Upgrade:
     written = state.parts.dcs.write_upgrade(key)
     if written is None:
-        raise UpgradeError("another member has changed /upgrade meanwhile")
+        raise UpgradeError("another member has changed /upgrade in the meantime")
     logger.info("Upgrade from %s to %s: %s", key.from_version, key.to_version, key.phase)
     return written
 
@@ -191,7 +191,7 @@ def _keeps_clones(procedure: UpgradeServer, examined: Mapping[str, Examination])
     """Return True if all members keep the old data as file clones, which take almost no disk space."""
     missing = sorted(name for name, found in examined.items() if not found.clones)
     if procedure.way == "clone" and missing:
-        raise UpgradeError(f"{', '.join(missing)} cannot keep clones of the old data")
+        raise UpgradeError(f"{', '.join(missing)} cannot keep file clones of the old data")
     return procedure.keep and not (missing or procedure.last or procedure.way == "copy")
 
 
@@ -210,7 +210,7 @@ def _choose_rollback_member(
     strict = dynamic.synchronous_mode != "off" and dynamic.synchronous_mode_strict
     if able and not procedure.last and (len(complete) > 1 or not strict):
         return replace(key, holders=(able[-1],))
-    logger.warning("No replica can be spared to keep the old data: there will be no way back")
+    logger.warning("No replica can be spared to keep the old data, so a rollback will be impossible")
     return key
 
 
@@ -232,12 +232,14 @@ def commit(state: LoopState, key: Upgrade) -> Upgrade:
             if written is not None and written.committed and written.new == key.new:
                 break  # an earlier attempt succeeded without a response
             if written is None or written.revision != key.revision:
-                raise UpgradeError("another member leads, and has cancelled the upgrade")
+                raise UpgradeError("another member is the leader and has cancelled the upgrade")
         except UpgradeError:
             raise
         except Exception as error:  # whatever it is, the key may have been written
             if not told:
-                logger.warning("The new data are complete, and wait for the store to say that they count: %s", error)
+                logger.warning(
+                    "The new data are complete, but the upgrade could not yet be committed in the DCS: %s", error
+                )
             told = True
         parts.runtime.sleep(_REPEAT_SECONDS)
     logger.info("Upgrade from %s to %s: %s", key.from_version, key.to_version, key.phase)
@@ -250,13 +252,15 @@ def _start_new_primary(state: LoopState, key: Upgrade) -> None:
     state.forget_checkpoint()
     state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
     retry_until_done(
-        "The new data could not be put in place", state, partial(upgrader_of(parts).switch_to_new_data, key)
+        "The new data directory could not be moved into place",
+        state,
+        partial(upgrader_of(parts).switch_to_new_data, key),
     )
     if state.lease.fresh:  # otherwise the keys may belong to another leader by now, after a rollback
         try:
             parts.dcs.reset_for_new_system(key.new, key.mark)
         except DcsError as error:
-            logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
+            logger.warning("The cluster's DCS keys could not be reset, so the next cycle will retry: %s", error)
     if not handover.start_as_primary(
         state, CriticalTask(state.may_start), lambda: state.apply(recovery_memory.START_BEGUN)
     ):
@@ -271,7 +275,7 @@ def retry_until_done(what: str, state: LoopState, work: Callable[[], None]) -> N
             return work()
         except UpgradeError as error:
             if str(error) != told:
-                logger.error("%s, trying again: %s", what, error)
+                logger.error("%s; retrying: %s", what, error)
             told = str(error)
         state.parts.runtime.sleep(_REPEAT_SECONDS)
 
@@ -279,14 +283,14 @@ def retry_until_done(what: str, state: LoopState, work: Callable[[], None]) -> N
 def undo(state: LoopState, why: str, task: CriticalTask) -> None:
     """Cancel the upgrade whose task is `task`, and start the old server again."""
     parts = state.parts
-    logger.error("The upgrade is cancelled, and the old server goes on: %s", why)
-    retry_until_done("The upgrade could not be undone", state, upgrader_of(parts).undo)
+    logger.error("The upgrade is cancelled, and the old server continues to run: %s", why)
+    retry_until_done("The upgrade could not be reverted", state, upgrader_of(parts).undo)
     try:
         found = parts.dcs.get_cluster().upgrade
         if found is not None and found.pending and found.leader == parts.name:
             parts.dcs.write_upgrade(replace(found, phase=Phase.CANCELLED, why=why))
     except DcsError as error:
-        logger.warning("/upgrade still names a phase: %s", error)
+        logger.warning("The cancellation could not be written to /upgrade: %s", error)
     handover.report_aborted(state, handover.UPGRADE)
     if parts.server.observe().postmaster_alive or task.superseded or state.ending:
         return  # the task is superseded if the disk hung and this member has stepped down

@@ -18,8 +18,8 @@ def metrics(facts: status.Facts) -> Iterator[Metric]:
     key = facts.view.upgrade if facts.view else None
     if key is None:
         return
-    phase = "Last upgrade to another major version: 1 in progress, 2 members are behind, 3 complete, 4 cancelled, "
-    yield "upgrade_phase", "gauge", f"{phase}5 gone back.", _PHASES.get(key.phase, 1)
+    phase = "State of the last major upgrade: 1 in progress, 2 members are behind, 3 complete, 4 cancelled, "
+    yield "upgrade_phase", "gauge", f"{phase}5 rolled back.", _PHASES.get(key.phase, 1)
     seconds = round(key.opened - key.stopped, 1) if key.opened else 0.0
     yield "upgrade_seconds_without_writes", "gauge", "Seconds without writes in the last upgrade, else 0.", seconds
 
@@ -29,11 +29,14 @@ def awaited(facts: explain.Facts) -> Iterator[str]:
     key = facts.cluster.upgrade
     if key is not None and key.pending:
         yield (
-            f"the upgrade to PostgreSQL {key.to_version} ({key.phase}). If {key.leader} is lost meanwhile, another "
-            f"member leads with {key.from_version}, and the upgrade is cancelled"
+            f"the upgrade to PostgreSQL {key.to_version} ({key.phase}). If {key.leader} is lost in the meantime, "
+            f"another member is promoted with {key.from_version} and the upgrade is cancelled"
         )
     for member in facts.cluster.members:
         if member.upgrade == KEPT:
-            yield f"`patronictl upgrade --finish`, or `--back`: {member.name} keeps the data from before the upgrade"
+            yield (
+                f"`patronictl upgrade --finish` or `--back`, because {member.name} keeps the data from before the "
+                "upgrade"
+            )
         elif member.upgrade:
             yield f"the new version on {member.name} ({member.upgrade})"

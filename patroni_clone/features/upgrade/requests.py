@@ -20,7 +20,7 @@ from .port import upgrader_of
 from .standby import begin_rollback
 from .steps import FollowUpgrade, UpgradeServer
 
-_PAUSED = "the cluster is paused, and nobody would lead: patronictl resume first"
+_PAUSED = "the cluster is paused, so no member would be promoted. Run patronictl resume first"
 
 
 class StartUpgrade(Request, frozen=True):
@@ -71,8 +71,8 @@ def reason_to_stay_down(state: LoopState) -> str:
     if key is None or key.kept_by != state.parts.name:
         return ""
     return (
-        f"this member is down to keep the data of PostgreSQL {key.from_version}, the way back from the upgrade. "
-        "`patronictl upgrade --finish` gives that up"
+        f"this member is down to keep the data of PostgreSQL {key.from_version} for a rollback. Run `patronictl "
+        "upgrade --finish` to give up the rollback"
     )
 
 
@@ -93,11 +93,17 @@ class _Handlers:
         if busy := self._busy():
             return Answer(409, busy)
         if behind := [m.name for m in self._state.view.members if m.upgrade]:
-            text = f"{', '.join(behind)}: the last upgrade is not complete there. A way back ends with --finish"
+            text = (
+                f"the last upgrade is not complete on {', '.join(behind)}. If a member keeps data for a rollback, run "
+                "patronictl upgrade --finish"
+            )
             return Answer(412, text)
         before = self._state.view.upgrade
         if before is not None and (before.holders or before.kept_by) and before.phase in (Phase.FOLLOW, Phase.DONE):
-            text = f"the data of PostgreSQL {before.from_version} are still kept. That ends with --finish"
+            text = (
+                f"the data of PostgreSQL {before.from_version} are still kept for a rollback. Run patronictl upgrade "
+                "--finish first"
+            )
             return Answer(412, text)
         state = self._state
         procedure: Procedure = FollowUpgrade(request.to, request.bin_dir)
@@ -121,19 +127,19 @@ class _Handlers:
                 return self._cancel_rollback(cluster, cluster.upgrade)
             return Answer(404, "this member is not upgrading")
         if self._action.cancel():
-            return Answer(202, "the upgrade is cancelled: the old server goes on")
-        return Answer(409, "the cluster has the new version already")
+            return Answer(202, "the upgrade is cancelled, and the old server continues to run")
+        return Answer(409, "the cluster already has the new version")
 
     def _cancel_rollback(self, cluster: Cluster, back: Upgrade) -> Answer:
         """Cancel a rollback whose first primary has failed, so that the cluster keeps the new version.
 
         This is done while holding the lock, so that the failed member cannot become the leader at the same time."""
         if cluster.leader_name is not None or back.opened:
-            return Answer(409, f"the cluster has PostgreSQL {back.to_version} already")
+            return Answer(409, f"the cluster already has PostgreSQL {back.to_version}")
         first = cluster.member(back.leader)
         if self._busy() or (first is not None and first.upgrade == IN_PROGRESS):
             # That member is replacing its data of the version that is to stay, and may have had the most WAL.
-            text = f"{back.leader} is about to lead with PostgreSQL {back.to_version}"
+            text = f"{back.leader} is about to become the primary with PostgreSQL {back.to_version}"
             return Answer(409, f"{text}. Afterwards the cluster can be upgraded again")
         if self._state.dynamic(cluster).pause:
             return Answer(412, _PAUSED)
@@ -142,7 +148,7 @@ class _Handlers:
         if primary := self._primary_without_lock(cluster, back):
             return Answer(409, primary)
         if further := self._member_ahead(cluster, back):
-            return Answer(412, f"{further} has received more WAL than this member, and has to be asked")
+            return Answer(412, f"{further} has received more WAL than this member, so send the request to it")
         again = replace(
             reverse(back),
             leader=self._parts.name,
@@ -160,13 +166,16 @@ class _Handlers:
             written = dcs.write_upgrade(again)
 
         if not self._state.lease.run_exclusively(write):  # afterwards the member with the most WAL is elected
-            return Answer(409, "another member has just taken the lock")
+            return Answer(409, "another member has just acquired the leader lock")
         self._wake()
         if written is None:
-            return Answer(409, "/upgrade was changed by somebody else")
-        text = f"the cluster keeps PostgreSQL {again.to_version}"
+            return Answer(409, "/upgrade was changed by another client in the meantime")
+        text = f"the cluster stays on PostgreSQL {again.to_version}"
         if cluster.initialize == back.new:
-            text += f". What {back.leader} may have written with PostgreSQL {back.to_version} before is not part of it"
+            text += (
+                f". Anything that {back.leader} has written with PostgreSQL {back.to_version} in the meantime is not "
+                "included"
+            )
         return Answer(202, text)
 
     def _failsafe_primary(self) -> str:
@@ -208,9 +217,12 @@ class _Handlers:
         cluster = self._parts.dcs.get_cluster()
         before = cluster.upgrade
         if before is None or before.phase not in (Phase.FOLLOW, Phase.DONE, Phase.ROLLBACK):
-            return Answer(404, "there is no upgrade to go back from")
+            return Answer(404, "there is no upgrade to roll back")
         if before.phase == Phase.ROLLBACK and cluster.leader_name is not None:
-            text = f"{cluster.leader_name} leads, and the cluster goes back to PostgreSQL {before.to_version} already"
+            text = (
+                f"{cluster.leader_name} is the leader, and the cluster is already rolling back to PostgreSQL "
+                f"{before.to_version}"
+            )
             return Answer(409, text)
         if self._state.dynamic(cluster).pause:
             return Answer(412, _PAUSED)
@@ -226,19 +238,22 @@ class _Handlers:
         if primary := self._failsafe_primary():  # It cannot read `/upgrade`, so it would not step down.
             return Answer(409, primary)
         if self._parts.dcs.write_upgrade(begin_rollback(self._state, back)) is None:
-            return Answer(409, "/upgrade was changed by somebody else")
+            return Answer(409, "/upgrade was changed by another client in the meantime")
         self._wake()
-        return Answer(202, f"the cluster goes back to PostgreSQL {back.to_version}")
+        return Answer(202, f"the cluster is rolling back to PostgreSQL {back.to_version}")
 
     def _rollback_refusal(self, cluster: Cluster, before: Upgrade, back: Upgrade) -> tuple[int, str] | None:
         """Return the HTTP status and the reason why this member cannot be the first primary of a rollback, or None."""
         server, upgrader, name = self._parts.server, upgrader_of(self._parts), self._parts.name
         beside = name in before.holders and upgrader.has_kept_data(back.new)
         if not beside and server.control_data().system_identifier != back.new:
-            return 404, "this member does not have the data from before the upgrade any more"
+            return 404, "this member no longer has the data from before the upgrade"
         if not beside and before.reserve != name:  # its old data are intact until it gets the new version
             if cluster.leader_name is not None:
-                text = f"{cluster.leader_name} leads, and this member was not chosen to keep the data from before"
+                text = (
+                    f"{cluster.leader_name} is the leader, and this member was not chosen to keep the data from "
+                    "before the upgrade"
+                )
                 return 412, text
             if name != before.leader and server.observe().position <= before.mark:
                 return 412, "this member has not received all data from before the upgrade, or is down"
@@ -251,17 +266,17 @@ class _Handlers:
         found = self._parts.dcs.get_cluster().upgrade
         if found is not None and found.phase == Phase.ROLLBACK and found.opened and found.slots:
             if self._parts.dcs.write_upgrade(replace(found, slots=())) is None:
-                return Answer(409, "/upgrade was changed by somebody else")
+                return Answer(409, "/upgrade was changed by another client in the meantime")
             self._wake()
             return Answer(202, "the permanent logical slots will be created again")
         if found is None or found.phase not in (Phase.FOLLOW, Phase.DONE) or not (found.reserve or found.holders):
             return Answer(404, "no member keeps data from before an upgrade")
         if self._parts.dcs.write_upgrade(replace(found, reserve="", holders=())) is None:
-            return Answer(409, "/upgrade was changed by somebody else")
+            return Answer(409, "/upgrade was changed by another client in the meantime")
         self._wake()
         if not found.reserve:
-            return Answer(202, f"the data of PostgreSQL {found.from_version} are removed")
-        return Answer(202, f"{found.reserve} gets PostgreSQL {found.to_version} now")
+            return Answer(202, f"the data of PostgreSQL {found.from_version} will be removed")
+        return Answer(202, f"{found.reserve} will now be upgraded to PostgreSQL {found.to_version}")
 
 
 def reverse(key: Upgrade) -> Upgrade:

@@ -133,17 +133,19 @@ def get_upgrade(handlers: Handlers, request: HttpRequest) -> Response:
 
 ENDPOINTS = (
     Endpoint(
-        "POST", "/upgrade", post_upgrade, "Another major version of PostgreSQL: check, begin, end", OPERATION,
+        "POST", "/upgrade", post_upgrade, "Check, start, cancel, roll back or finish a major upgrade", OPERATION,
         guarded=True, commands=True, forwarded=True, body=Body(REQUEST_SCHEMA),
         answers={
             200: Answer("the findings", EXAMINATION), 202: text("begun"), 400: text("the request is invalid"),
-            404: text("there is nothing to end"), 409: text("another operation is in progress, or it is too late"),
-            412: text("this is not the leader, or the cluster is not ready"), 503: text("not begun"),
+            404: text("there is no upgrade to cancel, roll back or finish"),
+            409: text("another operation is in progress, or it is too late"),
+            412: text("this is not the leader, or the cluster is not ready"), 503: text("the upgrade did not begin"),
         },
     ),
     Endpoint(
-        "GET", "/upgrade", get_upgrade, "The present or last upgrade to another major version", STORE,
-        recalled=True, answers={200: Answer("the key", OBJECT), 404: text("there was none")},
+        "GET", "/upgrade", get_upgrade, "The current or last major upgrade", STORE,
+        recalled=True,
+        answers={200: Answer("the content of the key /upgrade", OBJECT), 404: text("there has been no upgrade")},
     ),
 )  # fmt: skip
 

@@ -136,10 +136,12 @@ def _key_missing(obs: Observation) -> Decision | None:
     if not _dcs_predates(obs, last):
         return None
     if obs.owner:
-        return done("cannot restore /upgrade yet: trying again")
+        return done("cannot restore /upgrade yet; retrying")
     # That member may have been the leader when the backup was made, and its lock expires soon.
-    text = f"the store is from before the upgrade to PostgreSQL {last.version}, and names {obs.cluster.leader_name}"
-    return done(f"{text} as the leader: waiting", *((Demote(),) if obs.server.primary else ()))
+    text = (
+        f"the DCS contents are from before the upgrade to PostgreSQL {last.version}, and name {obs.cluster.leader_name}"
+    )
+    return done(f"{text} as the leader; waiting", *((Demote(),) if obs.server.primary else ()))
 
 
 def _outdated_without_key(obs: Observation, last: Upgrade) -> Decision:
@@ -150,9 +152,9 @@ def _outdated_without_key(obs: Observation, last: Upgrade) -> Decision:
             f"demoting self because the cluster has {to}", memory.OUTDATED_PRIMARY_DEMOTED, Demote(release=obs.owner)
         )
     if obs.owner:
-        return done(f"released the leader key because the cluster has {to}", ReleaseLock(voluntary=True))
-    text = f"the store has lost /upgrade: waiting for a leader with {to}"
-    return done(f"{text}. If these older data are to lead, restart this daemon", idle=True)
+        return done(f"released the leader lock because the cluster has {to}", ReleaseLock(voluntary=True))
+    text = f"the DCS has lost /upgrade; waiting for a leader with {to}"
+    return done(f"{text}. To let this member become the primary with its older data, restart this daemon", idle=True)
 
 
 def _cancel_abandoned(obs: Observation, upgrade: Upgrade) -> Decision | None:
@@ -160,8 +162,8 @@ def _cancel_abandoned(obs: Observation, upgrade: Upgrade) -> Decision | None:
     if not obs.owner:
         return None
     if obs.answers.upgrade_settled is None:
-        return ask(GiveUpUpgrade(f"{obs.name} leads, and is not upgrading"), ReloadView())
-    return done(f"cannot cancel the upgrade to PostgreSQL {upgrade.to_version} yet: trying again")
+        return ask(GiveUpUpgrade(f"{obs.name} is the leader and is not upgrading"), ReloadView())
+    return done(f"cannot cancel the upgrade to PostgreSQL {upgrade.to_version} yet; retrying")
 
 
 def _start_old_primary(obs: Observation, upgrade: Upgrade) -> Decision | None:
@@ -195,7 +197,7 @@ def _outdated_data(obs: Observation, upgrade: Upgrade) -> Decision:
     if obs.memory.upgrade != upgrade:
         return ask(memory.key_seen(upgrade))
     if obs.server.primary:
-        log = Log(f"The cluster has {to}, and this member is a primary of another version", "warning")
+        log = Log(f"The cluster has {to}, but this member is a primary of another version", "warning")
         return done(
             f"demoting self because the cluster has {to}",
             log,
@@ -203,11 +205,11 @@ def _outdated_data(obs: Observation, upgrade: Upgrade) -> Decision:
             Demote(release=obs.owner),
         )
     if obs.owner:
-        return done(f"released the leader key because the cluster has {to}", ReleaseLock(voluntary=True))
+        return done(f"released the leader lock because the cluster has {to}", ReleaseLock(voluntary=True))
     if upgrade.committed and upgrade.reserve == obs.name and not obs.server.postmaster_alive:
         if _retention_expired(obs, upgrade) and obs.answers.upgrade_settled is None:
             return _give_up_rollback(obs, upgrade)
-        return done(f"keeping the data of PostgreSQL {upgrade.from_version} as the way back", idle=True)
+        return done(f"keeping the data of PostgreSQL {upgrade.from_version} for a rollback", idle=True)
     if upgrade.phase == Phase.ROLLBACK and upgrade.leader == obs.name:
         return _begin_rollback(obs, to)
     return _upgrade_in_turn(obs, upgrade)
@@ -220,20 +222,23 @@ def _rollback_data_missing(obs: Observation, upgrade: Upgrade) -> Decision:
     They are given up only by the operator, or after the retention time."""
     if _retention_expired(obs, upgrade) and obs.answers.upgrade_settled is None:
         return _give_up_rollback(obs, upgrade)
-    text = f"the data directory is empty. It had the data of PostgreSQL {upgrade.from_version}, the way back. Put them "
-    return done(f"{text}back, or give them up: patronictl upgrade --finish", idle=True)
+    text = f"the data directory is empty, but it held the data of PostgreSQL {upgrade.from_version} for a rollback. "
+    return done(f"{text}Restore them, or give up the rollback with patronictl upgrade --finish", idle=True)
 
 
 def _begin_rollback(obs: Observation, to: str) -> Decision:
     """Begin the rollback on the member that was chosen to lead with the old data it has kept."""
     since = obs.memory.outdated_since
     if since is not None and obs.now < since:
-        return done(f"trying again in {since - obs.now:.0f} seconds to go back to {to}")
-    return done(f"going back to {to}", Begin(f"way back to {to}", Rollback()))
+        return done(f"retrying the rollback to {to} in {since - obs.now:.0f} seconds")
+    return done(f"rolling back to {to}", Begin(f"rollback to {to}", Rollback()))
 
 
 def _give_up_rollback(obs: Observation, upgrade: Upgrade) -> Decision:
-    text = f"The data of PostgreSQL {upgrade.from_version} were kept for {obs.options.keep_days} days: no way back"
+    text = (
+        f"The data of PostgreSQL {upgrade.from_version} were kept for {obs.options.keep_days} days, so the rollback "
+        "is given up"
+    )
     return ask(Log(text), GiveUpRollback(), ReloadView())
 
 
@@ -263,9 +268,9 @@ def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
     if since is None:
         return ask(memory.wait_begun(obs.now))
     if obs.now < since:
-        return done(f"trying again in {since - obs.now:.0f} seconds to get {to}")
+        return done(f"retrying the upgrade to {to} in {since - obs.now:.0f} seconds")
     if obs.now == since and any(_ranks_before(obs, upgrade, m) for m in _other_standbys(obs)):
-        return done(f"waiting to see who else needs {to}")  # Members publish that at the end of this cycle.
+        return done(f"waiting to see which other members need {to}")  # Members publish that at the end of this cycle.
     if busy := _being_upgraded(obs):
         seen = tuple(f"{m.name} {m.data.get('progress')}" for m in busy)
         shown, moved = obs.memory.at_work or ((), obs.now)
@@ -276,8 +281,8 @@ def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
             return done(f"waiting until {names} has {to}", memory.progress_seen(seen, moved, obs.now))
     before = [m.name for m in _other_standbys(obs) if m.upgrade == WAITING and _ranks_before(obs, upgrade, m)]
     if before and obs.now < since + TURN_SECONDS * len(before):
-        return done(f"waiting for {', '.join(before)} to get {to} first")
-    return done(f"getting {to} from {leader.name}", Begin(f"upgrade to {to}", UpgradeReplica(upstream_of(leader))))
+        return done(f"waiting for {', '.join(before)} to upgrade to {to} first")
+    return done(f"upgrading to {to} from {leader.name}", Begin(f"upgrade to {to}", UpgradeReplica(upstream_of(leader))))
 
 
 def _being_upgraded(obs: Observation) -> list[Member]:
@@ -312,11 +317,14 @@ def _current_data(obs: Observation, upgrade: Upgrade) -> Decision | None:
     if obs.owner and obs.cluster.initialize != upgrade.new:
         if obs.answers.upgrade_settled is None:
             return ask(ResetClusterKeys(), ReloadView())
-        return done("cannot write the keys of the upgraded cluster yet: trying again")
+        return done("cannot write the keys of the upgraded cluster yet; retrying")
     if obs.cluster.initialize != upgrade.new and upgrade.phase == Phase.ROLLBACK:
         return _first_leader_after_rollback(obs, upgrade)
     if upgrade.reserve == obs.name and upgrade.phase != Phase.ROLLBACK and obs.answers.upgrade_settled is None:
-        text = f"This member has PostgreSQL {upgrade.to_version}, and no data from before any more: no way back"
+        text = (
+            f"This member has PostgreSQL {upgrade.to_version} and no longer has the old data, so a rollback is "
+            "impossible"
+        )
         # It was reinitialized, and the leader keeps no slot for a rollback member.
         return ask(Log(text), GiveUpRollback(), ReloadView())
     held = obs.owner and upgrade.phase == Phase.DONE and bool(upgrade.holders) and obs.answers.upgrade_settled is None
@@ -341,7 +349,7 @@ def _first_leader_after_rollback(obs: Observation, upgrade: Upgrade) -> Decision
     if obs.name != upgrade.leader and obs.cluster.unlocked:
         return _without_leader(obs, f"PostgreSQL {upgrade.to_version}")
     if not obs.cluster.unlocked:
-        return done(f"waiting for {upgrade.leader} to lead with PostgreSQL {upgrade.to_version}")
+        return done(f"waiting for {upgrade.leader} to become the primary with PostgreSQL {upgrade.to_version}")
     if obs.answers.acquired is None:
         return ask(Acquire(), ReloadView())
-    return done("the leader key could not be acquired: trying again")
+    return done("the leader lock could not be acquired; retrying")

@@ -52,7 +52,7 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
         reason = reason or upgrader_of(parts).fetch(key, leader)
         if not reason:
             if error := parts.server.checkpoint():
-                logger.info("No checkpoint before the upgrade of this member: %s", error)
+                logger.info("The checkpoint before the upgrade of this member failed: %s", error)
             if not parts.server.stop(StopMode.FAST) or task.cancelled:
                 upgrader_of(parts).undo()
                 return False
@@ -60,7 +60,7 @@ def upgrade_replica(procedure: UpgradeReplica, state: LoopState, task: CriticalT
         if reason and not _take_base_backup(state, key, leader, reason):
             return False
     except UpgradeError as error:
-        logger.error("This member does not get PostgreSQL %s yet: %s", key.version, error)
+        logger.error("This member cannot switch to PostgreSQL %s yet: %s", key.version, error)
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
         if parts.server.control_data().state in _STANDBY_STATES and not parts.server.observe().postmaster_alive:
             parts.server.follow(None, Role.REPLICA, task=task)
@@ -89,13 +89,13 @@ def roll_back(_: Rollback, state: LoopState, task: CriticalTask) -> bool:
             raise UpgradeError("the server did not stop")
         upgrader_of(parts).drop_logical_slots()
     except UpgradeError as error:
-        logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
+        logger.error("This member cannot roll back to PostgreSQL %s yet: %s", key.version, error)
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
         return False
     try:
         return parts.dcs.write_upgrade(replace(key, slots_dropped_by=parts.name)) is not None
     except DcsError as error:
-        logger.warning("/upgrade could not be written, and the next cycle tries again: %s", error)
+        logger.warning("/upgrade could not be written, so the next cycle will retry: %s", error)
         return False
 
 
@@ -116,7 +116,7 @@ def _restore_old_data(state: LoopState, key: Upgrade) -> bool:
     try:
         upgrader_of(parts).restore_old_data(key, aside=written)
     except UpgradeError as error:
-        logger.error("This member does not get PostgreSQL %s back yet: %s", key.version, error)
+        logger.error("This member cannot roll back to PostgreSQL %s yet: %s", key.version, error)
         state.apply(memory.retry_at(parts.runtime.monotonic() + RETRY_SECONDS))
         return False
     parts.server.set_role(Role.DEMOTED)
@@ -155,7 +155,7 @@ def _stop_for_rollback(state: LoopState, key: Upgrade) -> bool:
     """Stop the member that is kept for a rollback. It has received all WAL from before the upgrade."""
     if _wait_for_replay(state, key, CriticalTask()):
         state.parts.server.checkpoint()
-    logger.info("This member keeps the data of PostgreSQL %s, and stops its server", key.from_version)
+    logger.info("This member stops its server to keep the data of PostgreSQL %s for a rollback", key.from_version)
     return state.parts.server.stop(StopMode.FAST)
 
 
@@ -164,16 +164,16 @@ def replay_old_wal(state: LoopState, key: Upgrade, leader: Upstream, task: Criti
     server = state.parts.server
     seen = server.observe()
     if key.phase not in (Phase.FOLLOW, Phase.DONE) or seen.system_identifier != key.old:
-        return f"its data are not those that became PostgreSQL {key.version}"
+        return f"its data are not from the database cluster that was upgraded to PostgreSQL {key.version}"
     if seen.postmaster_alive and _wait_for_replay(state, key, task):
         return ""
     if not server.stop(StopMode.FAST) or server.control_data().state not in _STANDBY_STATES:
-        return "it was no replica when the old leader stopped"
+        return "it was not a standby when the old leader stopped"
     logger.info("This member has not replayed all WAL of PostgreSQL %s yet", key.from_version)
     missing = upgrader_of(state.parts).catch_up(leader)
     if _wait_for_replay(state, key, task):
         return ""
-    return missing or "the WAL that it has missed is not there any more"
+    return missing or "the WAL that it lacks is no longer available"
 
 
 def _wait_for_replay(state: LoopState, key: Upgrade, task: CriticalTask) -> bool:
@@ -202,7 +202,7 @@ def _position(server: ServerSnapshot) -> int:
 
 def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str) -> bool:
     server, standby = state.parts.server, state.parts.server.control_data().state in _STANDBY_STATES
-    logger.warning("This member gets a new copy of %s: %s", leader.name, why)
+    logger.warning("This member takes a new base backup from %s, because %s", leader.name, why)
     if not server.stop(StopMode.FAST):
         return False
     # The WAL of a standby is a prefix of the primary's only if both are on one timeline. A former primary may have
@@ -212,7 +212,7 @@ def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str
     if key.phase != Phase.ROLLBACK and timeline != str(key.timeline):
         keep = keep or "it was not on the timeline of the upgraded primary, so its WAL may have diverged"
     if state.parts.name in key.holders:
-        keep = f"it is the way back to PostgreSQL {key.from_version}"
+        keep = f"it is needed for a rollback to PostgreSQL {key.from_version}"
     if not server.clear_data_directory(keep, source=leader):
         return False
     state.apply(memory.OUTDATED_DATA_REPLACED)

@@ -28,7 +28,7 @@ from .port import UpgradeError, upgrader_of
 from .standby import replay_old_wal
 from .steps import FollowUpgrade
 
-_ANEW = "Or create this cluster again, as the manual says"
+_ANEW = "Alternatively, create this standby cluster again as the manual describes"
 
 
 def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTask) -> bool:
@@ -43,7 +43,9 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         source = _source(state)
         made = upgrader_of(parts).read_upgrade_of(source)
         if (made.old, made.to_version) != (key.old, key.to_version):
-            raise UpgradeError(f"the primary cluster went from {made.from_version} to {made.to_version}. {_ANEW}")
+            raise UpgradeError(
+                f"the primary cluster was upgraded from {made.from_version} to {made.to_version}. {_ANEW}"
+            )
         key = replace(key, phase=Phase.FOLLOW, new=made.new, mark=made.mark, timeline=made.timeline)
         reason = replay_old_wal(state, key, source, task)
         primary.raise_if_cancelled(task)
@@ -51,7 +53,7 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         if reason := reason or upgrader_of(parts).fetch(key, source):
             raise UpgradeError(f"{reason}. {_ANEW}")
         if error := parts.server.checkpoint():
-            logger.info("No checkpoint before the upgrade of this member: %s", error)
+            logger.info("The checkpoint before the upgrade of this member failed: %s", error)
         if not parts.server.stop(StopMode.FAST):
             raise UpgradeError("the server did not stop")
         if reason := upgrader_of(parts).join(key, first=True):
@@ -65,13 +67,15 @@ def follow_upgrade(procedure: FollowUpgrade, state: LoopState, task: CriticalTas
         return True
     state.apply(bootstrap_memory.CLUSTER_SEEN | rewind_memory.RESET)
     primary.retry_until_done(
-        "The new data could not be put in place", state, partial(upgrader_of(parts).switch_to_new_data, key)
+        "The new data directory could not be moved into place",
+        state,
+        partial(upgrader_of(parts).switch_to_new_data, key),
     )
     if state.lease.fresh:
         try:
             parts.dcs.reset_for_new_system(key.new, key.mark)
         except DcsError as error:
-            logger.warning("The keys of the cluster are changed by the next cycle: %s", error)
+            logger.warning("The cluster's DCS keys could not be reset, so the next cycle will retry: %s", error)
     return following.follow_current_leader(state, task)
 
 
@@ -100,13 +104,13 @@ def _obstacle(state: LoopState) -> tuple[str, str]:
         return "this member has just been started", "Repeat the command"
     source = _source(state)
     if not source.conn_kwargs:
-        return "this standby cluster gets WAL from an archive alone: standby_cluster.host is not set", _ANEW
+        return "this standby cluster gets WAL only from an archive, because standby_cluster.host is not set", _ANEW
     if source.restore_command:
         text = "standby_cluster.restore_command could fetch WAL of the old version, which has the same names"
-        return text, "Remove it, and set it again after the upgrade: patronictl edit-config"
+        return text, "Remove it with patronictl edit-config, and set it again after the upgrade"
     there = state.parts.server.remote_position(source)
     if there is None:
-        return "the primary cluster does not answer", "See the log of this member"
+        return "the primary cluster does not respond", "See the log of this member"
     if there.system_identifier == state.last.server.system_identifier:
         return "the primary cluster still has the old version", "Upgrade it first"
     return "", ""

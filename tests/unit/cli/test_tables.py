@@ -322,4 +322,4 @@ def test_an_upgrade_is_told_beside_the_table_as_it_names_members() -> None:
     key = {"id": "1", "from": "15", "to": "18", "leader": "postgresql0", "phase": "follow", "holders": ["postgresql1"]}
     upgraded = view(TWO, upgrade=key)
     assert render("batman", upgraded) == render("batman", view(TWO))
-    assert remarks(upgraded)[0].startswith(" postgresql1: the data of 15 are kept, until")
+    assert remarks(upgraded)[0].startswith(" postgresql1: the data of 15 are kept for a rollback until")

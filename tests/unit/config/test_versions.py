@@ -87,7 +87,7 @@ def test_only_a_note_of_the_daemon_decides_between_them(tmp_path: Path) -> None:
     taken.write_text("remember the milk\n")
     assert versions.present(section) == "15"
     conversion = Conversion(str(taken)[:-8], f"{tmp_path}/19/data.new", f"{tmp_path}/19/data.new.work")
-    with pytest.raises(ConversionError, match=r"data\.upgrade is not from this daemon"):
+    with pytest.raises(ConversionError, match=r"data\.upgrade was not created by this daemon"):
         conversion.begin()
     assert (settle(conversion.data_dir, None), taken.read_text()) == ("", "remember the milk\n")
     taken.unlink()

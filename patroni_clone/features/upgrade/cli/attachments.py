@@ -19,7 +19,7 @@ def notes(cluster: Cluster) -> Iterator[str]:
     key, behind = cluster.upgrade, [m for m in cluster.members if m.upgrade]
     if key is not None and key.holders and key.phase in (Phase.FOLLOW, Phase.DONE):
         where = ", ".join(key.holders)
-        yield f" {where}: the data of {key.from_version} are kept, until `patronictl upgrade --finish`"
+        yield f" {where}: the data of {key.from_version} are kept for a rollback until `patronictl upgrade --finish`"
     if key is None or (not behind and key.phase in (Phase.DONE, Phase.ROLLBACK, Phase.CANCELLED)):
         return
     parts = [f" Upgrade {key.from_version} -> {key.to_version}: {key.phase}"]
@@ -30,7 +30,7 @@ def notes(cluster: Cluster) -> Iterator[str]:
         parts.append(f"no writes {'from' if until else 'since'} {_time_of_day(key.stopped)}{until}")
     yield ", ".join(parts)
     if key.committed and key.reserve:
-        yield f" {key.reserve} keeps the data of {key.from_version}, until `patronictl upgrade --finish`"
+        yield f" {key.reserve} keeps the data of {key.from_version} for a rollback until `patronictl upgrade --finish`"
 
 
 def _time_of_day(moment: float) -> str:
@@ -42,8 +42,8 @@ def kept_for_rollback(cluster: Cluster, member: Member) -> CheckResult | None:
     upgrade = cluster.upgrade
     if upgrade is None or upgrade.kept_by != member.name or member.running:
         return None
-    text = f"is down on purpose: it keeps the data of PostgreSQL {upgrade.from_version}, the way back"
-    return hint("members", text, "If nobody needs that any more: patronictl upgrade --finish", member.name)
+    text = f"is down on purpose, because it keeps the data of PostgreSQL {upgrade.from_version} for a rollback"
+    return hint("members", text, "If you no longer need a rollback, run patronictl upgrade --finish", member.name)
 
 
 UPGRADE = CliFeature(notes=notes, down_on_purpose=kept_for_rollback)

@@ -40,7 +40,10 @@ def run(
 ) -> int:
     """Run the command. Return 0 if it is done or there was nothing to do, and otherwise 1. Raises UsageError."""
     if cancel + back + finish > (to is None and bin_dir is None and not dry_run):
-        raise click.UsageError("--cancel, --back and --finish go alone: each ends an upgrade that has begun")
+        raise click.UsageError(
+            "--cancel, --back and --finish each end an upgrade that has begun, and cannot be combined with each "
+            "other or with --to, --bin-dir or --dry-run"
+        )
     if cancel:
         return major_upgrade.cancel(session, name, group)
     if finish:
@@ -50,7 +53,7 @@ def run(
     if to.isdecimal() if to is not None else bin_dir is not None:
         if pending or everybody or since or leader != "switchover" or parallel != 1:
             raise click.UsageError(
-                "--pending, --all, --since, --leader and --parallel go without another major version"
+                "--pending, --all, --since, --leader and --parallel cannot be used for a major upgrade"
             )
         accepted = frozenset(filter(None, (accept or "").replace(" ", "").split(",")))
         seconds = None if timeout is None else _parse_timeout(timeout)
@@ -59,7 +62,7 @@ def run(
             return major.rehearse(session, name, group, wish)
         return major_upgrade.upgrade(session, name, group, wish, force=force)
     if bin_dir or accept or keep != "auto":
-        raise click.UsageError("--bin-dir, --accept and --keep are for another major version: --to 18, for example")
+        raise click.UsageError("--bin-dir, --accept and --keep require a major upgrade, such as --to 18")
     options = rolling.Options(
         to=None if to is None else _parse_version(to),
         wanted=Wanted(pending, None if since is None else _parse_time(since)),
@@ -79,7 +82,7 @@ def _parse_version(text: str) -> int:
     number = version_number(text) if text.isascii() and len(text) < 20 else None
     if number is not None and format_version(number) == text:
         return number
-    raise click.BadParameter(f"{text!r} is no version of PostgreSQL such as 16.4", param_hint="--to")
+    raise click.BadParameter(f"{text!r} is not a PostgreSQL version such as 16.4", param_hint="--to")
 
 
 def _parse_major(text: str | None) -> int:
@@ -87,13 +90,13 @@ def _parse_major(text: str | None) -> int:
     if text is None:
         return 0
     if len(text) > 20 or not 10 <= int(text) < 1000:
-        raise click.BadParameter(f"{text} is no major version of PostgreSQL such as 18", param_hint="--to")
+        raise click.BadParameter(f"{text} is not a PostgreSQL major version such as 18", param_hint="--to")
     return int(text) * 10000
 
 
 def _check_absolute(path: str | None) -> str | None:
     if path is not None and not path.startswith("/"):
-        raise click.BadParameter(f"{path!r} is no absolute path", param_hint="--bin-dir")
+        raise click.BadParameter(f"{path!r} is not an absolute path", param_hint="--bin-dir")
     return path
 
 

@@ -124,7 +124,7 @@ def _query_member(store: Store, member: Member) -> Server:
     except ApiError as error:
         return Server(member, problem=str(error))
     if not isinstance(document, dict) or "state" not in document:
-        return Server(member, problem=f"{member.api_url} gave no status document")
+        return Server(member, problem=f"{member.api_url} returned no status document")
     return read_server(member, document)
 
 

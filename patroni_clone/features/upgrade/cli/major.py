@@ -72,13 +72,13 @@ def reached(view: View, wish: Wish) -> bool:
     Raises ClickException if the cluster does not exist.
     """
     if not view.servers:
-        raise click.ClickException(f"There is no cluster {view.name} in the store, or it has no members")
+        raise click.ClickException(f"There is no cluster {view.name} in the DCS, or it has no members")
     leader, to = view.server(view.leader), format_major(wish.major)
     if leader is None or not wish.major or leader.running // 10000 != wish.major // 10000:
         return False
-    text = f"{view.name} runs PostgreSQL {to} already"
+    text = f"{view.name} already runs PostgreSQL {to}"
     if behind := [s.name for s in view.servers if s.member.upgrade and s.name != view.reserve]:
-        text += f", and {', '.join(behind)} will get it"
+        text += f", and {', '.join(behind)} will be upgraded to it"
     if kept := plan.way_back(view):
         text += f". {kept}"
     if wish.as_json:
@@ -90,7 +90,7 @@ def reached(view: View, wish: Wish) -> bool:
 def check(store: Store, wish: Wish) -> tuple[View, Report]:
     """Make every member check itself, and combine the results."""
     view = look(store)
-    click.echo(f"Checking {', '.join(s.name for s in view.servers)}: this takes some seconds", err=True)
+    click.echo(f"Checking {', '.join(s.name for s in view.servers)}. This takes a few seconds", err=True)
     examined = map_in_parallel(lambda server: _examine(store, server, wish), view.servers)
     return view, combined(view, examined, wish)
 
@@ -149,13 +149,19 @@ def _cluster_findings(view: View, wish: Wish) -> Iterator[Finding]:
     if reason := plan.permanent_obstacle(view) or plan.way_back(view):
         yield Finding("state", "error", reason)
     for reason in plan.unready(view, [view.reserve]):
-        yield Finding("state", "error", reason, f"See: patronictl explain {view.name}")
+        yield Finding("state", "error", reason, f"For details, run patronictl explain {view.name}")
     for name in view.absent():
-        fix = "Start it first, because it may be unable to run the new version. After a day it needs a new base backup"
+        fix = (
+            "Start it first, because it may be unable to run the new version. If it stays down for more than a day, "
+            "it needs a new base backup"
+        )
         yield Finding("members", "warning", "is down, so it was not checked", fix, name)
     if slots := _external_slots(view):
-        text = f"the permanent slots {', '.join(slots)} are for others, such as a standby cluster: it follows no longer"
-        yield Finding("standby", "accept", text, "Upgrade standby clusters within a day, too. Others begin again")
+        text = (
+            f"the permanent slots {', '.join(slots)} serve external consumers, such as a standby cluster, which will "
+            "stop replicating"
+        )
+        yield Finding("standby", "accept", text, "Upgrade standby clusters within a day. Set up other consumers again")
 
 
 def _external_slots(view: View) -> list[str]:
@@ -179,8 +185,11 @@ def _rollback_findings(view: View, examined: Sequence[Examination], wish: Wish) 
         return
     if wish.keep == "clone":
         without = [s.name for s, found in zip(view.servers, examined, strict=False) if not found.clones]
-        text = f"{', '.join(without)} cannot keep clones: that takes xfs or btrfs, free space, and no tablespaces"
-        yield Finding("keep", "error", text, "Let a replica keep the old data: --keep replica, or --keep copy")
+        text = (
+            f"{', '.join(without)} cannot keep the old data as file clones, which require XFS or Btrfs, free space, "
+            "and no tablespaces"
+        )
+        yield Finding("keep", "error", text, "Use --keep replica or --keep copy to let a replica keep the old data")
         return
     able = [s.name for s in view.replicas if not s.tags.nofailover]
     room = {s.name: found.size for s, found in zip(view.servers, examined, strict=False) if s.name in able}
@@ -189,17 +198,22 @@ def _rollback_findings(view: View, examined: Sequence[Examination], wish: Wish) 
     if strict and len(able) < 2:  # Commits would have to wait for the copy.
         largest = 0
     if largest and (wish.keep == "copy" or (wish.keep == "auto" and len(able) < 2)):
-        text = f"a replica copies its {largest >> 20} MB to keep the old data, and cannot take over meanwhile"
-        yield Finding("keep", "warning", text, "Without a way back there is no copy: --keep none")
+        text = f"a replica copies its {largest >> 20} MB to keep the old data, and cannot be promoted meanwhile"
+        yield Finding("keep", "warning", text, "To avoid the copy, give up the rollback with --keep none")
     elif wish.keep == "copy":
-        text = "no replica can be spared to copy its data, or has room for them once more, and no tablespaces"
-        yield Finding("keep", "error", text, "Make room there, or go without a way back: --keep none")
+        text = (
+            "no replica can copy the old data. That requires a spare replica with enough free disk space and no "
+            "tablespaces"
+        )
+        yield Finding("keep", "error", text, "Free disk space on a replica, or give up the rollback with --keep none")
     elif len(able) == 1 and wish.keep == "replica":
-        text = f"{able[0]} stays down with the old data until `--finish`, and no other member can take over"
+        text = f"{able[0]} stays down with the old data until `--finish`, and no other member can be promoted"
         yield Finding("keep", "error" if strict else "warning", text + (" or confirm commits" if strict else ""))
     elif len(able) < 2:
-        text = "no replica can be spared to keep the old data: there is no way back once the new version runs"
-        fix = "Take a backup before" + (", or let the only replica keep them: --keep replica" if able else "")
+        text = "no replica can be spared to keep the old data, so a rollback is impossible once the new version runs"
+        fix = "Take a backup first" + (
+            ", or use --keep replica to let the only replica keep the old data" if able else ""
+        )
         yield Finding("keep", "accept", text, fix)
 
 
@@ -217,7 +231,7 @@ def _print(view: View, report: Report, wish: Wish) -> None:
     to = wish.major or report.installed
     upgrade = f"{view.name} from PostgreSQL {format_major(report.before)} to {format_major(to) if to else wish.bin_dir}"
     if errors:
-        click.echo(f"Not ready to upgrade {upgrade}. To repair: {', '.join(errors)}")
+        click.echo(f"Not ready to upgrade {upgrade}. Fix the errors of these checks first: {', '.join(errors)}")
     elif to_accept:
         click.echo(f"Ready to upgrade {upgrade}, if you accept the findings: --accept {','.join(to_accept)}")
     else:

@@ -60,7 +60,7 @@ def refusal(view: View, to: int | None) -> str:
     other = [s for s in known if s.running and _major(s.running) != _major(s.installed)]
     if other:
         return (
-            f"{names(other)}: the programs in postgresql.bin_dir are of another major version than the data "
+            f"{names(other)}: the programs in postgresql.bin_dir have a different major version than the data "
             f"(installed: {shown}). Correct bin_dir, then reload the member"
         )
     if to is not None and any(s.installed != to for s in view.servers):
@@ -71,7 +71,8 @@ def refusal(view: View, to: int | None) -> str:
     if older and to is None:
         version = format_version(older[0].installed)
         return (
-            f"{names(older)}: the installed version {version} is older than the running one. To go back: --to {version}"
+            f"{names(older)}: the installed version {version} is older than the running one. To downgrade, use --to "
+            f"{version}"
         )
     return ""
 
@@ -83,9 +84,9 @@ def _major(version: int) -> int:
 def permanent_obstacle(view: View) -> str:
     """Return what prevents a run until the operator acts, or an empty string."""
     if view.settings.pause:
-        return f"The cluster is paused. End that with: patronictl resume {view.name}"
+        return f"The cluster is paused. Resume it with: patronictl resume {view.name}"
     if view.request is not None and view.request.scheduled_at is not None:
-        return f"In this cluster {view.handover}. Cancel it with: patronictl flush {view.name} switchover"
+        return f"In this cluster, {view.handover}. Cancel it with: patronictl flush {view.name} switchover"
     return way_back(view) if view.reserve else ""
 
 
@@ -94,9 +95,9 @@ def way_back(view: View) -> str:
     key = view.upgrade
     if key is None or key.phase not in (Phase.FOLLOW, Phase.DONE) or not (key.reserve or key.holders):
         return ""
-    who = f"{key.reserve} is down, and has" if key.reserve else f"{', '.join(key.holders)} still have"
-    text = f"{who} the data of PostgreSQL {key.from_version}, the way back from the upgrade"
-    return f"{text}. End that first: patronictl upgrade --finish, or --back"
+    who = f"{key.reserve} is down and has" if key.reserve else f"{', '.join(key.holders)} still have"
+    text = f"{who} the data of PostgreSQL {key.from_version} for a rollback"
+    return f"{text}. First run patronictl upgrade with --finish or --back"
 
 
 def unready(view: View, busy: Collection[str] = ()) -> list[str]:
@@ -120,17 +121,17 @@ def unready(view: View, busy: Collection[str] = ()) -> list[str]:
 def trouble(view: View, server: Server) -> str:
     """Return a clause such as `does not stream` if a member is unhealthy, and otherwise an empty string."""
     if server.problem:
-        return f"does not answer ({server.problem})"
+        return f"does not respond ({server.problem})"
     if server.state != "running":
         return f"is in the state {server.state!r}"
     if server.name == view.leader:
         standby = view.settings.standby_cluster is not None
-        return "" if server.primary or standby else "leads, but takes no writes yet"
+        return "" if server.primary or standby else "is the leader, but does not accept writes yet"
     if not server.streaming and not server.tags.nostream:
-        return "does not stream"
+        return "is not streaming"
     leader = view.server(view.leader)
     if leader and server.timeline != leader.timeline:
-        return f"is on timeline {server.timeline}, the leader on {leader.timeline}"
+        return f"is on timeline {server.timeline}, but the leader is on {leader.timeline}"
     return ""
 
 
@@ -203,7 +204,7 @@ def steps(view: View, wanted: Wanted, leader: LeaderStep) -> list[Step]:
         elif able := successors(view):
             step = Step(server, f"switchover to {able[0].name}", number + 1, able[0].name)
         else:
-            step = Step(server, "no member can take over")
+            step = Step(server, "no member can be promoted")
         number = step.number or number
         found.append(step)
     return found
@@ -215,10 +216,13 @@ def warnings(view: View, planned: Sequence[Step]) -> list[str]:
     able = [s for s in view.replicas if not s.tags.nosync]
     strict = view.settings.synchronous_mode != "off" and view.settings.synchronous_mode_strict
     if strict and len(able) == 1 and any(s.number and s.server.name == able[0].name for s in planned):
-        found.append(f"Writes wait while {able[0].name} restarts: it is the only synchronous standby, in strict mode")
+        found.append(
+            f"Writes will wait while {able[0].name} restarts, because it is the only synchronous standby and strict "
+            "mode is on"
+        )
     if any(s.server.name == view.leader and s.number and not s.successor for s in planned):
-        found.append(f"Nobody can write while {view.leader} restarts")
+        found.append(f"The cluster will not accept writes while {view.leader} restarts")
     unknown = [s.server for s in planned if not s.server.installed and not s.text]
     if unknown:
-        found.append(f"{names(unknown)}: the installed version is not known. Only --all restarts such members")
+        found.append(f"{names(unknown)}: the installed version is unknown. Only --all restarts such members")
     return found

@@ -88,13 +88,13 @@ def _run(store: Store, options: Options, report: Report) -> None:
         report.tell(warning)
     if options.dry_run:
         if missing := plan.unready(view):
-            raise NotDone(f"It could not begin now: {'; '.join(missing)}")
+            raise NotDone(f"The restarts could not begin now: {'; '.join(missing)}")
         return
     left = [s for s in view.servers if options.wanted.needs(s)]
     if left and options.leader != "skip" and not any(step.number for step in steps):
         raise NotDone(no_successor(left[0]))
     if any(step.number for step in steps):
-        if not options.force and not click.confirm("Go on?", err=options.as_json):
+        if not options.force and not click.confirm("Continue?", err=options.as_json):
             raise NotDone("Nothing was done")
         with _interruptible() as interrupted:
             view, left = Rolling(store, options, report, len(view.synchronous), interrupted).carry_out()
@@ -104,8 +104,8 @@ def _run(store: Store, options: Options, report: Report) -> None:
 def no_successor(leader: Server) -> str:
     """Return the message that explains why the leader is not restarted, and what the operator can do."""
     return (
-        f"{leader.name} still leads with {format_version(leader.running)}, as no member can take over. "
-        "With --leader restart it is restarted itself: nobody can write meanwhile"
+        f"{leader.name} is still the leader with {format_version(leader.running)}, because no other member can be "
+        "promoted. Use --leader restart to restart it in place; writes stop during that restart"
     )
 
 
@@ -132,7 +132,9 @@ def _wait_until_ready(store: Store, options: Options) -> View:
         if not missing or options.dry_run:
             return view
         if time.monotonic() > end:
-            raise NotDone(f"Nothing was done, because {'; '.join(missing)}. See: patronictl explain {view.name}")
+            raise NotDone(
+                f"Nothing was done, because {'; '.join(missing)}. For details, run patronictl explain {view.name}"
+            )
         if not announced:
             announced = True
             click.echo(f"Waiting up to {BEGIN_SECONDS:.0f} seconds: {'; '.join(missing)}", err=True)
@@ -204,7 +206,7 @@ class Rolling:
             try:
                 view = look(self._store)
             except StoreUnreachable as error:
-                self._wait_for([f"the store gives no answer: {error.message}"])
+                self._wait_for([f"the DCS is unreachable: {error.message}"])
             else:
                 self._check_restarts(view)
                 stopped = self._failure or self._interrupted.is_set()
@@ -214,7 +216,7 @@ class Rolling:
                 raise NotDone(f"{self._failure or 'Interrupted'}. {self._resume_advice()}")
             if self._interrupted.is_set() and not announced:
                 announced = True
-                click.echo(f"No other restart begins. Waiting for {', '.join(self._busy)}", err=True)
+                click.echo(f"No further restart will begin. Waiting for {', '.join(self._busy)}", err=True)
             time.sleep(LOOK_SECONDS)
 
     def _left(self, view: View) -> list[Server]:
@@ -223,9 +225,11 @@ class Rolling:
 
     def _resume_advice(self) -> str:
         if not self._options.everybody:
-            return "Nothing more was begun: repeat the command to go on"
+            return "No further restart was started. Repeat the command to continue"
         since = self._options.wanted.since
-        return f"Nothing more was begun. To go on, repeat the command with --since '{since}' in place of --all"
+        return (
+            f"No further restart was started. To continue, repeat the command with --since '{since}' instead of --all"
+        )
 
     # Restarts in progress
 
@@ -255,17 +259,17 @@ class Rolling:
     def _trouble(self, view: View, server: Server | None, restart: _Restart) -> str:
         """Return a clause that describes why a member's restart is not complete, or an empty string."""
         if server is None:
-            return "has no key in the store"
+            return "has no member key in the DCS"
         if trouble := plan.trouble(view, server):
             return trouble
         if restart.successor and server.name == view.leader:
-            return "still leads"
+            return "is still the leader"
         if server.started == restart.before.started and self._options.wanted.needs(server):
             return f"still runs {format_version(server.running)}, started {server.started}"
         if server.outdated:
             return f"runs {format_version(server.running)}, but {format_version(server.installed)} is installed"
         if server.name != view.leader and view.lag(server) > self._options.max_lag:
-            return f"has {view.lag(server) >> 20} MB to replay"
+            return f"has {view.lag(server) >> 20} MB of WAL left to replay"
         return ""
 
     def _mark_finished(self, view: View, server: Server, restart: _Restart) -> None:
@@ -275,7 +279,7 @@ class Rolling:
         self._waiting_since = time.monotonic()
         version = format_version(server.running)
         if restart.successor:
-            text = f"handed over to {view.leader}, now {version}, streaming"
+            text = f"switched over to {view.leader}, now {version}, streaming"
         elif server.name == view.leader:
             text = f"{version}, the leader ({self._waiting_since - restart.began:.0f} s)"
         else:
@@ -320,7 +324,9 @@ class Rolling:
             self._busy[leader.name] = _Restart(leader, self._restart_request(leader))
             return
         if self._handed_over:
-            self._failure = f"{leader.name} has become the leader meanwhile, and one switchover was done already"
+            self._failure = (
+                f"{leader.name} has become the leader in the meantime, and this command performs only one switchover"
+            )
             return
         waiting = self._left(view)
         able = [s for s in plan.successors(view) if s not in waiting]

@@ -26,17 +26,17 @@ SILENT_SECONDS = 120.0
 _KEEP = {"auto": True, "none": False}
 """The REST API's values for these two choices of `--keep`. The other choices are sent unchanged."""
 _PHASES: dict[str, str] = {
-    Phase.PREPARE: "checks, and prepares an empty cluster of {to}. Writes go on",
-    Phase.STOP: "writes end here. {leader} stops PostgreSQL {before}",
+    Phase.PREPARE: "runs the checks and prepares an empty PostgreSQL {to} cluster. Writes continue",
+    Phase.STOP: "the write outage begins. {leader} stops PostgreSQL {before}",
     Phase.CONVERT: "runs pg_upgrade",
-    Phase.FOLLOW: "leads with PostgreSQL {to}",
-    Phase.DONE: "has complete statistics",
-    Phase.ROLLBACK: "goes back to PostgreSQL {to}",
+    Phase.FOLLOW: "is the primary with PostgreSQL {to}",
+    Phase.DONE: "has rebuilt the planner statistics",
+    Phase.ROLLBACK: "rolls back to PostgreSQL {to}",
 }
 
 
 _OF_STANDBY_CLUSTERS: dict[str, str] = {
-    Phase.PREPARE: "gets PostgreSQL {to} from the primary cluster",
+    Phase.PREPARE: "fetches the PostgreSQL {to} data from the primary cluster",
     Phase.FOLLOW: "follows the primary cluster with PostgreSQL {to}",
     Phase.DONE: "follows the primary cluster with PostgreSQL {to}",
 }
@@ -61,7 +61,7 @@ def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *
     question = f"Upgrade {view.name} from {format_major(report.before)} to {to}?"
     if view.settings.standby_cluster is None:
         size = f"{report.relations} tables and indexes in {report.databases} databases"
-        question += f" No writes while {view.leader} converts {size}"
+        question += f" Writes stop while {view.leader} converts {size}"
     if not force and not click.confirm(question):
         return 1
     begun = datetime.now().astimezone()
@@ -79,7 +79,7 @@ def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *
         if key is not None and key.id != former:
             return _watch(store, key.id, wish)
         if (datetime.now().astimezone() - begun).total_seconds() > SILENT_SECONDS:
-            raise click.ClickException(f"{view.leader} did not begin: see its log")
+            raise click.ClickException(f"{view.leader} did not begin the upgrade. See its log")
         time.sleep(LOOK_SECONDS)
 
 
@@ -100,7 +100,9 @@ def cancel(session: Session, name: str | None, group: int | None) -> int:
     present, view = store.read().upgrade, look(store)
     lost = present is not None and present.phase == Phase.ROLLBACK and view.leader is None
     if present is None or not (present.pending or lost):
-        raise click.ClickException("No upgrade is in progress that could be cancelled. To go back after it: --back")
+        raise click.ClickException(
+            "No upgrade that can be cancelled is in progress. To roll back a completed upgrade, use --back"
+        )
     if lost:
         _expect_no_pause(view)
     # To cancel a failed rollback, prefer the member with the most WAL of the new version.
@@ -126,23 +128,25 @@ def back(session: Session, name: str | None, group: int | None, wish: Wish, *, f
     able = _holders(view, present) if present is not None and present.committed else []
     if present is not None and begun and view.leader is None and not able:
         raise click.ClickException(
-            f"{present.leader} gives no answer, and no other member has the data of PostgreSQL {present.to_version}. "
-            f"Start its daemon, or let the cluster keep PostgreSQL {present.from_version}: --cancel"
+            f"{present.leader} does not respond, and no other member has the data of PostgreSQL {present.to_version}. "
+            f"Start its daemon, or use --cancel to stay on PostgreSQL {present.from_version}"
         )
     if present is None or not able:
-        raise click.ClickException("No member has kept the data from before an upgrade, so there is no way back")
+        raise click.ClickException("No member has kept the data from before an upgrade, so a rollback is impossible")
     since = "the upgrade" if begun else _format_time(present.opened or present.stopped)
     click.echo(f"Everything written since {since} will be lost", err=True)
     if begun and present.opened:
-        text = f"Also what {present.leader} has written with PostgreSQL {present.to_version}, since"
+        text = f"So will everything that {present.leader} has written with PostgreSQL {present.to_version} since"
         click.echo(f"{text} {_format_time(present.opened)}", err=True)
     if _may_have_logical_slots(view):
         click.echo("All logical replication slots will be dropped, and their consumers must start over", err=True)
     if present.subscriptions:
-        click.echo(f"The subscriptions {', '.join(present.subscriptions)} will not receive it again", err=True)
+        click.echo(
+            f"The subscriptions {', '.join(present.subscriptions)} will not receive the lost changes again", err=True
+        )
     old = present.to_version if begun else present.from_version
-    if not force and (typed := click.prompt(f"Type {view.name} to go back to PostgreSQL {old}")) != view.name:
-        raise click.ClickException(f"Nothing was done: {typed!r} is not the name of the cluster, {view.name}")
+    if not force and (typed := click.prompt(f"Type {view.name} to roll back to PostgreSQL {old}")) != view.name:
+        raise click.ClickException(f"Nothing was done, because {typed!r} is not the name of the cluster, {view.name}")
     # A member may have been cloned again since, so several are tried.
     click.echo(_send_to_any(store, view, able, {"action": "back"}), err=wish.as_json)
     return _watch(store, present.id, wish, [*view.absent(), *(server.name for server in view.servers)])
@@ -159,7 +163,8 @@ def _expect_no_pause(view: View) -> None:
     """Raise ClickException if the cluster is paused, because no member would then become the new leader."""
     if view.settings.pause:
         raise click.ClickException(
-            f"The cluster is paused, and nobody would lead. Nothing was done. First: patronictl resume {view.name}"
+            "Nothing was done, because the cluster is paused and no member would be promoted. First run patronictl "
+            f"resume {view.name}"
         )
 
 
@@ -203,7 +208,7 @@ def finish(session: Session, name: str | None, group: int | None, *, force: bool
     view = look(store)
     if view.upgrade is not None and plan.way_back(view):
         old = f"PostgreSQL {view.upgrade.from_version}"
-        confirm(f"Remove the data of {old}? {view.name} cannot go back to it then", "Nothing was done", force)
+        confirm(f"Remove the data of {old}? {view.name} can then no longer be rolled back", "Nothing was done", force)
     elif view.upgrade is not None and view.upgrade.phase == Phase.ROLLBACK and view.upgrade.slots:
         slots = ", ".join(view.upgrade.slots)
         question = f"Have the consumers of the slots {slots} been reset? Otherwise they will skip commits"
@@ -231,7 +236,9 @@ def _send(store: Store, view: View, name: str | None, body: Mapping[str, object]
     server = view.server(name)
     if server is None:
         raise click.ClickException(
-            f"{name} is not running, and only this member can do it: start its daemon" if name else "There is no leader"
+            f"{name} is not running, and only that member can do this. Start its daemon"
+            if name
+            else "There is no leader"
         )
     try:
         answer = store.session.request(server.member, "POST", "/upgrade", body)
@@ -264,7 +271,7 @@ def _watch(store: Store, known: str, wish: Wish, members: Collection[str] = ()) 
                 continue
             heard = time.monotonic()
             if key is None or key.id != known:
-                raise click.ClickException("Another upgrade has begun meanwhile. Repeat the command to see it")
+                raise click.ClickException("Another upgrade has begun in the meantime. Repeat the command to see it")
             seen.update(server.name for server in view.servers)
             for line in _news(view, key):
                 if line not in printed:
@@ -276,14 +283,21 @@ def _watch(store: Store, known: str, wish: Wish, members: Collection[str] = ()) 
                 return _ended(view, key, wish, seen)
             time.sleep(LOOK_SECONDS)
     except KeyboardInterrupt:
-        click.echo("The members go on. Repeat the command to see how far they are; --cancel ends the upgrade", err=True)
+        click.echo(
+            "The upgrade continues on the members. Repeat the command to see its progress, or use --cancel to cancel "
+            "it",
+            err=True,
+        )
         return 1
 
 
 def _news(view: View, key: Upgrade) -> list[str]:
     """Return lines that describe the current state of the upgrade."""
     if view.settings.pause and view.leader is None:
-        return [f"Nobody leads, and in pause nobody will. To go on: patronictl resume {view.name}"]
+        return [
+            "The cluster has no leader, and none is elected while it is paused. To continue, run patronictl resume "
+            f"{view.name}"
+        ]
     if key.phase == Phase.CANCELLED:
         return []
     words = {"to": key.to_version, "before": key.from_version, "leader": key.leader}
@@ -303,17 +317,20 @@ def _news(view: View, key: Upgrade) -> list[str]:
         and leader.primary
         and _runs_target(leader.running, key)
     ):
-        lines = [f"{leader.name}: leads with PostgreSQL {key.to_version} again"]
+        lines = [f"{leader.name}: is the primary with PostgreSQL {key.to_version} again"]
     elif key.phase == Phase.ROLLBACK and not _rollback_in_progress(view, key):
-        text = f"No member leads: {key.leader} has the data of {key.to_version}, and gives no answer"
-        return [f"{text}. If it is lost: repeat --back for another member that has them, or --cancel"]
+        text = f"The cluster has no leader, because {key.leader} has the data of {key.to_version} and does not respond"
+        return [f"{text}. If it is lost, repeat --back to use another member that has these data, or use --cancel"]
     if (
         key.phase != Phase.ROLLBACK
         and key.committed
         and view.leader is None
         and all(s.member.upgrade for s in view.servers)
     ):
-        return [f"No member leads: only {key.leader} has {key.to_version}. If it is lost for good: --back"]
+        return [
+            f"The cluster has no leader, because only {key.leader} has {key.to_version}. If it is permanently lost, "
+            "use --back"
+        ]
     if key.committed:
         lines += [
             f"{server.name}: {key.to_version}, streaming"
@@ -321,7 +338,7 @@ def _news(view: View, key: Upgrade) -> list[str]:
             if server.streaming and _runs_target(server.running, key)
         ]
         lines += [
-            f"{server.name}: could not get PostgreSQL {key.to_version}, and tries again. See the log of this member"
+            f"{server.name}: could not switch to PostgreSQL {key.to_version} and will retry. See the log of this member"
             for server in view.replicas
             if server.member.upgrade == FAILED
         ]
@@ -350,7 +367,7 @@ def _ended(view: View, key: Upgrade, wish: Wish, seen: Collection[str] = ()) -> 
         kept = {"seconds_without_writes": pause, "way_back": key.reserve or ", ".join(key.holders) or None}
         click.echo(json.dumps({**content, **kept, "down": down, "dropped_slots": dropped}))
     elif not changed:
-        click.echo(f"Error: {view.name} still has PostgreSQL {key.from_version}: {key.why}", err=True)
+        click.echo(f"Error: {view.name} still runs PostgreSQL {key.from_version}: {key.why}", err=True)
     elif key.phase == Phase.ROLLBACK:
         running = ", ".join(server.name for server in view.servers)
         click.echo(f"{view.name} runs PostgreSQL {key.to_version} again, on {running}")
@@ -359,21 +376,23 @@ def _ended(view: View, key: Upgrade, wish: Wish, seen: Collection[str] = ()) -> 
         served = view.settings.standby_cluster is None
         click.echo(
             f"{view.name} runs PostgreSQL {key.to_version}"
-            + (f". Nobody could write for {pause or '?'} s" if served else "")
+            + (f". Writes stopped for {pause or '?'} s" if served else "")
         )
         if key.holders:
             click.echo(
-                f"The data of {key.from_version} are kept on {', '.join(key.holders)}, and need more and more room. "
-                "To go back: --back. When nobody needs that any more: --finish"
+                f"The data of {key.from_version} are kept on {', '.join(key.holders)}, where they take more disk "
+                "space over time. Use --back to roll back, or --finish to remove them"
             )
         if key.reserve:
             click.echo(
-                f"{key.reserve} is down and keeps the data of {key.from_version}. To go back: --back. "
-                "When nobody needs that any more: --finish"
+                f"{key.reserve} is down and keeps the data of {key.from_version}. Use --back to roll back, or "
+                "--finish when you no longer need a rollback"
             )
-        click.echo(f"Backups from before restore PostgreSQL {key.from_version} only. Make one now")
+        click.echo(f"Earlier backups can restore only PostgreSQL {key.from_version}. Take a new backup now")
     for name in down if changed and not wish.as_json else ():
-        click.echo(f"{name} is down, and may still have PostgreSQL {key.from_version}. It follows when it is started")
+        click.echo(
+            f"{name} is down, and may still have PostgreSQL {key.from_version}. It will catch up when it is started"
+        )
     return 0 if changed else 1
 
 
@@ -381,11 +400,11 @@ def _print_after_rollback(key: Upgrade) -> None:
     if key.slots:
         click.echo(
             f"The logical slots {', '.join(key.slots)} were dropped, because their consumers would have skipped "
-            "commits. Set each consumer up again with a new copy of its data. It can create its slot, or `--finish` "
-            "lets the daemon create the permanent ones"
+            "commits. Set each consumer up again with a new copy of its data. Consumers can create their own slots, "
+            "and `--finish` lets the daemon create the permanent ones"
         )
     if key.subscriptions:
         click.echo(
-            f"The subscriptions {', '.join(key.subscriptions)} miss the changes that PostgreSQL {key.from_version} has "
-            "applied, because their publishers do not send them again. Copy their tables again"
+            f"The subscriptions {', '.join(key.subscriptions)} lack the changes that PostgreSQL {key.from_version} "
+            "has applied, because their publishers do not send them again. Copy their tables again"
         )

@@ -235,7 +235,9 @@ def _carry(entry: os.DirEntry[str], goal: str, moved: Callable[[str], str], copy
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise
         # `lost+found`, for example. The trial start shows whether the server needs it.
-        logger.warning("%s is not taken along, or not completely: %s", entry.path, str(error)[:_SHOWN])
+        logger.warning(
+            "%s could not be copied completely to the new data directory: %s", entry.path, str(error)[:_SHOWN]
+        )
 
 
 def _link_or_copy(data_dir: str, source: str, goal: str) -> None:
@@ -263,7 +265,7 @@ def _write_base(old: Places, place: str, new: Places, postgres: str, base: Mappi
     """Write the base file: the new version's default configuration, followed by the old version's settings."""
     accepted = GucCheck(postgres).accepted(base) if base else {}
     if refused := sorted(base.keys() - accepted.keys()):
-        logger.warning("The new version does not take these settings of the old one: %s", ", ".join(refused))
+        logger.warning("The new version does not accept these settings of the old one: %s", ", ".join(refused))
     lines = [f"{name} = {quoted(old.moved(value, new))}\n" for name, value in sorted(accepted.items())]
     text += "\n# from the configuration of the former major version\n" + "".join(lines)
     path = os.path.join(place, f"{old.base_name}.base.conf")
@@ -281,6 +283,6 @@ def _carry_settings(old: Places, made: str, new: Places, postgres: str) -> None:
     lines, given = _altered_lines(old.data_dir), altered_settings(old.data_dir)
     accepted = GucCheck(postgres).accepted(given) if given else {}
     if refused := sorted(given.keys() - accepted.keys()):
-        logger.warning("The new version does not take what ALTER SYSTEM has set: %s", ", ".join(refused))
+        logger.warning("The new version does not accept these ALTER SYSTEM settings: %s", ", ".join(refused))
     with open(os.path.join(made, _AUTO), "a", encoding="utf-8", errors="surrogateescape") as file:
         file.writelines(f"{old.moved(line[0].rstrip(), new)}\n" for line in lines if line[1].lower() in accepted)

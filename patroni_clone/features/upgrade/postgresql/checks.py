@@ -139,21 +139,25 @@ class Checker:
     def _check_binaries(self) -> Iterator[Finding]:
         target, wanted = self._target, format_major(self._target.major)
         if target.major <= self._major:
-            down = "" if target.major == self._major else f". They cannot be taken back to {wanted}"
-            text = f"the data are of version {format_major(self._major)} already{down}"
+            down = "" if target.major == self._major else f". They cannot be downgraded to {wanted}"
+            text = f"the data directory is already at version {format_major(self._major)}{down}"
             yield self._finding("binaries", "error", text)
             return
         if target.missing:
             text = f"{target.bin_dir} lacks {', '.join(target.missing)}"
-            yield self._finding("binaries", "error", text, f"Install PostgreSQL {wanted}, or name its place: --bin-dir")
+            yield self._finding(
+                "binaries", "error", text, f"Install PostgreSQL {wanted}, or give its location with --bin-dir"
+            )
             return
         version = target.version
         if version // 10000 != target.major // 10000:
-            text = f"{target.bin_dir} is of PostgreSQL {format_version(version)}, not {wanted}"
-            yield self._finding("binaries", "error", text, "Name the directory of its programs: --bin-dir")
+            text = f"{target.bin_dir} contains PostgreSQL {format_version(version)}, not {wanted}"
+            yield self._finding(
+                "binaries", "error", text, "Give the directory of the new version's programs with --bin-dir"
+            )
         old = self._settings.program("postgres")
         if shutil.which(old) is None:
-            text = f"{old} is gone, and pg_upgrade needs the programs of both versions"
+            text = f"{old} does not exist, and pg_upgrade needs the programs of both versions"
             yield self._finding("binaries", "error", text, f"Install PostgreSQL {format_major(self._major)} again")
 
     def _check_paths(self) -> Iterator[Finding]:
@@ -172,24 +176,42 @@ class Checker:
         if taken := Conversion.name_taken(data_dir, new):
             yield self._finding("place", "error", taken, "Rename it")
         if reason := self._not_linkable(os.path.dirname(new)):
-            yield self._finding("place", "error", reason, "The new data must be on the file system of the old ones")
+            yield self._finding(
+                "place", "error", reason, "The new data directory must be on the same file system as the old one"
+            )
         pattern = os.path.join(data_dir, "pg_tblspc", "*")
         for link in glob.glob(pattern):
             place = os.path.realpath(link)
             if glob.glob(os.path.join(glob.escape(place), f"PG_{format_major(self._target.major)}_*")):
-                text = f"the tablespace {place} has a directory of the new version already"
-                yield self._finding("place", "error", text, "Remove it: an earlier pg_upgrade has left it")
+                text = f"the tablespace {place} already has a directory for the new version"
+                yield self._finding(
+                    "place", "error", text, "Remove that directory, which an earlier pg_upgrade left behind"
+                )
             if os.path.commonpath((place, os.path.realpath(data_dir))) == os.path.realpath(data_dir):
-                yield self._finding("place", "error", f"the tablespace {place} lies in the data directory", "Move it")
+                yield self._finding(
+                    "place",
+                    "error",
+                    f"the tablespace {place} is inside the data directory",
+                    "Move it out of the data directory",
+                )
 
     def _no_version(self, name: str, path: str) -> Finding:
-        fix = f"Write {{version}} instead of {format_major(self._major)}, and reload the member: its directories stay"
+        fix = (
+            f"Write {{version}} instead of {format_major(self._major)}, and reload the member. Its directories do not "
+            "change"
+        )
         if name == "bin_dir" and not self._section.get(name) and self._has_version(path):
             wanted = path.replace(format_major(self._major), "{version}")
-            fix = f"Write bin_dir: {wanted} into its section postgresql, and restart its daemon during a pause"
+            fix = (
+                f"Set bin_dir: {wanted} in the member's postgresql section, and restart its daemon while the cluster "
+                "is paused"
+            )
         elif not self._has_version(path):
-            fix = "Its path needs the version. The manual shows how to move it: Upgrades, Days before"
-        text = f"postgresql.{name} does not change with the version: {path} does not contain {{version}}"
+            fix = (
+                "The path must contain the version number. The manual's chapter on upgrades shows how to move the "
+                "directory"
+            )
+        text = f"postgresql.{name} must contain {{version}}, but it is {path}"
         return self._finding("place", "error", text, fix)
 
     def _has_version(self, path: str) -> bool:
@@ -200,21 +222,24 @@ class Checker:
         removed."""
         old, new = Places.of(self._settings), self._target.config_dir
         if new and os.path.realpath(new) == os.path.realpath(old.config_dir):
-            text = f"postgresql.config_dir is {new} for both versions, and each needs its own configuration"
-            fix = "Write {version} instead of the number. Without a number, move the files while the member is stopped"
+            text = f"postgresql.config_dir is {new} for both versions, but each needs its own configuration"
+            fix = (
+                "Write {version} instead of the version number. If the path has no number, move the files while the "
+                "member is stopped"
+            )
             yield self._finding("place", "error", text, fix)
         elif new and of_others(new):
             text = f"{new} is not empty. Packages of some distributions create a cluster there"
             yield self._finding("place", "error", text, "Remove it if it is not needed")
         elif new and not os.access(_existing(new), os.W_OK):
-            text = f"{new} cannot be made by this account"
-            yield self._finding("place", "error", text, f"As root: install -d -o ACCOUNT {new}")
+            text = f"{new} cannot be created by the daemon's OS user"
+            yield self._finding("place", "error", text, f"As root, run install -d -o OS_USER {new}")
         later = Places(self._target.data_dir, new)
         configured = self._section.get("parameters")
         given = {str(k): str(v) for k, v in configured.items()} if isinstance(configured, Mapping) else {}
         if lost := sorted(name for name, value in given.items() if old.moved(value, later) != value):
-            text = f"{listed(lost)} in postgresql.parameters name files of the old version, which are removed"
-            fix = "Write these paths relative to the data directory, or move the files to a place of their own"
+            text = f"{listed(lost)} in postgresql.parameters refer to files of the old version, which will be removed"
+            fix = "Use paths relative to the data directory, or move the files to a separate directory"
             yield self._finding("place", "error", text, fix)
 
     def _check_old_paths(self) -> Iterator[Finding]:
@@ -235,8 +260,8 @@ class Checker:
         wal = os.path.join(self._settings.data_dir, "pg_wal")
         place = os.path.realpath(wal)
         if os.path.islink(wal) and (os.path.ismount(place) or not os.access(os.path.dirname(place), os.W_OK)):
-            text = f"{place} holds the WAL, and no directory for the new version can be made beside it on that disk"
-            fix = "Stop the member, move the WAL into a directory below that one, and let pg_wal link to it"
+            text = f"{place} holds the WAL, and no directory for the new version can be created next to it on that disk"
+            fix = "Stop the member, move the WAL into a subdirectory of that directory, and point the pg_wal link to it"
             yield self._finding("place", "error", text, fix)
 
     def _not_linkable(self, parent: str) -> str:
@@ -248,7 +273,7 @@ class Checker:
             probe = tempfile.mktemp(prefix=".patroni-link-", dir=parent)
             os.link(source, probe)
         except OSError as error:
-            return f"no file of {self._settings.data_dir} can be linked into {parent}: {error.strerror}"
+            return f"files of {self._settings.data_dir} cannot be hard-linked into {parent}: {error.strerror}"
         finally:
             with suppress(OSError):
                 os.unlink(probe)
@@ -262,7 +287,7 @@ class Checker:
             text = (
                 f"{parent} has {free >> 20} MB free, and {needed >> 20} MB are needed for the catalogs of both versions"
             )
-            yield self._finding("space", "error", text, "Make room there")
+            yield self._finding("space", "error", text, "Free disk space there")
 
     # -- the running server
 
@@ -274,7 +299,7 @@ class Checker:
         try:
             self._facts = gather(self._query, self._settings, self._major, self._target.major)
         except QueryError as error:
-            yield self._finding("server", "error", f"the running server gives no answer: {error}", "See its log")
+            yield self._finding("server", "error", f"the running server does not respond: {error}", "See its log")
 
     def _check_primary(self) -> Iterator[Finding]:
         if not self._facts.primary:
@@ -282,26 +307,34 @@ class Checker:
         rows = self._facts.rows
         if rows["prepared"]:
             text = f"there are {len(rows['prepared'])} prepared transactions"
-            yield self._finding("prepared", "error", text, "Commit or roll them back: pg_prepared_xacts lists them")
+            yield self._finding(
+                "prepared", "error", text, "Commit or roll them back. The view pg_prepared_xacts lists them"
+            )
         logical = [str(name) for name, kind, *_ in rows["slots"] if kind == "logical"]
         if logical and self._major < 170000:
-            text = f"the logical slots {listed(logical)} are lost: their subscribers must start over"
-            yield self._finding("slots", "accept", text, "Let the subscribers read everything first")
+            text = f"the logical slots {listed(logical)} will be lost, so their subscribers must start over"
+            yield self._finding("slots", "accept", text, "Let the subscribers consume all changes first")
         others = [str(name) for name, kind, *_ in rows["slots"] if kind == "physical" and not self._own_slot(name)]
         if others:
-            text = f"somebody receives WAL by the slots {listed(others)}, which are lost: it is another cluster then"
-            yield self._finding("slots", "accept", text, "Let these programs begin again afterwards")
+            text = (
+                f"external clients receive WAL through the slots {listed(others)}, which will be lost because the "
+                "upgrade creates a new database cluster"
+            )
+            yield self._finding("slots", "accept", text, "Set up these clients again after the upgrade")
         lost = [str(name) for name, _, is_lost, _ in rows["slots"] if is_lost]
         if lost and self._major >= 170000:
             yield self._finding("slots", "error", f"the logical slots {listed(lost)} have lost WAL", "Drop them")
         unread = [str(name) for name, _, is_lost, is_unread in rows["slots"] if is_unread and not is_lost]
         if unread and self._major >= 170000:
-            text = f"nobody reads the logical slots {listed(unread)}, and pg_upgrade fails if they miss a change"
+            text = (
+                f"the logical slots {listed(unread)} have no active consumer, and pg_upgrade fails if they have "
+                "unconsumed changes"
+            )
             yield self._finding("slots", "accept", text, "Start their subscribers, or drop the slots")
         yield from self._check_privileges()
         names = [str(row[0]) for row in rows["subscriptions"]]
         if names and self._major < 170000:
-            text = f"the subscriptions {listed(names)} forget how far they are"
+            text = f"the subscriptions {listed(names)} will lose their replication position"
             yield self._finding("subscriptions", "accept", text, "Disable them, and create them again afterwards")
 
     def _check_privileges(self) -> Iterator[Finding]:
@@ -309,13 +342,13 @@ class Checker:
         role = self._settings.rewind.username or ""
         found = self._query(_MAY_READ.format(role=role.replace("'", "''"))) if role else [(True,)]
         if not found:
-            text = f"the role {role} does not exist, and replicas need it to ask the upgraded leader"
+            text = f"the role {role} does not exist, and replicas need it to query the upgraded leader"
             yield self._finding("rights", "error", text, "Create it, or remove postgresql.authentication.rewind")
         elif not found[0][0]:
-            text = f"{role} may not read the server's files, so each replica would need a complete new copy"
+            text = f"{role} may not read the server's files, so each replica would need a new base backup"
             fix = (
-                f"In the database {self._settings.database}: GRANT EXECUTE ON FUNCTION pg_stat_file(text, boolean), "
-                f'pg_read_binary_file(text, bigint, bigint, boolean) TO "{role}"'
+                f"In the database {self._settings.database}, run GRANT EXECUTE ON FUNCTION pg_stat_file(text, "
+                f'boolean), pg_read_binary_file(text, bigint, bigint, boolean) TO "{role}"'
             )
             yield self._finding("rights", "accept", text, fix)
 
@@ -327,19 +360,26 @@ class Checker:
         prepared = versions.archive_hook(self._section)
         # pgBackRest keeps clusters apart.
         if shared and not prepared and all("pgbackrest" in old[name] for name in shared):
-            text = "pgBackRest takes no WAL of the new cluster, which waits, until its stanza is upgraded"
-            fix = "Afterwards, or by postgresql.upgrade.archive: set pg1-path, and run pgbackrest stanza-upgrade"
+            text = (
+                "pgBackRest rejects the WAL of the new cluster until its stanza is upgraded, so WAL accumulates "
+                "until then"
+            )
+            fix = (
+                "Set pg1-path and run pgbackrest stanza-upgrade, either after the upgrade or in "
+                "postgresql.upgrade.archive"
+            )
             yield self._finding("archive", "warning", text, fix)
         elif foreign:
             text = (
-                f"{' and '.join(foreign)} would mix both clusters in one archive: their WAL files have the same names"
+                f"{' and '.join(foreign)} would mix both clusters in one archive, because their WAL files have the "
+                "same names"
             )
-            fix = "Set these commands in the configuration of the daemon, with {version}, and nowhere else"
+            fix = "Set these commands only in the daemon's configuration, and put {version} in them"
             yield self._finding("archive", "error", text, fix)
         elif shared and not prepared:
             text = (
-                f"{' and '.join(shared)} would mix both clusters in one archive, so WAL of the new version waits, and "
-                "fills the disk in the end"
+                f"{' and '.join(shared)} would mix both clusters in one archive, so the WAL of the new version is not "
+                "archived and eventually fills the disk"
             )
             fix = "Put {version} into these commands, or let postgresql.upgrade.archive prepare the archive"
             yield self._finding("archive", "accept", text, fix)
@@ -362,7 +402,10 @@ class Checker:
                 if not any(f.level == "error" and f.check == "trial" for f in self._found):
                     yield from self._check_real_configuration(server)
         except (EmptyServerError, OSError) as error:
-            fix = "Install the libraries that this member's configuration and ALTER SYSTEM name, or remove them there"
+            fix = (
+                "Install the libraries that this member's configuration and ALTER SYSTEM name, or remove them from "
+                "those settings"
+            )
             yield self._finding("trial", "error", f"an empty server of the new version does not start: {error}", fix)
         except QueryError as error:
             yield self._finding("trial", "error", f"a query of the check has failed: {error}")
@@ -374,7 +417,9 @@ class Checker:
         self._layout = {**old, layout.CATALOG: new[layout.CATALOG]}
         if difference := layout.mismatch(old, new):
             text = f"the new programs cannot read this member's table files: {difference}"
-            yield self._finding("binaries", "error", text, "Install a build with the options of the old one")
+            yield self._finding(
+                "binaries", "error", text, "Install a build that has the same compile-time options as the old one"
+            )
 
     def _check_real_configuration(self, server: EmptyServer) -> Iterator[Finding]:
         server.shut_down()
@@ -392,9 +437,10 @@ class Checker:
         port = address.port if address and address.port else settings.port
         user = self._facts.initdb[0].partition("=")[2]
         if reason := self._no_socket(port, user):
-            text = f"pg_upgrade --check cannot look at the running server: {reason}"
+            text = f"pg_upgrade --check cannot connect to the running server: {reason}"
             fix = (
-                "Set unix_socket_directories and a line `local all all scram-sha-256` in pg_hba, at least for the check"
+                "Set unix_socket_directories and add the line `local all all scram-sha-256` to pg_hba, at least for "
+                "the check"
             )
             yield self._finding("pg_upgrade", "accept", text, fix)
             return
@@ -412,7 +458,7 @@ class Checker:
                 done = self._commands.run(argv, env=env, timeout=PG_UPGRADE_SECONDS, cwd=where, c_locale=True)
             if not done.ok:
                 yield self._finding(
-                    "pg_upgrade", "error", explain(done, cwd=where), "Repair that, and run the command again"
+                    "pg_upgrade", "error", explain(done, cwd=where), "Fix the problem, and repeat the command"
                 )
 
     def _socket_directory(self) -> str:

@@ -51,11 +51,11 @@ class Compatibility:
         wanted = effective(self._settings, self._target, self._facts.base, self._role)
         accepted = GucCheck(self._target.program("postgres")).accepted(wanted)
         if refused := sorted(set(wanted) - set(accepted)):
-            text = f"the new version does not take the parameters {listed(refused)}"
-            yield self._finding("parameters", "warning", text, "They are left out")
+            text = f"the new version does not accept the parameters {listed(refused)}"
+            yield self._finding("parameters", "warning", text, "The upgrade omits them")
         if "ssl" in refused:  # otherwise clients would send their passwords in the clear
             text = "the new version is built without TLS, and ssl is on"
-            yield self._finding("trial", "error", text, "Install another")
+            yield self._finding("trial", "error", text, "Install a build with TLS support")
         self._server.start(accepted, self._custom_conf())
         yield from self._check_libraries(accepted.get("archive_library", ""))
         yield from self._check_access_rules(query)
@@ -105,7 +105,9 @@ class Compatibility:
         if rules := self._server.query(sql):
             errors = "; ".join(f"line {line}: {error}" for line, error in rules[:_SHOWN])
             text = f"the new version cannot read {present}, and would not start with it: {errors}"
-            yield self._finding("trial", "error", text, "Correct these lines, in postgresql.pg_hba if they are there")
+            yield self._finding(
+                "trial", "error", text, "Correct these lines, in postgresql.pg_hba if they come from there"
+            )
 
     def _check_extensions(self) -> Iterator[Finding]:
         """pg_upgrade keeps the installed version of an extension. The new installation must offer that version or, as
@@ -116,18 +118,18 @@ class Compatibility:
         installed = sorted({pair for database in self._facts.databases for pair in database.extensions})
         for name, version in installed:
             if name == "citus":
-                fix = "Follow the manual of Citus: its metadata need steps of their own"
+                fix = "Follow the Citus manual, because its metadata require additional upgrade steps"
                 yield self._finding("extensions", "error", "this is a Citus cluster", fix)
             elif name not in newest:
                 text = f"the extension {name} {version} is not installed for the new version"
                 yield self._finding("extensions", "error", text, "Install it, or drop it")
             elif (name, version) not in offered and not query(_UPDATE_PATH, (name, version, newest[name])):
-                text = f"the new version has the extension {name} {newest[name]}, and no update path from {version}"
+                text = f"the new version has the extension {name} {newest[name]}, but no update path from {version}"
                 fix = "Install another release of it, or update it to a version that both installations have"
                 yield self._finding("extensions", "error", text, fix)
         if later := sorted({name for name, version in installed if newest.get(name, version) != version}):
-            text = f"newer versions of {listed(later)} come with it"
-            yield self._finding("extensions", "warning", text, "Afterwards: ALTER EXTENSION name UPDATE")
+            text = f"the new version comes with newer releases of {listed(later)}"
+            yield self._finding("extensions", "warning", text, "After the upgrade, run ALTER EXTENSION name UPDATE")
 
     def _check_stored_settings(self) -> Iterator[Finding]:
         """pg_upgrade fails if it cannot restore a setting of a role, database or function, but `--check` passes."""
@@ -160,8 +162,16 @@ class Compatibility:
                 f"{name} ({collation.label}) of database {database} changes from version {' and '.join(old)} to {new}"
             )
             for objects, effect, fix in (
-                (collation.indexes, "these indexes may miss rows", "Afterwards: REINDEX them, or the whole database"),
-                (collation.partitioned, "rows may be in the wrong partitions of", "Afterwards: reload these tables"),
+                (
+                    collation.indexes,
+                    "these indexes may miss rows",
+                    "After the upgrade, REINDEX them or the whole database",
+                ),
+                (
+                    collation.partitioned,
+                    "rows may be in the wrong partitions of",
+                    "After the upgrade, reload these tables",
+                ),
             ):
                 if objects:
                     finding = self._finding("collation", "accept", f"{change}, so {effect}: {listed(objects)}", fix)

@@ -106,7 +106,7 @@ class Conversion(Struct, frozen=True):
         notes = [Note(data_dir, "upgrade")] if Conversion.noted(data_dir) is None else []
         notes += [Note(target_dir, what) for what in (KEPT, FORMER) if not noted_place(target_dir, what)]
         taken = next((note for note in notes if note.read() is not None), None)
-        return f"{taken} is not from this daemon, which needs this name for a note" if taken else ""
+        return f"{taken} was not created by this daemon, which needs that name for its own state" if taken else ""
 
     # -- beginning
 
@@ -126,7 +126,9 @@ class Conversion(Struct, frozen=True):
             raise ConversionError(f"{taken}. Rename it")
         found = [place for place in self._places() if os.path.lexists(place) and not _is_empty(place)]
         if found and Conversion.noted(self.data_dir) is None:
-            raise ConversionError(f"{found[0]} exists, and this daemon has not made it. Remove it if it is not needed")
+            raise ConversionError(
+                f"{found[0]} exists, but this daemon did not create it. Remove it if it is not needed"
+            )
         if not found and of_others(self.config_dir):
             raise ConversionError(f"{self.config_dir} is not empty. Remove it if it is not needed")
         former = self.replaced_dir  # left by an earlier upgrade
@@ -231,7 +233,7 @@ class Conversion(Struct, frozen=True):
         self._shut_down_servers()
         while left := workers(self.work_dir):
             for worker in left:
-                logger.warning("Ending %s (pid %d), which pg_upgrade has left", worker.name, worker.pid)
+                logger.warning("Terminating %s (pid %d), which pg_upgrade left running", worker.name, worker.pid)
                 with contextlib.suppress(psutil.Error):
                     process = psutil.Process(worker.pid)
                     await_ends([process, *kill_tree(process)], END_SECONDS)
@@ -361,7 +363,7 @@ def forget_former(data_dir: str) -> None:
     if not former:
         return
     if replaced(former) and not remove_data_directory(former):
-        text = "%s could not be removed: remove it by hand. Until then dropped tables free no disk space"
+        text = "%s could not be removed. Remove it manually, because until then dropping a table frees no disk space"
         logger.warning(text, former)
     Note(data_dir, FORMER).discard()
 

@@ -109,10 +109,12 @@ def expire(data_dir: str) -> None:
     try:
         disks = map(shutil.disk_usage, (data_dir, *linked_directories(data_dir).values()))
         if any(disk.free < _LEAST_FREE * disk.total for disk in disks):
-            logger.warning("%s is removed because a disk is nearly full: no way back to these data", place)
+            logger.warning(
+                "Removing %s, because a disk is nearly full. A rollback to these data is no longer possible", place
+            )
             forget(data_dir)
     except OSError as error:
-        logger.warning("Whether there is room for %s is not known: %s", place, error)
+        logger.warning("The free disk space for %s could not be checked: %s", place, error)
 
 
 def location(data_dir: str) -> str:
@@ -137,7 +139,7 @@ def restore_old_data(data_dir: str, version: str, *, keep: bool) -> None:
     """
     place = location(data_dir)
     if not place or not os.path.isdir(place):
-        raise ConversionError(f"{place or 'the directory'} with the data of PostgreSQL {version} is gone")
+        raise ConversionError(f"{place or 'the directory'} with the data of PostgreSQL {version} no longer exists")
     new_dir = f"{_original_path(data_dir, noted_place(data_dir, KEPT))}.new"
     if place != new_dir:
         os.rename(place, new_dir)
@@ -154,7 +156,7 @@ def restore_old_data(data_dir: str, version: str, *, keep: bool) -> None:
         try:
             _move_aside(conversion.target_dir, conversion.replaced_dir)
         except OSError as error:  # the old data are in place, and the server must start with them
-            text = "What was written since the upgrade stays in %s, as it cannot be moved aside: %s"
+            text = "The data written since the upgrade stay in %s, because the directory cannot be renamed: %s"
             logger.error(text, conversion.replaced_dir, error)
 
 

@@ -48,7 +48,7 @@ class ScratchServer:
         try:
             os.makedirs(self._place, 0o700)
         except FileExistsError:
-            text = f"{self._place} exists, and this daemon has not made it. Rename it"
+            text = f"{self._place} exists, but this daemon did not create it. Rename it"
             raise EmptyServerError(text) from None
         with open(self._mark, "w", encoding="utf-8"):
             pass

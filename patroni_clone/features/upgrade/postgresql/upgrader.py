@@ -92,7 +92,7 @@ class Upgrader(port.Upgrader):
         try:
             to = to or version_in(bin_dir or "") // 10000 * 10000
             if not to:
-                text, fix = f"{bin_dir} has no programs of PostgreSQL", "Name their directory: --bin-dir"
+                text, fix = f"{bin_dir} contains no PostgreSQL programs", "Give their directory with --bin-dir"
                 return Examination((Finding("binaries", "error", text, fix, self._runtime.settings.name),))
             return self._checker(to, bin_dir, commands).examine()
         finally:
@@ -120,7 +120,7 @@ class Upgrader(port.Upgrader):
             try:
                 kept.forget(settings.data_dir)
             except OSError as error:
-                logger.error("The data from before the upgrade stay: %s", error)
+                logger.error("The data from before the upgrade could not be removed: %s", error)
 
     def announce(self, upgrade: Upgrade, moment: str) -> bool:
         """See `port.Upgrader`."""
@@ -184,7 +184,7 @@ class Upgrader(port.Upgrader):
             conversion.run(old, target, options[0].partition("=")[2], extra, self._runtime.commands)
             seconds = time.monotonic() - began
             size, links = seed.make(conversion.data_dir, conversion.new_dir, major, target.major)
-            text = "pg_upgrade took %.1f s: %d files are links, replicas need %d MB more"
+            text = "pg_upgrade took %.1f s. %d files are hard links, and each replica needs another %d MB"
             logger.info(text, seconds, links, size >> 20)
             new = controldata.read_head(conversion.new_dir).system_identifier
             seed.describe(conversion.new_dir, replace(upgrade, new=new))
@@ -220,7 +220,9 @@ class Upgrader(port.Upgrader):
             if last and self._runtime.major >= 120000:  # before 12, pg_upgrade could overwrite it
                 seed.keep_wal(conversion.data_dir, conversion.new_dir, last)
         except OSError as error:
-            logger.warning("Replicas that are down will need a new copy, as no WAL can be kept for them: %s", error)
+            logger.warning(
+                "Replicas that are down will need a new base backup, because no WAL can be kept for them: %s", error
+            )
             shutil.rmtree(os.path.join(conversion.new_dir, seed.WAL_PLACE), ignore_errors=True)
 
     def _record_local_settings(self) -> None:
@@ -306,7 +308,7 @@ class Upgrader(port.Upgrader):
             self._record_local_settings()
         except QueryError as error:
             self._base, self._files = {}, ()
-            logger.warning("What the old server has set in its own files is not known: %s", error)
+            logger.warning("The settings in the old server's own configuration files could not be read: %s", error)
 
     def catch_up(self, leader: Upstream) -> str:
         """See `port.Upgrader`."""
@@ -407,7 +409,8 @@ class Upgrader(port.Upgrader):
             self.undo()
             if keep and error.errno in _FULL:
                 logger.error(
-                    "This member cannot keep the data of PostgreSQL %s, for want of room", upgrade.from_version
+                    "This member cannot keep the data of PostgreSQL %s, because it has too little disk space",
+                    upgrade.from_version,
                 )
                 self._no_space = True
             raise UpgradeError(_error_message(error)) from None
@@ -420,7 +423,7 @@ class Upgrader(port.Upgrader):
         too, but this member may have been down then. Raises OSError."""
         old = layout.read(self._runtime.settings.program("pg_controldata"), conversion.data_dir)
         if difference := layout.mismatch(old, layout.read(target.program("pg_controldata"), conversion.new_dir)):
-            raise seed.SeedError(f"its table files have another format than the primary's: {difference}")
+            raise seed.SeedError(f"its table files have a different format from the primary's: {difference}")
 
     def switch_binaries(self, upgrade: Upgrade) -> None:
         """See `port.Upgrader`."""
@@ -517,6 +520,6 @@ def settle(data_dir: str, upgrade: Upgrade | None) -> str:
         logger.warning("Completing the upgrade to PostgreSQL %s that an earlier daemon has begun", conversion.version)
         conversion.complete()
         return conversion.version
-    logger.warning("Undoing the upgrade to PostgreSQL %s that an earlier daemon has begun", conversion.version)
+    logger.warning("Reverting the upgrade to PostgreSQL %s that an earlier daemon has begun", conversion.version)
     conversion.undo()
     return ""

@@ -25,9 +25,9 @@ def test_a_member_that_keeps_the_old_data_is_named_with_what_ends_that() -> None
     """Not only as one that is down."""
     key = Upgrade("a", "15", "18", "a", "done", reserve="c")
     kept = replace(view(server("b"), server("c", state="stopped")), upgrade=key)
-    assert "c is down, and has the data of PostgreSQL 15" in plan.permanent_obstacle(kept)
+    assert "c is down and has the data of PostgreSQL 15" in plan.permanent_obstacle(kept)
     [found] = combined(kept, [], replace(WISH, major=190000)).findings
-    assert "--finish, or --back" in found.text
+    assert "--finish or --back" in found.text
     beside = replace(kept, upgrade=replace(key, reserve="", holders=("a", "b")))
     assert plan.permanent_obstacle(beside) == "", "nobody is down: minor versions can go on"
     assert "a, b still have" in combined(beside, [], WISH).findings[0].text
@@ -39,20 +39,20 @@ def test_a_version_that_the_cluster_has_already(capsys: pytest.CaptureFixture[st
     assert not reached(upgraded, WISH)
     assert reached(upgraded, Wish(150000))
     said = capsys.readouterr().out
-    assert said.startswith("batman runs PostgreSQL 15 already, and c will get it. b still")
+    assert said.startswith("batman already runs PostgreSQL 15, and c will be upgraded to it. b still")
     assert _news(upgraded, replace(upgraded.upgrade, why="no ANALYZE"))[0] == "a: no ANALYZE"  # type: ignore[type-var]
 
 
 def test_a_cancelled_upgrade_is_not_done(capsys: pytest.CaptureFixture[str]) -> None:
     given_up = Upgrade("a", "15", "18", "a", "given up", why="no replica has received all WAL")
     assert _ended(view(), given_up, WISH) == 1
-    assert capsys.readouterr().err == "Error: batman still has PostgreSQL 15: no replica has received all WAL\n"
+    assert capsys.readouterr().err == "Error: batman still runs PostgreSQL 15: no replica has received all WAL\n"
 
 
 def test_who_follows_this_cluster_from_outside_is_told() -> None:
     slots = {"other_site": {"type": "physical"}, "b": {}, "changes": {"plugin": "pgoutput", "database": "x"}}
     [found] = combined(view(server("b"), slots=slots), [], WISH).findings
-    assert (found.check, found.level, "permanent slots other_site are" in found.text) == ("standby", "accept", True)
+    assert (found.check, found.level, "permanent slots other_site serve" in found.text) == ("standby", "accept", True)
 
 
 def test_equal_findings_are_told_once_and_errors_first() -> None:
@@ -69,7 +69,7 @@ def test_equal_findings_are_told_once_and_errors_first() -> None:
 def test_what_only_the_comparison_shows() -> None:
     minor = [Examination((), 180006), Examination((), 180007)]
     found = combined(view(server("b", streaming=False)), minor, WISH).findings
-    assert [f.text for f in found] == ["b does not stream", "the members have different minor versions: 18.6, 18.7"]
+    assert [f.text for f in found] == ["b is not streaming", "the members have different minor versions: 18.6, 18.7"]
     sorted_by = [Examination(collation="2.36"), Examination(collation="2.41"), Examination()]
     assert "versions 2.36, 2.41" in combined(view(server("b")), sorted_by, WISH).findings[0].text
     standby = combined(view(standby_cluster={"host": "far"}), [], Wish(180000))
@@ -116,7 +116,7 @@ def test_who_can_bring_the_old_data_back() -> None:
     lost = replace(there, leader=None)
     assert _holders(lost, key) == ["c"]
     assert _holders(lost, replace(key, reserve="")) == ["d"], "all replicas still have them"
-    assert _news(replace(lost, servers=(old,)), key)[0].endswith("If it is lost for good: --back")
+    assert _news(replace(lost, servers=(old,)), key)[0].endswith("If it is permanently lost, use --back")
 
 
 def test_another_member_can_go_back_if_the_first_one_is_lost() -> None:
@@ -130,7 +130,7 @@ def test_another_member_can_go_back_if_the_first_one_is_lost() -> None:
     assert _holders(replace(lost, leader="c"), replace(key, holders=("a", "b"))) == [], "that is over"
     assert "--cancel" in _news(lost, key)[0]
     there = replace(lost, servers=(new, server("b"), server("c")))
-    assert _news(there, key)[0] == "b: goes back to PostgreSQL 15"
+    assert _news(there, key)[0] == "b: rolls back to PostgreSQL 15"
 
 
 def test_nobody_leads_back_in_pause() -> None:
@@ -192,8 +192,8 @@ def test_a_member_that_is_down_is_named(capsys: pytest.CaptureFixture[str]) -> N
     assert _ended(view(server("b")), back, WISH, ["added"]) == 0
     assert capsys.readouterr().out.splitlines() == [
         "batman runs PostgreSQL 15 again, on a, b",
-        "added is down, and may still have PostgreSQL 18. It follows when it is started",
-        "db-3 is down, and may still have PostgreSQL 18. It follows when it is started",
+        "added is down, and may still have PostgreSQL 18. It will catch up when it is started",
+        "db-3 is down, and may still have PostgreSQL 18. It will catch up when it is started",
     ]
 
 
@@ -202,7 +202,7 @@ def test_a_server_that_does_not_start_is_not_reported_as_the_leader() -> None:
     stuck = replace(server("b"), member=member("b", upgrade="failed, trying again"))
     assert _news(replace(view(), servers=(failed, stuck)), key) == [
         "a: PostgreSQL 18 is not running (start failed). See the log of this member",
-        "b: could not get PostgreSQL 18, and tries again. See the log of this member",
+        "b: could not switch to PostgreSQL 18 and will retry. See the log of this member",
     ]
 
 
@@ -220,4 +220,4 @@ def test_a_rollback_names_what_it_breaks_in_logical_replication(capsys: pytest.C
     _ended(view(), Upgrade("a", "18", "17", "a", "back", slots=("cdc",), subscriptions=("feed",)), WISH)
     output = capsys.readouterr().out
     assert "The logical slots cdc were dropped" in output
-    assert "The subscriptions feed miss the changes" in output
+    assert "The subscriptions feed lack the changes" in output

@@ -85,7 +85,7 @@ def test_all_means_every_server_that_runs_now() -> None:
         ((NEW, 0), None, ""),
         ((NEW, 0), NEW, "PostgreSQL 15.19 is not installed on all members: a 15.19, b 15.19, c ?"),
         ((NEW, NEW), 150020, "PostgreSQL 15.20 is not installed on all members"),
-        ((NEW, 160001), None, "c: the programs in postgresql.bin_dir are of another major version than the data"),
+        ((NEW, 160001), None, "c: the programs in postgresql.bin_dir have a different major version than the data"),
     ],
 )
 def test_installed_versions_that_forbid_to_begin(installed: tuple[int, int], to: int | None, text: str) -> None:
@@ -97,17 +97,17 @@ def test_installed_versions_that_forbid_to_begin(installed: tuple[int, int], to:
 def test_an_older_version_has_to_be_named() -> None:
     servers = tuple(replace(s, running=NEW, installed=OLD) for s in view(server("b")).servers)
     back = replace(view(), servers=servers)
-    assert plan.refusal(back, None).endswith("To go back: --to 15.18")
+    assert plan.refusal(back, None).endswith("To downgrade, use --to 15.18")
     assert plan.refusal(back, OLD) == ""
 
 
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
-        ({"streaming": False}, "c does not stream"),
+        ({"streaming": False}, "c is not streaming"),
         ({"state": "starting"}, "c is in the state 'starting'"),
-        ({"timeline": 2}, "c is on timeline 2, the leader on 3"),
-        ({"problem": "refused"}, "c does not answer (refused)"),
+        ({"timeline": 2}, "c is on timeline 2, but the leader is on 3"),
+        ({"problem": "refused"}, "c does not respond (refused)"),
     ],
 )
 def test_nothing_begins_while_a_replica_is_not_well(changes: dict[str, Any], text: str) -> None:
@@ -122,7 +122,7 @@ def test_nothing_begins_while_a_replica_is_not_well(changes: dict[str, Any], tex
 def test_a_scheduled_switchover_has_to_be_cancelled_and_a_running_one_is_awaited() -> None:
     scheduled = replace(view(server("b")), request=Failover("a", None, NOON))
     assert plan.permanent_obstacle(scheduled) == (
-        "In this cluster a switchover is scheduled for 2026-12-20 12:00:00+00:00. "
+        "In this cluster, a switchover is scheduled for 2026-12-20 12:00:00+00:00. "
         "Cancel it with: patronictl flush batman switchover"
     )
     running = replace(scheduled, request=Failover(None, "b"))
@@ -162,12 +162,12 @@ def test_the_plan_and_what_to_know_before() -> None:
     found = view(server("b"), done, synchronous=("b",), synchronous_mode=True, synchronous_mode_strict=True)
     assert shown(found, "switchover") == [("c", 0, ""), ("b", 1, "restart"), ("a", 2, "switchover to b")]
     assert shown(found, "skip")[-1] == ("a", 0, "skipped")
-    assert shown(view(), "switchover") == [("a", 0, "no member can take over")]
+    assert shown(view(), "switchover") == [("a", 0, "no member can be promoted")]
     assert plan.warnings(found, plan.steps(found, Wanted(), "switchover")) == []
     single = replace(found, servers=found.servers[:2])
     assert plan.warnings(single, plan.steps(single, Wanted(), "restart")) == [
-        "Writes wait while b restarts: it is the only synchronous standby, in strict mode",
-        "Nobody can write while a restarts",
+        "Writes will wait while b restarts, because it is the only synchronous standby and strict mode is on",
+        "The cluster will not accept writes while a restarts",
     ]
 
 
