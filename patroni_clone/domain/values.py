@@ -266,6 +266,15 @@ def format_lsn(lsn: int) -> str:
 
 
 @lru_cache(maxsize=1024)
+def format_size(size: int) -> str:
+    """Format a number of bytes as pg_size_pretty does, but rounded down: `512 bytes`, `95 MB`, `12 GB`."""
+    for unit in ("bytes", "kB", "MB", "GB"):
+        if size < 10240:
+            return f"{size} {unit}"
+        size >>= 10
+    return f"{size} TB"
+
+
 def format_version(number: int) -> str:
     """Format an integer version of PostgreSQL. 150018 becomes ``15.18``, and 90624 becomes ``9.6.24``."""
     major, minor, patch = number // 10000, number // 100 % 100, number % 100

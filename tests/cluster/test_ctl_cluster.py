@@ -243,7 +243,7 @@ def test_a_forgotten_slot_pause_a_certificate_among_the_data_and_a_lacking_exten
             "extensions: has no files of elsewhere 1.0, which is used in postgres",
         ):
             assert any(found.startswith(text) for found in own), own
-        assert any("maintenance mode is on" in f["text"] for f in findings)
+        assert any("the cluster is paused" in f["text"] for f in findings)
     finally:
         cluster.sql(leader, "UPDATE pg_catalog.pg_extension SET extname = 'plpgsql' WHERE extname = 'elsewhere'")
         cluster.sql(leader, "ALTER SYSTEM RESET ssl")

@@ -136,7 +136,7 @@ def test_doctor_tells_what_a_member_has_gone_through() -> None:
     assert not list(members.disk_space([well], "n1"))
     texts = [f.text for f in members.disk_space([MemberFacts(member("n1", crashes=[1.0, 2.0], gave_way=3), {})], "n2")]
     assert "2 times" in texts[0]
-    assert "handed over the lead" in texts[1]
+    assert "stepped down" in texts[1]
 
 
 @pytest.mark.parametrize(("used", "severity"), [(50, None), (90, Severity.WARNING), (97, Severity.ERROR)])

@@ -4,27 +4,28 @@ server."""
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from msgspec import Struct, field
 from msgspec.structs import replace
 
 from ...config.passwords import resolved
 from ...domain.cluster import Cluster, Member
+from ...domain.diagnosis import MemberFacts, Offset, ServerFacts, wrong_member_message
 from ...postgresql.configuration.roles import REWIND_FUNCTIONS
 from ...postgresql.server.connection import Connection, QueryError, run_once
 from ...postgresql.server.settings import Credentials
 from ...postgresql.server.status import CONNECTIONS_QUERY
+from ...rules.reporting.checks import with_current_status
 from ...system.worker_pool import map_in_parallel
 from ..session import ApiError, Session
 from . import extensions
 
+__all__ = ["MemberFacts", "Offset", "ServerFacts", "collect", "logins", "with_current_status", "wrong_member_message"]
+
 REST_SECONDS, SQL_SECONDS = 3.0, 5.0
 LOGINS = ("superuser", "replication", "rewind")
-_CURRENT = ("state", "timeline", "replication_state")
-"""The fields of a member key that `GET /patroni` also returns."""
 
 _SETTINGS = (
     *("archive_command", "archive_library", "archive_mode", "data_checksums", "full_page_writes"),
@@ -55,55 +56,6 @@ _STATEMENTS: Mapping[str, str] = {
 }
 
 
-class Offset(Struct, frozen=True):
-    """The lower and upper bound, in seconds, of how far a clock is ahead of this machine's."""
-
-    low: float
-    high: float
-
-
-class ServerFacts(Struct, frozen=True):
-    """The facts from one PostgreSQL server."""
-
-    problem: str = ""
-    """Why the server could not be queried. If this is set, the other fields are empty."""
-    settings: Mapping[str, str] = field(default_factory=dict)
-    rows: Mapping[str, Sequence[tuple[Any, ...]]] = field(default_factory=dict)
-    """The rows of each statement in `_STATEMENTS` that the server's version supports, and of `extensions`."""
-    rewind_functions: Sequence[str] = ()
-    """The functions that pg_rewind needs but its role may not execute."""
-    refused: Mapping[str, str] = field(default_factory=dict)
-    """Maps each login that the server refused to the reason."""
-
-
-class MemberFacts(Struct, frozen=True):
-    """The facts from one member."""
-
-    member: Member
-    status: Mapping[str, Any] | None = None
-    """The response to `GET /patroni`. If it is None, `problem` has the reason."""
-    problem: str = ""
-    clock: Offset | None = None
-    asked_at: float = 0.0
-    """The Unix time of the request, by this machine's clock."""
-    server: ServerFacts | None = None
-    """None if the server was not queried."""
-    open: bool = False
-    """The REST API accepts changes from this machine without a password."""
-    remarks: Sequence[str] = ()
-    """The problems that the daemon reports about its own configuration."""
-
-    @property
-    def name(self) -> str:
-        return self.member.name
-
-    @property
-    def delay(self) -> int:
-        """The server's apply delay in seconds. PostgreSQL 12 and later report it, in milliseconds."""
-        settings = self.server.settings if self.server else {}
-        return int(settings.get("recovery_min_apply_delay", "0")) // 1000
-
-
 def logins(config: Mapping[str, Any]) -> tuple[dict[str, Credentials], list[str]]:
     """Return the configured logins by purpose, and warnings about secrets that are unreadable or world-readable."""
     given = {"postgresql": config["postgresql"]} if isinstance(config.get("postgresql"), Mapping) else {}
@@ -128,32 +80,6 @@ def collect(session: Session, cluster: Cluster, known: Mapping[str, Credentials]
         return replace(facts, clock=clock or facts.clock, server=server)
 
     return map_in_parallel(ask, cluster.members)
-
-
-def with_current_status(cluster: Cluster, facts: Iterable[MemberFacts]) -> Cluster:
-    """Return the cluster updated with the members' responses, because their keys may be `loop_wait` seconds old."""
-
-    def current(fact: MemberFacts) -> Member:
-        if fact.status is None or fact.status.get("stale"):
-            return fact.member
-        kept = {key: value for key, value in fact.member.data.items() if key not in _CURRENT}
-        return replace(fact.member, data=kept | {key: fact.status[key] for key in _CURRENT if key in fact.status})
-
-    return replace(cluster, members=tuple(map(current, facts)))
-
-
-def wrong_member_message(member: Member, scope: str, status: Mapping[str, Any]) -> str:
-    """Return an error message if a status document comes from another member than expected, or an empty string."""
-    own = status.get("patroni")
-    if not isinstance(own, Mapping) or not own.get("name"):
-        return ""  # An older version does not report its name.
-    name, of = str(own["name"]), str(own.get("scope") or scope)
-    if (name, of) == (member.name, scope or of):
-        return ""
-    return (
-        f"{member.api_url}, the address that it has published, is that of {name} in the cluster {of}: commands for "
-        f"{member.name} are refused there"
-    )
 
 
 def _query_api(session: Session, member: Member, scope: str) -> MemberFacts:

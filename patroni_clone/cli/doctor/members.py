@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Any
 from urllib.parse import urlsplit
@@ -10,19 +10,19 @@ from urllib.parse import urlsplit
 from ... import __version__
 from ...domain.dynamic import Dynamic
 from ...domain.values import format_major, parse_int
+from ...rules.reporting.checks import CLOCK_SECONDS, daemon_state, disk_space, remarks
 from ...system.worker_pool import map_in_parallel
 from . import tls
 from .facts import MemberFacts, Offset
 from .machine import certificate
 from .results import CheckResult, error, hint, ok, warning
 
-_LOW_SPACE = 0.1  # The fraction of a disk below which free space is reported.
+__all__ = ["CLOCK_SECONDS", "clocks", "disk_space", "examine"]
+
 _OPEN = (
     "takes changes from this machine without a password, and from every client that reaches it unless "
     "restapi.allowlist is set"
 )
-CLOCK_SECONDS = 2.0
-"""A larger clock difference is reported, because scheduled operations follow the leader's clock."""
 
 
 def examine(facts: Sequence[MemberFacts], settings: Dynamic) -> Iterator[CheckResult]:
@@ -36,7 +36,7 @@ def examine(facts: Sequence[MemberFacts], settings: Dynamic) -> Iterator[CheckRe
 
 def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
     name, status = facts.name, facts.status
-    yield from _remarks(facts)
+    yield from remarks(facts)
     if status is None:
         remedy = (
             "Start its daemon, or correct restapi.connect_address; HAProxy and the other members cannot reach it either"
@@ -50,81 +50,7 @@ def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
         yield warning("REST API", _OPEN, remedy, name)
     else:
         yield ok("REST API", "answers, and takes no changes without a password", name)
-    if status.get("watchdog_failed"):
-        remedy = "Make the watchdog device accessible: with watchdog.mode required it cannot become leader"
-        yield error("watchdog", "could not be activated", remedy, name)
-    seen = parse_int(status.get("dcs_last_seen"))
-    if seen and facts.clock:
-        # Convert the time of the request to the member's clock, which also produced `seen`.
-        age = facts.asked_at + facts.clock.low - seen
-        if age > settings.timing.ttl + CLOCK_SECONDS:
-            remedy = "Check its network and its section of the store: without the store it cannot lead"
-            yield error("store", f"has not reached the store for {age:.0f} s", remedy, name)
-    if status.get("failsafe_mode_is_active"):
-        yield warning("store", "leads in failsafe mode: the store is unreachable", "Restore the store", name)
-
-
-def _remarks(facts: MemberFacts) -> Iterator[CheckResult]:
-    """Report a member's warnings. The API lists those about its file first, then those that its member key has too."""
-    published = tuple(text.removesuffix("...") for text in facts.member.remarks)
-    check, remedy = (
-        "own configuration",
-        "Correct its configuration file or the variable, then: patronictl reload CLUSTER",
-    )
-    for text in facts.member.remarks if facts.status is None else facts.remarks:
-        if text.startswith(published):
-            check, remedy = "not applied", "The log of its daemon has the details"
-        yield warning(check, text, remedy, facts.name)
-
-
-def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[CheckResult]:
-    """Check that each server is healthy and has enough free disk space."""
-    free = {f.name: _sizes(f.status, "free") for f in facts if f.status}
-    for member in facts:
-        status = member.status or {}
-        trouble = status.get("unable") or status.get("doubtful")
-        if isinstance(trouble, Mapping):
-            text = f"{'cannot' if 'unable' in status else 'may not be able to'} serve: {trouble.get('why')}"
-            about_disk = "disk" in str(trouble.get("why"))
-            remedy = "Free disk space, or repair the disk" if about_disk else "See the logs of its daemon and server"
-            remedy += "; `patronictl explain` shows what follows"
-            yield (error if "unable" in status else warning)("ability", text, remedy, member.name)
-        yield from _recent_faults(member)
-        for where, size in _sizes(status, "size").items():
-            left = free[member.name].get(where, size)
-            if size and left < size * _LOW_SPACE:
-                yield warning(
-                    "disk", f"{where}: {left * 100 // size} % free", "Enlarge it, or remove files", member.name
-                )
-            theirs = free.get(leader or "", {}).get(where)
-            if theirs and left < theirs / 2 and member.name != leader:
-                text = f"{where}: {left >> 20} MB free, on the leader {leader} {theirs >> 20} MB"
-                yield warning(
-                    "disk", text, "Give all members disks of the same size: any of them may lead next", member.name
-                )
-        if status.get("reserve") is False:
-            text = "too little space is free to reserve some for the shutdown checkpoint on a full disk"
-            yield warning("disk", text, "Enlarge the disk, or remove files", member.name)
-
-
-def _recent_faults(facts: MemberFacts) -> Iterator[CheckResult]:
-    """Report the recent crashes of a member, and whether it has stepped down. It may have recovered since."""
-    crashes, gave_way = facts.member.data.get("crashes"), facts.member.data.get("gave_way")
-    if isinstance(crashes, list) and crashes:
-        text = f"PostgreSQL has crashed or failed to start {len(crashes)} times recently"
-        remedy = (
-            "Its log says why, above `terminated by signal`, PANIC or FATAL. The same cause may crash the next leader"
-        )
-        yield warning("ability", text, remedy, facts.name)
-    if isinstance(gave_way, int):
-        at = f"{datetime.fromtimestamp(gave_way):%H:%M:%S}"
-        text = f"handed over the lead, as it could not serve until {at}"
-        yield warning("ability", text, "The log of its daemon says why: search for `giving way`", facts.name)
-
-
-def _sizes(status: Mapping[str, Any] | None, key: str) -> dict[str, int]:
-    found = (status or {}).get(key)
-    return {str(k): v for k, v in found.items() if isinstance(v, int)} if isinstance(found, Mapping) else {}
+    yield from daemon_state(facts, settings)
 
 
 def _certificates(facts: MemberFacts) -> list[CheckResult]:

@@ -424,9 +424,9 @@ def test_what_a_member_says_of_itself() -> None:
     facts = MemberFacts(nowhere("n1"), told, clock=Offset(0, 0), asked_at=1000.0, remarks=("log.level: 'loud'",))
     assert of_members(facts) == [
         ("WARNING", "own configuration", "n1: log.level: 'loud'"),
-        ("ERROR", "watchdog", "n1: could not be activated"),
-        ("ERROR", "store", "n1: has not reached the store for 100 s"),
-        ("WARNING", "store", "n1: leads in failsafe mode: the store is unreachable"),
+        ("ERROR", "watchdog", "n1: could not activate its watchdog"),
+        ("ERROR", "store", "n1: has not reached the DCS for 100 s"),
+        ("WARNING", "store", "n1: is in failsafe mode, because the primary cannot reach the DCS"),
     ]
 
 
@@ -494,19 +494,19 @@ def test_a_healthy_view() -> None:
     [
         ({"initialize": None}, ("ERROR", "cluster", ": the cluster is not initialized")),
         ({"leader": None}, ("ERROR", "cluster", ": no member holds the leader lock")),
-        ({"members": (member("n2"),)}, ("ERROR", "cluster", "n1: the leader has no member key")),
-        ({"members": (member("n1"),)}, ("ERROR", "cluster", ": no running member could take over")),
+        ({"members": (member("n2"),)}, ("ERROR", "cluster", "n1: holds the leader lock but has no member key")),
+        ({"members": (member("n1"),)}, ("ERROR", "cluster", ": no running standby could be promoted")),
         (
             {"members": (member("n1"), member("n2", tags={"nofailover": True}))},
-            ("ERROR", "cluster", ": no running member could take over"),
+            ("ERROR", "cluster", ": no running standby could be promoted"),
         ),
         (
             {"config": ClusterConfig({"pause": True}, 1)},
-            ("WARNING", "cluster", ": maintenance mode is on: automatic failover is disabled"),
+            ("WARNING", "cluster", ": the cluster is paused (maintenance mode), so automatic failover is disabled"),
         ),
         (
             {"config": ClusterConfig({"synchronous_mode": True, "synchronous_mode_strict": True}, 1)},
-            ("ERROR", "cluster", ": strict synchronous mode without a synchronous standby"),
+            ("ERROR", "cluster", ": commits wait, because strict synchronous mode has no synchronous standby"),
         ),
         (
             {
@@ -524,7 +524,7 @@ def test_leadership(changes: dict[str, Any], expected: tuple[str, str, str]) -> 
 @pytest.mark.parametrize(
     ("config", "severity", "check", "part"),
     [
-        (None, "ERROR", "configuration", "the key does not exist"),
+        (None, "ERROR", "configuration", "does not exist in the DCS"),
         (ClusterConfig({}, 1, False), "ERROR", "configuration", "members ignore it"),
         (ClusterConfig({"ttl": "abc"}, 1), "ERROR", "configuration", "refuse the whole configuration"),
         (ClusterConfig({"loop_wai": 5}, 1), "WARNING", "configuration", "Did you mean loop_wait?"),
@@ -543,14 +543,14 @@ def test_configuration(config: ClusterConfig | None, severity: str, check: str, 
 @pytest.mark.parametrize(
     ("data", "expected"),
     [
-        ({"state": "crashed"}, ("ERROR", "members", "n2: its server is crashed")),
-        ({"replication_state": None}, ("ERROR", "members", "n2: does not stream (no receiver)")),
-        ({"timeline": 1}, ("ERROR", "members", "n2: is on timeline 1, the leader on 2")),
-        ({"xlog_location": 1}, ("WARNING", "members", "n2: lags 95 MB behind, more than maximum_lag_on_failover")),
-        ({"pending_restart": True}, ("WARNING", "members", "n2: parameters wait for a restart")),
+        ({"state": "crashed"}, ("ERROR", "members", "n2: is not running PostgreSQL (state: crashed)")),
+        ({"replication_state": None}, ("ERROR", "members", "n2: does not stream (no WAL receiver)")),
+        ({"timeline": 1}, ("ERROR", "members", "n2: is on timeline 1, but the leader is on timeline 2")),
+        ({"xlog_location": 1}, ("WARNING", "members", "n2: lags by 95 MB, more than maximum_lag_on_failover")),
+        ({"pending_restart": True}, ("WARNING", "members", "n2: needs a restart to apply changed parameters")),
         (
             {"server_version": 150018, "installed_version": 150019},
-            ("WARNING", "members", "n2: its server runs another version than is installed: 15.18->15.19"),
+            ("WARNING", "members", "n2: runs PostgreSQL 15.18, but 15.19 is installed"),
         ),
     ],
 )
@@ -577,8 +577,8 @@ def test_the_answer_of_a_member_counts_more_than_its_key() -> None:
     now = {"state": "running", "timeline": 2, "replication_state": "streaming"}
     silent = [MemberFacts(m, problem="no answer") for m in view.members]
     assert bad(of_cluster.replication(with_current_status(view, silent))) == [
-        ("ERROR", "members", "n2: does not stream (no receiver)"),
-        ("ERROR", "members", "n2: is on timeline 1, the leader on 2"),
+        ("ERROR", "members", "n2: does not stream (no WAL receiver)"),
+        ("ERROR", "members", "n2: is on timeline 1, but the leader is on timeline 2"),
     ]
     assert bad(of_cluster.replication(with_current_status(view, [silent[0], MemberFacts(before, now)]))) == []
 

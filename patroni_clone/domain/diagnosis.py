@@ -1,0 +1,125 @@
+"""The facts that `patronictl doctor` and the overall state examine, and the results of their checks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from enum import IntEnum
+from typing import Any
+
+from msgspec import Struct, field
+
+from .member import Member
+
+
+class Severity(IntEnum):
+    """The severity of a result. `HINT` marks something worth knowing, or a check that cannot run on this machine."""
+
+    OK = 0
+    HINT = 1
+    WARNING = 2
+    ERROR = 3
+
+    @property
+    def exit_code(self) -> int:
+        """2 for an error, 1 for a warning, and otherwise 0, as monitoring systems expect."""
+        return max(0, self - 1)
+
+
+class CheckResult(Struct, frozen=True):
+    """The result of a check. `check` names the topic. `member` is None if it concerns the cluster or this machine."""
+
+    severity: Severity
+    check: str
+    text: str
+    remedy: str = ""
+    member: str | None = None
+    degrades: bool = False
+    """This warning makes the cluster degraded, as every error does."""
+
+
+def ok(check: str, text: str, member: str | None = None) -> CheckResult:
+    return CheckResult(Severity.OK, check, text, "", member)
+
+
+def hint(check: str, text: str, remedy: str = "", member: str | None = None) -> CheckResult:
+    return CheckResult(Severity.HINT, check, text, remedy, member)
+
+
+def warning(check: str, text: str, remedy: str, member: str | None = None) -> CheckResult:
+    return CheckResult(Severity.WARNING, check, text, remedy, member)
+
+
+def degrading(check: str, text: str, remedy: str, member: str | None = None) -> CheckResult:
+    """Return a warning that makes the cluster degraded."""
+    return CheckResult(Severity.WARNING, check, text, remedy, member, degrades=True)
+
+
+def error(check: str, text: str, remedy: str, member: str | None = None) -> CheckResult:
+    return CheckResult(Severity.ERROR, check, text, remedy, member)
+
+
+class Offset(Struct, frozen=True):
+    """The lower and upper bound, in seconds, of how far a clock is ahead of this machine's."""
+
+    low: float
+    high: float
+
+
+class ServerFacts(Struct, frozen=True):
+    """The facts from one PostgreSQL server."""
+
+    problem: str = ""
+    """Why the server could not be queried. If this is set, the other fields are empty."""
+    settings: Mapping[str, str] = field(default_factory=dict)
+    rows: Mapping[str, Sequence[tuple[Any, ...]]] = field(default_factory=dict)
+    """The rows of each statement in `_STATEMENTS` that the server's version supports, and of `extensions`."""
+    rewind_functions: Sequence[str] = ()
+    """The functions that pg_rewind needs but its role may not execute."""
+    refused: Mapping[str, str] = field(default_factory=dict)
+    """Maps each login that the server refused to the reason."""
+
+
+class MemberFacts(Struct, frozen=True):
+    """The facts from one member."""
+
+    member: Member
+    status: Mapping[str, Any] | None = None
+    """The response to `GET /patroni`. If it is None, `problem` has the reason."""
+    problem: str = ""
+    clock: Offset | None = None
+    asked_at: float = 0.0
+    """The Unix time of the request, by this machine's clock."""
+    server: ServerFacts | None = None
+    """None if the server was not queried."""
+    open: bool = False
+    """The REST API accepts changes from this machine without a password."""
+    remarks: Sequence[str] = ()
+    """The problems that the daemon reports about its own configuration."""
+    waiting: bool = False
+    """The daemon responds, but has not reached the DCS since it started, so it has no status."""
+    password_refused: bool = False
+    """The REST API rejects the password that the client is configured with."""
+
+    @property
+    def name(self) -> str:
+        return self.member.name
+
+    @property
+    def delay(self) -> int:
+        """The server's apply delay in seconds. PostgreSQL 12 and later report it, in milliseconds."""
+        settings = self.server.settings if self.server else {}
+        return int(settings.get("recovery_min_apply_delay", "0")) // 1000
+
+
+def wrong_member_message(member: Member, scope: str, status: Mapping[str, Any]) -> str:
+    """Return an error message if a status document comes from another member than expected, or an empty string."""
+    own = status.get("patroni")
+    if not isinstance(own, Mapping) or not own.get("name"):
+        return ""  # An older version does not report its name.
+    name, of = str(own["name"]), str(own.get("scope") or scope)
+    if (name, of) == (member.name, scope or of):
+        return ""
+    return (
+        f"{member.api_url}, the address that it has published, is that of {name} in the cluster {of}: commands for "
+        f"{member.name} are refused there"
+    )

@@ -1,0 +1,234 @@
+"""The checks that `patronictl doctor` and the overall state share. They need only the DCS and the members' REST APIs.
+
+The text of a result about a member continues that member's name: "db2" "does not stream". In a remedy, the caller
+replaces CLUSTER with the name of the cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Cluster, Member
+from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, hint, ok, warning
+from ...domain.dynamic import Dynamic
+from ...domain.values import format_size, format_version, parse_int
+
+CLOCK_SECONDS = 2.0
+"""A larger clock difference is reported, because scheduled operations follow the leader's clock."""
+OWN_CONFIGURATION, NOT_APPLIED = "own configuration", "not applied"
+"""The checks whose texts are the members' own remarks, which are whole sentences."""
+DCS_REMEDY = (
+    "Start the DCS or restore its majority. If it is running, check the network, and the addresses, password and "
+    "certificates in the DCS section of the configuration file"
+)
+
+_LOW_SPACE = 0.1  # The fraction of a disk below which free space is reported.
+_CURRENT = ("state", "timeline", "replication_state", "pending_restart", "pending_restart_reason")
+"""The fields of a member key that `GET /patroni` also returns."""
+_DISK_REMEDY = (
+    "Enlarge the file system or remove files that PostgreSQL does not need, but never files in pg_wal. To find slots "
+    "or a failing archive that retain WAL, run: patronictl doctor CLUSTER"
+)
+
+
+def settings_of(cluster: Cluster) -> Dynamic:
+    """Return the dynamic configuration of the cluster, or the defaults if it has none."""
+    return Dynamic(cluster.config.data if cluster.config else {})
+
+
+def with_current_status(cluster: Cluster, facts: Iterable[MemberFacts]) -> Cluster:
+    """Return the cluster updated with the members' responses, because their keys may be `loop_wait` seconds old."""
+    return replace(cluster, members=tuple(map(current_member, facts)))
+
+
+def current_member(facts: MemberFacts) -> Member:
+    """Return the member's key, updated with its response."""
+    status = facts.status
+    if status is None or status.get("stale"):
+        return facts.member
+    data = {key: value for key, value in facts.member.data.items() if key not in _CURRENT}
+    data |= {key: status[key] for key in (*_CURRENT, "role") if key in status}
+    if positions := _numbers(status, "xlog"):
+        names = ("location", "received_location", "replayed_location")
+        data["xlog_location"] = max(positions.get(name, 0) for name in names)
+        data["replay_lsn"] = positions.get("replayed_location")
+    return replace(facts.member, data=data)
+
+
+def _numbers(status: Mapping[str, Any] | None, key: str) -> dict[str, int]:
+    found = (status or {}).get(key)
+    return {str(k): v for k, v in found.items() if isinstance(v, int)} if isinstance(found, Mapping) else {}
+
+
+# ---------------------------------------------------------------- the keys in the DCS
+
+
+def leadership(cluster: Cluster) -> Iterator[CheckResult]:
+    """Check that the cluster has a leader and a failover candidate."""
+    if not cluster.initialized:
+        remedy = "Check the name of the cluster and `namespace`, or start a member. If that fails, read its log"
+        yield error("cluster", "the cluster is not initialized", remedy)
+        return
+    settings = settings_of(cluster)
+    leader = cluster.leader_member
+    if settings.pause:
+        text = "the cluster is paused (maintenance mode), so automatic failover is disabled"
+        yield warning("cluster", text, "When the maintenance is finished, run: patronictl resume CLUSTER")
+    demotion = cluster.status.demotion
+    if demotion is not None and demotion.warning and settings.standby_cluster is not None:
+        yield error("cluster", "this demoted cluster has the only copy of some commits", demotion.warning)
+    if leader is None:
+        remedy = "To see what keeps each standby from being promoted, run: patronictl explain CLUSTER"
+        yield error("cluster", "no member holds the leader lock", remedy)
+        return
+    yield ok("cluster", f"{leader.name} holds the leader lock")
+    if leader.name not in cluster.by_name:
+        remedy = "Read the log of its daemon, which does not publish its state"
+        yield error("cluster", "holds the leader lock but has no member key", remedy, leader.name)
+    if settings.synchronous_mode_strict and settings.synchronous_mode != "off" and not cluster.sync.voters:
+        text = "commits wait, because strict synchronous mode has no synchronous standby"
+        yield error("cluster", text, "Start a standby that does not have the tag nosync")
+    if not any(m.name != leader.name and not m.tags.nofailover and m.running for m in cluster.members):
+        remedy = "Add or start a standby that does not have the tag nofailover"
+        yield error("cluster", "no running standby could be promoted", remedy)
+
+
+def server_state(cluster: Cluster, member: Member, delay: int = 0) -> Iterator[CheckResult]:
+    """Check the state, timeline and lag of a member's server. `delay` is its apply delay in seconds."""
+    name, leader = member.name, cluster.leader_member
+    if member.state == "unknown":
+        remedy = "Read the log of its daemon. All connections may be in use, or the superuser's password may be wrong"
+        yield error("members", "gets no response from its PostgreSQL server", remedy, name)
+    elif not member.running:
+        remedy = "Read the logs of its daemon and of PostgreSQL"
+        if name != cluster.leader_name and member.state != "creating replica":
+            remedy += f". As a last resort, run: patronictl reinit CLUSTER {name}"
+        yield error("members", f"is not running PostgreSQL (state: {member.state})", remedy, name)
+    elif leader is not None and name != leader.name:
+        yield from _standby(cluster, leader, member, delay)
+    if member.data.get("pending_restart"):
+        reasons = member.data.get("pending_restart_reason")
+        names = ", ".join(sorted(reasons)) if isinstance(reasons, Mapping) else "changed parameters"
+        remedy = "At a convenient time, run: patronictl restart CLUSTER --pending"
+        yield warning("members", f"needs a restart to apply {names}", remedy, name)
+    running, installed = (parse_int(member.data.get(key)) for key in ("server_version", "installed_version"))
+    if running and installed:
+        text = f"runs PostgreSQL {format_version(running)}, but {format_version(installed)} is installed"
+        yield warning("members", text, "At a convenient time, run: patronictl upgrade CLUSTER", name)
+
+
+def _standby(cluster: Cluster, leader: Member, member: Member, delay: int) -> Iterator[CheckResult]:
+    name = member.name
+    if member.replication_state != "streaming" and not member.tags.nostream:
+        if delay:
+            text = (
+                f"does not stream. It replays {delay} s late (recovery_min_apply_delay), and after a restart or a "
+                "change of the leader it requests new WAL only when it has replayed what it has"
+            )
+            remedy = "Wait, and do not reinitialize it. Watch the leader's disk, because its slot retains WAL meanwhile"
+            yield hint("members", text, remedy, name)
+            return
+        remedy = (
+            "Read its log. The usual causes are a wrong password in postgresql.authentication.replication, a missing "
+            "replication line in the primary's pg_hba, and WAL that the primary has removed"
+        )
+        yield error("members", f"does not stream ({member.replication_state or 'no WAL receiver'})", remedy, name)
+    if leader.timeline and member.timeline and member.timeline != leader.timeline:
+        remedy = (
+            "A delayed replica needs no action. Any other standby may have diverged, so read its log. As a last "
+            f"resort, run: patronictl reinit CLUSTER {name}"
+        )
+        text = f"is on timeline {member.timeline}, but the leader is on timeline {leader.timeline}"
+        yield error("members", text, remedy, name)
+    if lag := excessive_lag(cluster, member):
+        remedy = "It cannot be promoted until it has caught up. Check its disk, its CPU load and the network"
+        yield degrading("members", f"lags by {format_size(lag)}, more than maximum_lag_on_failover", remedy, name)
+
+
+def excessive_lag(cluster: Cluster, member: Member) -> int:
+    """Return the bytes of WAL that a standby has not received if they prevent its promotion, and otherwise 0."""
+    lag = cluster.status.optime - member.lsn if member.lsn else 0
+    return lag if lag > settings_of(cluster).maximum_lag_on_failover else 0
+
+
+# ---------------------------------------------------------------- the members' responses
+
+
+def daemon_state(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
+    """Check a member's watchdog and its access to the DCS."""
+    name, status = facts.name, facts.status or {}
+    if status.get("watchdog_failed"):
+        remedy = "Make the watchdog device accessible. With watchdog.mode required, the member cannot be promoted"
+        yield error("watchdog", "could not activate its watchdog", remedy, name)
+    seen = parse_int(status.get("dcs_last_seen"))
+    # Convert the time of the request to the member's clock, which also produced `seen`.
+    age = facts.asked_at + facts.clock.low - seen if seen and facts.clock else 0.0
+    if status.get("dcs_error"):
+        yield error("store", f"cannot use the DCS: {status['dcs_error']}", DCS_REMEDY, name)
+    elif age > settings.timing.ttl + CLOCK_SECONDS:
+        yield error("store", f"has not reached the DCS for {age:.0f} s", DCS_REMEDY, name)
+    if status.get("failsafe_mode_is_active"):
+        remedy = "Repair the DCS now, because the primary is demoted if any member fails"
+        yield warning("store", "is in failsafe mode, because the primary cannot reach the DCS", remedy, name)
+
+
+def remarks(facts: MemberFacts) -> Iterator[CheckResult]:
+    """Report a member's warnings. The API lists those about its file first, then those that its member key has too."""
+    published = tuple(text.removesuffix("...") for text in facts.member.remarks)
+    check = OWN_CONFIGURATION
+    remedy = "Correct its configuration file or environment variable, and run: patronictl reload CLUSTER"
+    for text in facts.remarks or facts.member.remarks:
+        if text.startswith(published):
+            check = NOT_APPLIED
+            remedy = "The log of its daemon has the details. After you change its file, run: patronictl reload CLUSTER"
+        yield warning(check, text, remedy, facts.name)
+
+
+def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[CheckResult]:
+    """Check that each server passes its health probes and has enough free disk space."""
+    free = {f.name: _numbers(f.status, "free") for f in facts}
+    for member in facts:
+        name, status = member.name, member.status or {}
+        yield from _faults(member)
+        for where, size in _numbers(status, "size").items():
+            left = free[name].get(where, size)
+            if size and left < size * _LOW_SPACE:
+                text = f"has {format_size(left)} ({left * 100 // size}%) of free disk space for {where}"
+                yield warning("disk", text, _DISK_REMEDY, name)
+            theirs = free.get(leader or "", {}).get(where)
+            if theirs and left < theirs / 2:
+                text = f"has {format_size(left)} free for {where}, but the leader {leader} has {format_size(theirs)}"
+                remedy = "Give all members disks of the same size, because any of them may become the primary"
+                yield warning("disk", text, remedy, name)
+        if status.get("reserve") is False:
+            text = "has too little free disk space to reserve some for the shutdown checkpoint"
+            yield warning("disk", text, _DISK_REMEDY, name)
+
+
+def _faults(facts: MemberFacts) -> Iterator[CheckResult]:
+    """Report a failing health probe, and recent crashes and step-downs, from which the member may have recovered."""
+    name, status = facts.name, facts.status or {}
+    fault = status.get("unable") or status.get("doubtful")
+    if isinstance(fault, Mapping):
+        why = str(fault.get("why"))
+        remedy = "Read the logs of its daemon and of PostgreSQL. To see what follows, run: patronictl explain CLUSTER"
+        if fault.get("room"):
+            remedy = _DISK_REMEDY
+        elif "disk" in why:
+            remedy = f"Check its disk. {remedy}"
+        if "unable" in status:
+            yield error("ability", f"cannot write: {why}", remedy, name)
+        else:
+            yield degrading("ability", f"may be unable to write: {why}", remedy, name)
+    crashes, stepped_down = facts.member.data.get("crashes"), facts.member.data.get("gave_way")
+    if isinstance(crashes, list) and crashes:
+        times = "once" if len(crashes) == 1 else f"{len(crashes)} times"
+        remedy = "Search PostgreSQL's log for `terminated by signal`, PANIC and FATAL. The cause may affect all members"
+        yield warning("ability", f"has recently crashed or failed to start {times}", remedy, name)
+    if isinstance(stepped_down, int):
+        text = f"stepped down, because it could not write until {datetime.fromtimestamp(stepped_down):%H:%M:%S}"
+        yield warning("ability", text, "The log of its daemon has the reason", name)
