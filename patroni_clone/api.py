@@ -17,13 +17,14 @@ from .domain.node import Node
 from .domain.parameter import Catalogue
 from .rest import manual
 from .rest.access import Access
-from .rest.endpoint import ALL_EVENTS, EVENTS, FORWARD, OPERATION, STATUS, STORE, Endpoint, Handler
+from .rest.endpoint import ALL_EVENTS, EVENTS, FORWARD, OPERATION, OVERVIEW, STATUS, STORE, Endpoint, Handler
 from .rest.events import NO_EVENTS, EventSource, asks_all
 from .rest.feature import RestFeature
 from .rest.forward import Forwarder
 from .rest.handlers import Handlers
 from .rest.http import Encoder, HttpRequest, Reply, Response, error_page
 from .rest.listener import bind, look_up, tls_context, wait_for_name_server
+from .rest.overview import Reporter
 from .rest.routes import CHECK, routes
 from .rest.server import Deferred, HttpServer
 from .rest.settings import RestConfigError, Settings, advertised_url, read_settings
@@ -62,12 +63,13 @@ class RestApi:
         *,
         features: Iterable[RestFeature],
         events: EventSource = NO_EVENTS,
+        reporter: Reporter | None = None,
     ) -> None:
         """Raises RestConfigError if `restapi.listen` is missing or malformed.
 
         `on_operation` is called, from any thread, when a request for a change has been granted or refused. `remarks`
         returns the problems in the member's own configuration. `session_lost` returns True, without blocking, if
-        PostgreSQL has closed the HA loop's session.
+        PostgreSQL has closed the HA loop's session. `reporter` computes the overall state.
         """
         features = tuple(features)
         self._routes = routes([endpoint for feature in features for endpoint in feature.endpoints])
@@ -78,7 +80,14 @@ class RestApi:
         self._forwarder = Forwarder(node, config)
         client_for = self._forwarder.client_for
         self._handlers = Handlers(
-            node, self._waiter, logs, remarks, features=features, event_source=events, client_for=client_for
+            node,
+            self._waiter,
+            logs,
+            remarks,
+            features=features,
+            event_source=events,
+            client_for=client_for,
+            reporter=reporter,
         )
         store_threads = self._settings.threads - STATUS_THREADS - 1
         self._pools = {
@@ -88,6 +97,7 @@ class RestApi:
             FORWARD: WorkerPool("api-forward", FORWARD_THREADS, limit=16, rare=True),
             EVENTS: WorkerPool("api-events", 1, limit=16, rare=True),
             ALL_EVENTS: WorkerPool("api-all-events", 2, limit=8, rare=True),
+            OVERVIEW: self._handlers.reporter.pool,
         }
         self._server: HttpServer | None = None
         self._bound_host = ""

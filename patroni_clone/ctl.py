@@ -112,6 +112,22 @@ def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, in
 # ---------------------------------------------------------------- read-only commands
 
 
+@ctl.command("status")
+@argument_shown_cluster
+@option_citus_group
+@option_formats(("pretty", "json", "yaml"), "-f", "--format")
+@pass_session
+def status(session: Session, /, cluster_name: str | None, group: int | None, output: str) -> None:
+    """Show whether the cluster is healthy, and if not, what to do.
+
+    The exit status is 0 if the cluster is healthy, 1 if it is degraded or paused, 2 if it is failing over or has no
+    primary, and 3 if its state cannot be determined.
+    """
+    from .cli.status import run
+
+    sys.exit(run(session, cluster_name, group, output))
+
+
 @ctl.command("list", help="List the members with their roles, states and lag.")
 @argument_clusters
 @option_group

@@ -35,6 +35,7 @@ from .loop.parts import Parts
 from .loop.recorder import Recorder
 from .rest.events import EventSource
 from .rest.listener import wait_for_name_server
+from .rest.overview import Reporter
 from .rest.settings import read_settings
 from .rules.memory.rewind_memory import Rewind
 from .rules.replication import slots
@@ -49,6 +50,7 @@ from .system.peers import Peers, cluster_version, name_taken
 from .system.reload_result import ReloadListener
 from .system.remarks import Remarks, for_member_key, one_line
 from .system.runtime import EventAlarm, SystemRuntime
+from .system.survey import Survey
 from .system.threads import Thread
 from .watchdog import Watchdog
 from .watchdog.guardian_client import Guard
@@ -379,6 +381,12 @@ class _Daemon:
         )
 
     def _make_rest(self) -> None:
+        effective = self._config.effective
+        self._survey = Survey(effective, str(effective["scope"]))
+
+        def addresses() -> Mapping[str, str]:
+            return {**self._known_peers.addresses, effective["name"]: self._api_url}
+
         self._rest = RestApi(
             self._loop,
             self._config.effective,
@@ -388,6 +396,7 @@ class _Daemon:
             self._server.runtime.heartbeat.is_lost,
             features=(upgrade_rest.UPGRADE, self._poolers.rest),
             events=EventSource(self._recorder.events, lambda: self._known_peers.addresses),
+            reporter=Reporter(self._loop, self._survey.ask, addresses, self._dcs.settings.group),
         )
 
     def _settings_after_upgrade(self, view: Cluster) -> PgSettings:
@@ -477,6 +486,7 @@ class _Daemon:
             self._close_rest()
             self._server.runtime.callbacks.finish(SCRIPT_SECONDS)
             self._peers.close()
+            self._survey.close()
             self._recorder.close()
             self._stop_helpers()
 
@@ -618,6 +628,7 @@ class _Daemon:
         with self._own_remarks.attempt("daemon"):
             reload(lambda: self._logs.reload(effective["log"]))
             reload(lambda: self._peers.reload(effective))
+            reload(lambda: self._survey.reload(effective))
             reload(self._reload_rest)
             reload(lambda: self._watchdog.reload(effective["watchdog"], config.timing))
         server_reloaded = reload(lambda: self._server.reload(effective, config.dynamic, config.timing, force=local))

@@ -552,6 +552,7 @@ class HaLoop:
                 cluster_at=state.view_at,
                 dcs_last_seen=state.dcs_last_seen,
                 store_silent=obs is not None and obs.dcs_error is not None,
+                dcs_error=(obs.dcs_error if obs else None) or "",
                 optime_since=state.memory.observed.optime_since,
                 lease_until=state.lease.until,
                 next_run_at=self._scheduler.next_run,

@@ -65,6 +65,8 @@ class NodeStatus(Struct, frozen=True):
     outlook: Outlook = Outlook()
     gave_way: Mapping[str, int] = field(default_factory=dict)
     site: str | None = None
+    dcs_error: str = ""
+    """Why the DCS did not answer in the last cycle."""
 
     def is_leader(self, now: float) -> bool:
         """Return True while this member's lease on the leader lock has not expired."""

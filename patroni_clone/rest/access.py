@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from ..domain.cluster import Cluster
 from ..system.addresses import resolve
-from ..system.httpclient import CERTIFICATE_WANTED
+from ..system.httpclient import CERTIFICATE_WANTED, WRONG_PASSWORD
 from ..system.threads import start_thread
 from .commands import new_commands
 from .http import HttpRequest, Response, json_object, text
@@ -113,7 +113,7 @@ class Access:
             return text(401, "no auth header received", challenge)
         matches = hmac.compare_digest(_as_utf8(given[6:]), credentials)
         if not given.startswith("Basic ") or not matches:
-            return text(401, "not authenticated", challenge)
+            return text(401, WRONG_PASSWORD, challenge)
         return None
 
 

@@ -22,6 +22,8 @@ A member that does not answer blocks only the last pool.
 EVENTS, ALL_EVENTS = "events", "all events"
 """The worker pools that read the decision log and that ask the other members for theirs. They are separate, so that
 two members that ask each other do not wait for each other."""
+OVERVIEW = "overview"
+"""The pool with the one thread that computes the overall state."""
 
 
 class Body(Struct, frozen=True):

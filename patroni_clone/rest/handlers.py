@@ -29,6 +29,7 @@ from .explain import explain
 from .feature import RestFeature
 from .http import BARE, JSON, HttpRequest, Response, error_page, json_object, json_response, refuse, text
 from .metrics import metrics
+from .overview import Reporter
 from .page import Page
 from .status import Facts, LogLoad
 
@@ -51,12 +52,14 @@ class Handlers:
         remarks: Callable[[Catalogue], Sequence[str]] = lambda catalogue: (),
         *,
         features: Iterable[RestFeature],
+        reporter: Reporter | None = None,
         event_source: events.EventSource = events.NO_EVENTS,
         client_for: Callable[[HttpRequest], ApiClient] | None = None,
     ) -> None:
         self._event_source, self._client_for = event_source, client_for
         self._features = tuple(features)
         self.node, self.waiter, self._logs, self._remarks = node, waiter, logs, remarks
+        self.reporter = reporter or Reporter(node)
         self._facts: Facts | None = None
         self._page = Page()
         self._changed_at = float("-inf")
@@ -118,13 +121,17 @@ class Handlers:
         if facts.silent:
             return text(503, "the HA loop has stopped publishing its status")
         sources = [feature.metrics for feature in self._features]
-        return Response(200, metrics(facts, features=sources).encode(), "text/plain")
+        return Response(200, metrics(facts, features=sources, state=self.reporter.state()).encode(), "text/plain")
 
     def failsafe_members(self, request: HttpRequest) -> Response:
         view = self.node.status().cluster  # Even an old view is used, because this key matters when the DCS is down.
         if view is None or view.failsafe is None:
             return error_page(502)
         return json_response(200, dict(view.failsafe))
+
+    def access(self, request: HttpRequest) -> Response:
+        """Confirm that the request has passed the access checks, so that a client can test its password."""
+        return text(200, "Access is granted")
 
     def page(self, request: HttpRequest) -> Response:
         return self._page.answer(request.path)
@@ -162,6 +169,9 @@ class Handlers:
 
     def events(self, request: HttpRequest) -> Response:
         return events.answer(request, self.node, self._event_source, self._client_for)
+
+    def overview(self, request: HttpRequest) -> Response:
+        return json_response(200, to_builtins(self.reporter.current()))
 
     def history(self, request: HttpRequest) -> Response:
         cluster = self.view(request)

@@ -7,17 +7,20 @@ from datetime import datetime
 
 from .. import RELEASE, __version__
 from ..domain.model import PgState, Role
+from ..rules.reporting.overview import State
 from .status import Facts
 
 _STATES = ", ".join(f"{state.metric}={state.name.lower()}" for state in PgState)
 
 Metric = tuple[str, str, str, object]
 """The name without `patroni_`, the type, the help text and the value."""
+Labelled = tuple[str, str, str, str, Mapping[str, float]]
+"""The name, the type, the help text, the name of a label, and a sample for each value of the label."""
 MetricSource = Callable[[Facts], Iterable[Metric]]
 
 
-def metrics(facts: Facts, *, features: Iterable[MetricSource]) -> str:
-    """Return all samples of this member, followed by a line feed."""
+def metrics(facts: Facts, *, features: Iterable[MetricSource], state: State | None = None) -> str:
+    """Return all samples of this member, followed by a line feed. `state` is the overall state, if it is known."""
     status = facts.status
     labels = f'{{scope="{_escaped(status.scope)}",name="{_escaped(status.name)}"}}'
     lines: list[str] = []
@@ -28,7 +31,7 @@ def metrics(facts: Facts, *, features: Iterable[MetricSource]) -> str:
             lines.append(f"# Values: {_STATES}")
         lines.append(f"# TYPE patroni_{name} {kind}")
         lines.append(f"patroni_{name}{labels} {int(value) if isinstance(value, bool) else value}")
-    for name, kind, help_text, label, values in _health(facts):
+    for name, kind, help_text, label, values in (*_overall(state), *_health(facts)):
         lines += [f"# HELP patroni_{name} {help_text}", f"# TYPE patroni_{name} {kind}"]
         for key, number in values.items():
             more = f',{label}="{_escaped(key)}"}}' if label else "}"
@@ -96,8 +99,14 @@ def _cluster(facts: Facts) -> Iterator[Metric]:
     yield "failover_priority", "gauge", "Failover priority of this node, 0 with nofailover.", priority
 
 
-def _health(facts: Facts) -> Iterator[tuple[str, str, str, str, Mapping[str, float]]]:
-    """Yield the name, type, help text, label name and samples of each health metric, if any probe has run."""
+def _overall(state: State | None) -> Iterator[Labelled]:
+    if state is not None:
+        samples = {str(each): int(each is state) for each in State}
+        yield "cluster_state", "gauge", "1 for the overall state of the cluster, else 0.", "state", samples
+
+
+def _health(facts: Facts) -> Iterator[Labelled]:
+    """Yield the health metrics, if any probe has run."""
     vitals, health = facts.status.vitals, facts.status.health
     if not vitals.tried:
         return

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 
 from . import schemas as s
-from .endpoint import EVENTS, OPERATION, STATUS, STORE, Answer, Body, Endpoint, text
+from .endpoint import EVENTS, OPERATION, OVERVIEW, STATUS, STORE, Answer, Body, Endpoint, text
 from .handlers import Handlers
 from .http import Response, json_response
 from .manual import REMARKS
@@ -61,6 +61,14 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         answers={200: Answer("the status", s.STATUS)},
     ),
     Endpoint(
+        "GET", "/overview", Handlers.overview, "The overall state of the cluster, with its problems and their remedies",
+        OVERVIEW, shared=True, answers={200: Answer("the state, also while the DCS is unreachable", s.OVERVIEW)},
+    ),
+    Endpoint(
+        "GET", "/access", Handlers.access, "Test the client's password and address without changing anything",
+        guarded=True, members_allowed=False, answers={200: text("the client has passed the access checks")},
+    ),
+    Endpoint(
         "GET", "/cluster", Handlers.cluster, "The members as the store knows them at this moment", STORE,
         recalled=True, shared=True, answers={200: Answer("the cluster", s.CLUSTER)},
     ),
@@ -94,7 +102,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     Endpoint(
         "GET", "/remarks", Handlers.remarks,
         "What is wrong with the configuration of this member, and what its daemon has failed to apply", STATUS,
-        answers={200: Answer("a text for each, without secrets", s.TEXTS)},
+        shared=True, answers={200: Answer("a text for each, without secrets", s.TEXTS)},
     ),
     Endpoint(
         "PATCH", "/config", Handlers.change_config, "Merge into the dynamic configuration; null removes a key", STORE,

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from ..domain.events import DEFAULT_LIMIT, KINDS, MAX_LIMIT
 from ..domain.model import PgState, Role
+from ..rules.reporting.overview import State
 from .endpoint import Schema
 
 TEXT: Schema = {"type": "string"}
@@ -68,6 +69,7 @@ STATUS = object_of(
         "logger_records_lost": INTEGER,
         "progress": OBJECT,
         "stale": _FLAG,
+        "dcs_error": TEXT,
     },
     "state", "role", "dcs_last_seen", "patroni",
 )  # fmt: skip
@@ -101,6 +103,19 @@ CLUSTER = object_of(
     },
     "members", "scope",
 )  # fmt: skip
+_BOOLEAN: Schema = {"type": "boolean"}
+_PROBLEM = {
+    "member": _NAME, "severity": {"enum": ["error", "warning"]}, "message": TEXT, "remedy": TEXT, "degrades": _BOOLEAN,
+}  # fmt: skip
+_MEMBER_STATE = {"name": TEXT, "role": TEXT, "state": TEXT, "ok": _BOOLEAN, "lag": {"type": ["integer", "null"]}}
+_OVERVIEW = {
+    "scope": TEXT,
+    "state": {"enum": [str(state) for state in State]},
+    "reason": TEXT,
+    "problems": {"type": "array", "items": object_of(_PROBLEM, *_PROBLEM)},
+    "members": {"type": "array", "items": object_of(_MEMBER_STATE, *_MEMBER_STATE)},
+}
+OVERVIEW = object_of(_OVERVIEW, *_OVERVIEW)
 HISTORY: Schema = {"type": "array", "items": {"type": "array", "minItems": 3, "maxItems": 5}}
 
 TEXTS: Schema = {"type": "array", "items": {"type": "string"}}

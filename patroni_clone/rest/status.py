@@ -240,6 +240,8 @@ class Facts:
                 result["logger_records_lost"] = self._lost
         if self.silent:
             result["stale"] = True
+        if status.dcs_error:
+            result["dcs_error"] = status.dcs_error
         return result | self._health()
 
     def _health(self) -> dict[str, Any]:

@@ -32,6 +32,8 @@ from .tls import client_context, load_certificate
 MAX_ANSWER_BYTES = 16 << 20
 CERTIFICATE_WANTED = "client certificate required"
 """The body of the 403 response of a member that requires a client certificate only for some requests."""
+WRONG_PASSWORD = "not authenticated"
+"""The body of the 401 response to a request that has credentials, but not the right ones."""
 ADDRESSEE, CLUSTER = "x-patroni-member", "x-patroni-cluster"
 """The headers that name the member and the cluster for which a request is meant."""
 CONNECT_SECONDS = 10.0

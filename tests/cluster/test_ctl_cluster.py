@@ -14,6 +14,7 @@ import pytest
 import yaml
 
 from tests.support.cluster import LOOP_WAIT, TestCluster, running_cluster
+from tests.support.overview import until_state
 from tests.support.postgres import REPLICATION, REWIND, SUPERUSER
 
 # an archive that can be told to fail
@@ -271,13 +272,18 @@ def test_lines_of_pg_hba_that_shut_a_member_out(cluster: TestCluster) -> None:
 
 
 def test_a_machine_that_is_gone(cluster: TestCluster) -> None:
-    replica = cluster.replicas()[0]
+    replica, leader = cluster.replicas()[0], cluster.leader()
+    until_state(cluster, "healthy", via=leader)
     replica.kill()
     try:
         code, found = doctor(cluster)  # its key is still there, for ttl seconds
         assert code == 2
         assert tells(found, "REST API", f"{replica.name}: no answer from")
         assert tells(found, "servers", f"{replica.name}: superuser login: ")
+        shown = until_state(cluster, "degraded", f"{replica.name} is (unreachable|missing)", via=leader)
+        assert [m["name"] for m in shown["members"] if not m["ok"]] == [replica.name]
+        sample = f'patroni_cluster_state{{scope="batman",name="{leader.name}",state="degraded"}} 1'
+        cluster.wait(lambda: sample in leader.rest("GET", "/metrics")[1], 60, sample)
     finally:
         replica.start()
 

@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.book import patronictl_commands, queries
 from tests.support.cluster import TestCluster, running_cluster
+from tests.support.overview import until_state
 
 ELSEWHERE = {
     "list -W": "runs until Ctrl-C: tests/cli/test_terminal.py",
@@ -95,6 +96,8 @@ def prepare(cluster: TestCluster, words: list[str]) -> None:
     elif words[0] in ("switchover", "failover", "reinit") and leader.name in words:
         patronictl(cluster, f"switchover --leader {leader.name} --force")
         assert cluster.settle() is not leader
+    elif words[0] == "status":
+        until_state(cluster, "healthy", via=leader)
     elif words[0] == "doctor":
         cluster.wait(lambda: not lagging(cluster), 60, "standbys that have replayed what the other tests wrote")
 

@@ -1,0 +1,102 @@
+"""GET /overview and the metric `patroni_cluster_state`. Neither calls the DCS or waits for the HA loop."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+
+from msgspec.structs import replace
+
+from ..config.diagnosis import configuration
+from ..domain.cluster import Cluster, Member
+from ..domain.diagnosis import MemberFacts
+from ..domain.node import Node
+from ..domain.python310 import UTC
+from ..rules.reporting.overview import Evidence, Overview, State, members_to_ask, overview
+from ..system.worker_pool import WorkerPool
+from .status import Facts
+
+Ask = Callable[[Sequence[Member]], Sequence[MemberFacts]]
+"""Queries the members within a bounded time; see `system.survey`."""
+
+SHARED_SECONDS = 1.0
+"""A result is reused for this long, so that any number of clients cause at most one round of requests a second."""
+METRIC_SECONDS = 120.0
+"""The metric does not show an older result."""
+
+
+class Reporter:
+    """Computes the overall state as this member sees it. The members are asked only when a client wants to know.
+
+    `addresses` returns the `api_url` of the members that this daemon remembers. Without `ask`, the members are judged
+    by their keys. `group` is the Citus group.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        ask: Ask = lambda members: (),
+        addresses: Callable[[], Mapping[str, str]] = dict,
+        group: int | None = None,
+    ) -> None:
+        self._node, self._ask, self._addresses, self._group = node, ask, addresses, group
+        self.pool = WorkerPool("api-overview", 1, limit=2, rare=True)
+        """The only thread that may call `current`."""
+        self._last: tuple[float, Overview] | None = None
+        self._refreshing = False
+
+    def current(self) -> Overview:
+        """Ask the members, unless that has just been done, and return the result."""
+        if (recent := self._recent(SHARED_SECONDS)) is not None:
+            return recent
+        evidence = self._published()
+        facts = [self._own(f) for f in self._ask(members_to_ask(evidence.cluster, evidence.addresses))]
+        evidence = self._published()  # A failover may have happened meanwhile.
+        findings = () if evidence.dcs_error or not evidence.cluster.initialized else configuration(evidence.cluster)
+        result = overview(replace(evidence, facts=facts, findings=tuple(findings)))
+        self._last = time.monotonic(), result
+        return result
+
+    def state(self) -> State | None:
+        """Return the last state without waiting, and have it computed again for the next call.
+
+        If there is no recent one, the member keys decide. If the DCS is unreachable too, the result is None.
+        """
+        if not self._refreshing:
+            self._refreshing = True
+            if not self.pool.submit(self._refresh):
+                self._refreshing = False
+        if (recent := self._recent(METRIC_SECONDS)) is not None:
+            return recent.state
+        evidence = self._published()
+        return None if evidence.dcs_error else overview(evidence).state
+
+    def _refresh(self) -> None:
+        try:
+            self.current()
+        finally:
+            self._refreshing = False
+
+    def _recent(self, seconds: float) -> Overview | None:
+        last = self._last
+        return last[1] if last is not None and time.monotonic() < last[0] + seconds else None
+
+    def _published(self) -> Evidence:
+        """Return what the HA loop has published, which is the last view if the DCS is unreachable."""
+        status = self._node.status()
+        timing, age = status.dynamic.timing, time.monotonic() - status.cluster_at
+        error = status.dcs_error
+        if not error and status.cluster is None:
+            error = "it has not read the DCS yet"
+        elif not error and (status.store_silent or age > timing.loop_wait + timing.retry_timeout):
+            error = f"it last read the DCS {age:.0f} s ago"
+        cluster, wall = status.cluster or Cluster(), datetime.now(UTC)
+        return Evidence(status.scope, status.name, cluster, wall, (), error, self._addresses(), group=self._group)
+
+    def _own(self, facts: MemberFacts) -> MemberFacts:
+        """Use the published status if this member cannot reach its own address, as may happen behind NAT."""
+        status = self._node.status()
+        if facts.name != status.name or facts.status is not None:
+            return facts
+        return MemberFacts(facts.member, Facts(status, time.monotonic()).document())

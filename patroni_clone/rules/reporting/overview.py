@@ -1,0 +1,263 @@
+"""The overall state of a cluster, which GET /overview, the web page, `patronictl status` and a metric all show."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.cluster import Cluster, Member
+from ...domain.diagnosis import CheckResult, MemberFacts, Severity
+from ...domain.model import PeerAnswer
+from ...domain.python310 import StrEnum
+from . import checks, explain
+from .missing import missing_members
+from .problems import MISSING, UNREACHABLE, WAITING, Situation, find_problems, replay_lag
+
+
+class State(StrEnum):
+    """The overall state. The strings are public."""
+
+    HEALTHY = "healthy"
+    DEGRADED = "degraded"
+    FAILING_OVER = "failing over"
+    NO_PRIMARY = "no primary"
+    PAUSED = "paused"
+
+
+class Evidence(Struct, frozen=True):
+    """The input of `overview`.
+
+    * `observer`: the member that has collected it, or `patronictl`.
+    * `cluster`: the view of the DCS. If `dcs_error` says why the DCS is unreachable, only its members are used.
+    * `facts`: the responses of `members_to_ask`. A member that was not asked is judged by its key.
+    * `addresses`: the `api_url` of the members that the observer remembers.
+    * `findings`: the results of the checks of the dynamic configuration, which the rules cannot import.
+    * `group`: the Citus group, which the commands in the remedies must name.
+    """
+
+    scope: str
+    observer: str
+    cluster: Cluster
+    wall: datetime
+    facts: Sequence[MemberFacts] = ()
+    dcs_error: str = ""
+    addresses: Mapping[str, str] = {}
+    findings: Sequence[CheckResult] = ()
+    group: int | None = None
+
+
+class Problem(Struct, frozen=True):
+    """One problem. `message` and `remedy` are complete by themselves. `member` is None for the whole cluster."""
+
+    member: str | None
+    severity: str
+    message: str
+    remedy: str
+    degrades: bool
+    """The cluster is not healthy while this problem lasts. That holds for every error and for some warnings."""
+
+
+class MemberState(Struct, frozen=True):
+    """One member. `lag` is in bytes. `ok` is False if one of its problems degrades the cluster."""
+
+    name: str
+    role: str
+    state: str
+    ok: bool
+    lag: int | None
+
+
+class Overview(Struct, frozen=True):
+    """The result, which has the form of the JSON document. `reason` is one sentence."""
+
+    scope: str
+    state: State
+    reason: str
+    problems: tuple[Problem, ...]
+    members: tuple[MemberState, ...]
+
+
+def members_to_ask(cluster: Cluster, addresses: Mapping[str, str]) -> list[Member]:
+    """Return the members whose responses `overview` needs, including missing members whose address is known."""
+    return [*cluster.members, *(member for member in missing_members(cluster, addresses) if member.api_url)]
+
+
+def overview(evidence: Evidence) -> Overview:
+    """Return the overall state, its reason, the problems with the most serious first, and the members by name."""
+    now = _situation(evidence)
+    results = [r for r in (*find_problems(now), *evidence.findings) if r.severity >= Severity.WARNING]
+    results.sort(key=lambda result: (-result.severity, not result.degrades))
+    arguments = shlex.quote(evidence.scope) + ("" if evidence.group is None else f" --group {evidence.group}")
+    problems = tuple(_problem(result, arguments) for result in results)
+    cause = next((problem.message for problem in problems if problem.degrades), None)
+    state, reason = _without_dcs(now) if now.dcs_error else _with_dcs(now, cause, evidence.wall)
+    degraded = {problem.member for problem in problems if problem.degrades}
+    members = tuple(
+        MemberState(m.name, _role(now, m), _shown_state(m), m.name not in degraded, replay_lag(now.cluster, m))
+        for m in sorted((*now.cluster.members, *now.missing), key=lambda m: m.name)
+    )
+    return Overview(evidence.scope, state, _sentence(reason), problems, members)
+
+
+def _situation(evidence: Evidence) -> Situation:
+    cluster, facts = evidence.cluster, {f.name: f for f in evidence.facts}
+
+    def current(member: Member, absent: str) -> Member:
+        found = facts.get(member.name)
+        if found is not None and found.waiting:
+            return replace(member, data={**member.data, "state": WAITING})
+        if absent == MISSING or (found is not None and found.status is None):
+            return replace(member, data={**member.data, "state": absent})
+        return checks.current_member(replace(found, member=member)) if found else member
+
+    members = tuple(current(member, UNREACHABLE) for member in cluster.members)
+    missing = tuple(current(member, MISSING) for member in missing_members(cluster, evidence.addresses))
+    known = {member.name for member in (*members, *missing)}
+    view = Cluster(members=members) if evidence.dcs_error else replace(cluster, members=members)
+    responses = {name: found for name, found in facts.items() if name in known}
+    return Situation(view, missing, responses, evidence.observer, evidence.dcs_error.rstrip("."))
+
+
+# ---------------------------------------------------------------- the state
+
+
+def _with_dcs(now: Situation, cause: str | None, wall: datetime) -> tuple[State, str]:
+    """Return the state and its reason. `cause` is the message of the most serious problem that degrades the cluster."""
+    leader, members = now.leader, now.cluster.members
+    if leader is not None and len(members) > 1 and all(member.state == UNREACHABLE for member in members):
+        # The observer is more probably cut off than all machines are down. Otherwise the lock expires soon.
+        return State.DEGRADED, f"{leader.name} holds the leader lock, but {now.observer} cannot reach any member"
+    if not (now.leader_serves or now.primaries or _primary_without_daemon(now)):
+        return _without_primary(now, wall)
+    if now.paused:
+        also = f", and {cause}" if cause else ""
+        return State.PAUSED, f"The cluster is paused, so no standby is promoted if the {_title(now)} fails{also}"
+    if leader is None or not now.leader_serves:
+        return State.DEGRADED, f"{now.primaries[0]} is running as a primary without the leader lock"
+    if cause:
+        return State.DEGRADED, _capitalized(cause, now)
+    count = len(members) - 1
+    standbys = "1 standby follows" if count == 1 else f"{count} standbys follow"
+    return State.HEALTHY, f"{leader.name} is the {_title(now)}, and {standbys} it"
+
+
+def _primary_without_daemon(now: Situation) -> bool:
+    """Return True if the primary's daemon seems to be stopped for maintenance, because a standby is still streaming."""
+    unknown = now.leader is None or now.leader.state in (UNREACHABLE, MISSING, WAITING)
+    direct = (m for m in now.cluster.members if m.running and not m.tags.replicatefrom)
+    return now.paused and unknown and any(member.replication_state == "streaming" for member in direct)
+
+
+def _without_primary(now: Situation, wall: datetime) -> tuple[State, str]:
+    cluster, leader = now.cluster, now.leader
+    if not cluster.initialized:
+        return State.NO_PRIMARY, f"The cluster is {'not' if cluster.initialize is None else 'being'} initialized"
+    gone = leader is None or leader.state in (UNREACHABLE, MISSING, WAITING)
+    if leader is None:
+        what = "No member holds the leader lock"
+    elif leader.running and not now.paused:
+        return State.FAILING_OVER, f"{leader.name} holds the leader lock and is being promoted"
+    elif gone:
+        what = f"The {_title(now)} {leader.name} is {leader.state}"
+    elif leader.running:
+        what = f"{leader.name} holds the leader lock but is running as a standby"
+    else:
+        what = f"The {_title(now)} {leader.name} is not running PostgreSQL (state: {leader.state})"
+    if now.paused:
+        return State.NO_PRIMARY, f"{what}, and no standby is promoted because the cluster is paused"
+    successors = _successors(now, wall)
+    if not successors:
+        return State.NO_PRIMARY, f"{what}, and no standby can be promoted"
+    who = " or ".join(successors)
+    if leader is None:
+        return State.FAILING_OVER, f"{what}, and {who} is about to be promoted"
+    if cluster.failover is not None and not cluster.failover.empty and cluster.failover.scheduled_at is None:
+        return State.FAILING_OVER, f"A requested {'switchover' if cluster.failover.leader else 'failover'} is running"
+    if gone:
+        ttl = checks.settings_of(cluster).timing.ttl
+        return State.FAILING_OVER, f"{what}, and {who} will be promoted if its leader lock expires (within {ttl} s)"
+    return State.NO_PRIMARY, what
+
+
+def _successors(now: Situation, wall: datetime) -> tuple[str, ...]:
+    """Return the standbys that would win an election now, by the rules that the members use."""
+    answers = {
+        member.name: PeerAnswer(
+            member.name,
+            None if member.running and member.lsn else "it reports no WAL position",
+            in_recovery=True,
+            position=member.lsn or 0,
+            timeline=member.timeline or 0,
+            watchdog_failed=bool(now.status(member.name).get("watchdog_failed")),
+            site=member.site,
+        )
+        for member in now.cluster.members
+    }
+    facts = explain.Facts("", now.cluster, checks.settings_of(now.cluster), answers, wall)
+    return explain.explain(facts, features=()).able
+
+
+def _without_dcs(now: Situation) -> tuple[State, str]:
+    """Return the state from the members' responses alone."""
+    what = f"{now.observer} cannot use the DCS"
+    standby_leaders = [member.name for member in now.cluster.members if member.running and member.role == _STANDBY]
+    leaders = now.primaries or standby_leaders
+    if not leaders:
+        return State.NO_PRIMARY, f"{what}, and no member that responds is running as the primary"
+    if len(leaders) > 1:
+        return State.DEGRADED, f"{what}, and {' and '.join(leaders)} are running as primaries"
+    what += f", but {leaders[0]} is still the {'primary' if now.primaries else 'standby leader'}"
+    if now.paused:
+        return State.PAUSED, f"{what}, and the cluster is paused"
+    return State.DEGRADED, what + (" in failsafe mode" if now.status(leaders[0]).get("failsafe_mode_is_active") else "")
+
+
+# ---------------------------------------------------------------- words
+
+_STANDBY = "standby_leader"
+
+
+def _title(now: Situation) -> str:
+    return "standby leader" if now.standby_cluster else "primary"
+
+
+def _role(now: Situation, member: Member) -> str:
+    """Return the role by the names of GET /cluster, except that the leader is the `primary`."""
+    cluster, mode = now.cluster, checks.settings_of(now.cluster).synchronous_mode
+    if member.name in now.primaries:
+        return "primary"
+    if member.name == cluster.leader_name:
+        return _STANDBY if now.standby_cluster else "primary"
+    if member.state in (MISSING, WAITING) or (now.dcs_error and member.state == UNREACHABLE):
+        return "unknown"
+    if mode != "off" and cluster.sync.lists(member.name):
+        return "quorum_standby" if mode == "quorum" else "sync_standby"
+    return _STANDBY if now.dcs_error and member.role == _STANDBY else "replica"
+
+
+def _shown_state(member: Member) -> str:
+    return member.replication_state or member.state if member.running else member.state
+
+
+def _problem(result: CheckResult, arguments: str) -> Problem:
+    """Complete a result. `arguments` select the cluster in a command line."""
+    remark = result.check in (checks.OWN_CONFIGURATION, checks.NOT_APPLIED)
+    message = f"{result.member} {'reports: ' if remark else ''}{result.text}" if result.member else result.text
+    remedy = result.remedy.replace("CLUSTER", arguments)
+    degrades = result.degrades or result.severity is Severity.ERROR
+    return Problem(result.member, result.severity.name.lower(), " ".join(message.split()), remedy, degrades)
+
+
+def _capitalized(text: str, now: Situation) -> str:
+    """Capitalize the first word, unless it is a name or a setting."""
+    first = text.partition(" ")[0]
+    names = [member.name for member in (*now.cluster.members, *now.missing)]
+    return text[0].upper() + text[1:] if first.isalpha() and first not in names else text
+
+
+def _sentence(text: str) -> str:
+    return f"{text.rstrip('.')}."

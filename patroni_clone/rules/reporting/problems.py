@@ -1,0 +1,200 @@
+"""Collect the problems that the overall state reports. Each has a remedy, and docs/troubleshooting.md explains it.
+
+Most checks are those of `patronictl doctor` (`checks`). The others replace checks for which `doctor` logs in to
+PostgreSQL, or concern members that it does not see.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.cluster import Cluster, Member
+from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, warning
+from ...domain.values import format_size, slot_name
+from . import checks
+
+UNREACHABLE, MISSING, WAITING = "unreachable", "missing", "waiting for DCS"
+"""The states of a member whose server's state is unknown."""
+
+_REPLAY_BYTES = 16 << 20  # A standby of a busy primary is often less than one WAL segment behind.
+_RETAINED_BYTES = 1 << 30
+_DAEMON_REMEDY = "Check that its machine and its daemon are running (systemctl status patroni), and read its log"
+
+
+class Situation(Struct, frozen=True):
+    """The cluster after the members' responses have been merged into their keys.
+
+    * `cluster`: the view, with the current member states. It has only members if the DCS is unreachable.
+    * `missing`: the members that have no key.
+    * `facts`: the responses by name. A member that was not asked has no entry.
+    * `observer`: the member that has collected the facts, or `patronictl`.
+    * `dcs_error`: why the observer cannot read the DCS, or an empty string if it can.
+    """
+
+    cluster: Cluster
+    missing: tuple[Member, ...]
+    facts: Mapping[str, MemberFacts]
+    observer: str
+    dcs_error: str
+
+    def status(self, name: str) -> Mapping[str, object]:
+        """Return a member's status document, which is empty if it has not responded."""
+        facts = self.facts.get(name)
+        return (facts.status if facts else None) or {}
+
+    @property
+    def paused(self) -> bool:
+        config = self.cluster.config
+        if config is not None and config.valid and config.data:
+            return checks.settings_of(self.cluster).pause
+        return any(member.paused or self.status(member.name).get("pause") for member in self.cluster.members)
+
+    @property
+    def standby_cluster(self) -> bool:
+        return checks.settings_of(self.cluster).standby_cluster is not None
+
+    @property
+    def primaries(self) -> list[str]:
+        """The members that report a running primary, whether or not they have the leader lock or a member key."""
+        statuses = {name: self.status(name) for name in sorted(self.facts)}
+        return [n for n, s in statuses.items() if s.get("state") == "running" and s.get("role") in _WRITABLE]
+
+    @property
+    def leader(self) -> Member | None:
+        """The holder of the leader lock."""
+        name = self.cluster.leader_name
+        return next((m for m in (*self.cluster.members, *self.missing) if m.name == name), None)
+
+    @property
+    def leader_serves(self) -> bool:
+        """True if the holder of the leader lock runs the primary, or the standby leader of a standby cluster."""
+        leader = self.leader
+        if leader is None:
+            return False
+        if leader.name in self.primaries:
+            return True
+        return leader.state in ("running", "unknown") and (self.standby_cluster or leader.role == "primary")
+
+
+_WRITABLE = ("primary", "master")
+
+
+def find_problems(now: Situation) -> Iterator[CheckResult]:
+    """Yield the results of all checks. Causes come before their effects."""
+    yield from _dcs(now)
+    yield from _primaries(now)
+    yield from checks.disk_space(list(now.facts.values()), now.cluster.leader_name)
+    members = (*now.cluster.members, *now.missing)
+    for member in sorted(members, key=lambda m: (m.name != now.cluster.leader_name, m.name)):
+        yield from _member(now, member)
+    if not now.dcs_error:
+        yield from checks.leadership(now.cluster)
+        yield from _synchronous_standbys(now)
+        yield from _slots(now)
+
+
+def _dcs(now: Situation) -> Iterator[CheckResult]:
+    if now.dcs_error:
+        *others, last = dict.fromkeys([now.observer, *(n for n in now.facts if now.status(n).get("dcs_error"))])
+        who = f"{', '.join(others)} and {last}" if others else last
+        yield error("store", f"{who} cannot use the DCS: {now.dcs_error}", checks.DCS_REMEDY)
+
+
+def _primaries(now: Situation) -> Iterator[CheckResult]:
+    if len(now.primaries) > 1:
+        remedy = "Stop PostgreSQL on each of them that does not hold the leader lock, after you have saved its new rows"
+        yield error("cluster", f"{' and '.join(now.primaries)} are running as primaries (split brain)", remedy)
+
+
+def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
+    name, facts = member.name, now.facts.get(member.name) or MemberFacts(member)
+    if now.dcs_error:  # `_dcs` has named this member.
+        facts = replace(facts, status=facts.status and {**facts.status, "dcs_error": None})
+    yield from checks.daemon_state(facts, checks.settings_of(now.cluster))
+    upgrade = now.cluster.upgrade
+    if member.state in (UNREACHABLE, MISSING, WAITING):
+        yield _absence(now, member, facts)
+        return
+    if upgrade is not None and upgrade.kept_by == name and not member.running:
+        text = f"is stopped, because it keeps the data of PostgreSQL {upgrade.from_version} for a rollback"
+        yield degrading("members", text, "When you need no rollback, run: patronictl upgrade CLUSTER --finish", name)
+    elif now.leader_serves:
+        yield from checks.server_state(now.cluster, member)
+        yield from _source(now, member) if name == now.cluster.leader_name else _replay(now, member)
+    else:  # No standby can stream, so that is not worth reporting.
+        yield from checks.server_state(replace(now.cluster, leader=None) if member.running else now.cluster, member)
+    if facts.password_refused:
+        remedy = (
+            "Use the same restapi.authentication on all members, and in ctl.authentication if that is set. Then reload "
+            "the changed members (systemctl reload patroni)"
+        )
+        yield degrading("REST API", f"rejects the REST API password of {now.observer}", remedy, name)
+    yield from checks.remarks(facts)
+
+
+def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
+    """Report a member whose state is unknown."""
+    name = member.name
+    if facts.waiting:
+        text = "has not reached the DCS since its daemon started"
+        return error("store", text, f"The log of its daemon has the reason. {checks.DCS_REMEDY}", name)
+    if member.state == UNREACHABLE:
+        remedy = f"{_DAEMON_REMEDY}. If they are running, check restapi.connect_address, the firewall and TLS settings"
+        return error("REST API", f"is unreachable ({facts.problem})", remedy, name)
+    if facts.status is not None:
+        remedy = "Read the log of its daemon, and compare its DCS section, `namespace` and `scope` with the others'"
+        return error("members", "is missing from the DCS, although its daemon responds", remedy, name)
+    seconds = checks.settings_of(now.cluster).member_slots_ttl
+    remedy = f"{_DAEMON_REMEDY}. If you removed it on purpose, it is forgotten after member_slots_ttl ({seconds} s)"
+    return error("members", "is missing: its member key in the DCS has expired or was removed", remedy, name)
+
+
+def _source(now: Situation, leader: Member) -> Iterator[CheckResult]:
+    """Check that a standby leader streams, unless it is configured to use only the WAL archive."""
+    source = checks.settings_of(now.cluster).standby_cluster or {}
+    if source.get("host") and leader.running and leader.replication_state != "streaming":
+        remedy = "Read its log. Check the primary cluster, standby_cluster.host and port, and the replication password"
+        yield error("members", f"does not stream from the primary cluster at {source['host']}", remedy, leader.name)
+
+
+def _replay(now: Situation, member: Member) -> Iterator[CheckResult]:
+    """Check that a standby replays the WAL that it has received."""
+    lag, xlog = replay_lag(now.cluster, member) or 0, now.status(member.name).get("xlog")
+    limit = max(_REPLAY_BYTES, checks.settings_of(now.cluster).maximum_lag_on_failover)
+    delayed = member.tags.nofailover and member.tags.noloadbalance  # A delayed replica has these tags.
+    if isinstance(xlog, Mapping) and xlog.get("paused"):
+        remedy = "Find out who paused it and why. To resume replay, run on that server: SELECT pg_wal_replay_resume()"
+        yield degrading("members", f"has paused WAL replay, and lags by {format_size(lag)}", remedy, member.name)
+    elif lag > limit and not delayed and not checks.excessive_lag(now.cluster, member):
+        remedy = (
+            "Look for long queries that block replay (pg_stat_activity) and for a slow disk. If the delay is intended, "
+            "give it the tags nofailover, noloadbalance and nosync"
+        )
+        yield degrading("members", f"lags by {format_size(lag)} in replaying WAL", remedy, member.name)
+
+
+def replay_lag(cluster: Cluster, member: Member) -> int | None:
+    """Return how far a standby's replay is behind the position that the leader last published, or None if unknown."""
+    position = member.replay_lsn or member.lsn
+    known = position and cluster.status.optime and member.running and member.name != cluster.leader_name
+    return max(0, cluster.status.optime - position) if position and known else None
+
+
+def _synchronous_standbys(now: Situation) -> Iterator[CheckResult]:
+    settings = checks.settings_of(now.cluster)
+    wanted = settings.synchronous_mode != "off" and not settings.synchronous_mode_strict and not now.standby_cluster
+    if wanted and now.leader_serves and not now.cluster.sync.voters:
+        text = "synchronous mode has no synchronous standby, so commits are asynchronous and no standby can be promoted"
+        yield degrading("cluster", text, "Start a standby that does not have the tag nosync")
+
+
+def _slots(now: Situation) -> Iterator[CheckResult]:
+    """Report the slots of the leader that retain much WAL. The lag of a running member is reported by itself."""
+    status, running = now.cluster.status, {slot_name(m.name) for m in now.cluster.members if m.running}
+    for slot, position in sorted((status.slots or {}).items()):
+        if slot not in running and position and (retained := status.optime - position) > _RETAINED_BYTES:
+            remedy = "Start its consumer, or drop the slot before the disk is full. See also max_slot_wal_keep_size"
+            yield warning("slots", f"replication slot {slot} retains {format_size(retained)} of WAL", remedy)

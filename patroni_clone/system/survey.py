@@ -1,0 +1,104 @@
+"""Asks all members how they are, within a fixed time. The daemon and `patronictl status` both use it.
+
+It has its own threads and connections, so a member that does not respond delays neither an election nor failsafe mode.
+"""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from ..domain.cluster import Member
+from ..domain.diagnosis import MemberFacts, wrong_member_message
+from ..domain.timing import Deadline
+from .httpclient import WRONG_PASSWORD, ApiClient, ApiUnreachable, Response, endpoint_url
+from .peers import WAITING
+from .worker_pool import WorkerPool
+
+REQUEST_SECONDS = 2.0
+"""The timeout of one request. A member that takes longer for the first one counts as unreachable."""
+ROUND_SECONDS = 3.0
+"""The limit for all requests together. It also covers a name server that does not respond."""
+_THREADS = 32
+
+
+class Survey:
+    """The client for the members of the cluster `scope`, with the TLS settings and the password of `config`."""
+
+    def __init__(self, config: Mapping[str, Any], scope: str) -> None:
+        self._scope = scope
+        self._pool = WorkerPool("survey", _THREADS, rare=True)
+        self.reload(config)
+
+    def reload(self, config: Mapping[str, Any]) -> None:
+        """Use new credentials and TLS settings for the following requests."""
+        self._anonymous = ApiClient(config, connections=1, authenticated=False)
+        self._authenticated = ApiClient(config, connections=1)
+
+    def close(self) -> None:
+        self._pool.close()
+        self._anonymous.close()
+        self._authenticated.close()
+
+    def ask(self, members: Sequence[Member]) -> list[MemberFacts]:
+        """Query the members in parallel, and return what each has answered within `ROUND_SECONDS`."""
+        deadline = Deadline(ROUND_SECONDS)
+        found = {member.name: MemberFacts(member, problem="timed out") for member in members}
+        finished: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+        def query(member: Member) -> None:
+            try:
+                for facts in self._query(member, deadline):
+                    found[member.name] = facts
+            finally:
+                finished.put(None)
+
+        started = sum(self._pool.submit(partial(query, member)) for member in members)
+        with suppress(queue.Empty):
+            for _ in range(started):
+                finished.get(timeout=max(0.0, deadline.remaining()))
+        return list(found.values())
+
+    def _query(self, member: Member, deadline: Deadline) -> Iterator[MemberFacts]:
+        """Yield the facts again after each response, so that a slow request does not lose the earlier ones."""
+
+        def get(path: str, client: ApiClient = self._anonymous) -> Response:
+            seconds = min(REQUEST_SECONDS, deadline.remaining())
+            if seconds <= 0:
+                raise ApiUnreachable("timed out")
+            return client.request("GET", endpoint_url(member.api_url or "", path), timeout=seconds)
+
+        if not member.api_url:
+            yield MemberFacts(member, problem="it has not published the address of its REST API")
+            return
+        try:
+            facts = self._read(member, get("health"))  # The daemon answers this even if PostgreSQL hangs.
+        except ApiUnreachable as error:
+            facts = MemberFacts(member, problem=f"{member.api_url}: {error}")
+        yield facts
+        if facts.status is None:
+            return
+        with suppress(ApiUnreachable):
+            # The password is sent only now, because the address of a stopped member may belong to another program.
+            answer = get("access", self._authenticated)
+            yield (facts := replace(facts, password_refused=(answer.status, answer.text) == (401, WRONG_PASSWORD)))
+            status = self._read(member, get("patroni")).status  # This has the current WAL position.
+            yield (facts := replace(facts, status=status or facts.status))
+            if status is not None and status.get("state") != "unknown":
+                remarks = get("remarks").json()  # Patroni returns its status for a path that it does not know.
+                yield replace(facts, remarks=[str(text) for text in remarks] if isinstance(remarks, list) else ())
+
+    def _read(self, member: Member, answer: Response) -> MemberFacts:
+        document = answer.json()
+        if isinstance(document, dict) and WAITING in document:
+            problem = wrong_member_message(member, self._scope, {"patroni": document[WAITING]})
+            return MemberFacts(member, problem=problem, waiting=not problem)
+        if not isinstance(document, dict) or not isinstance(document.get("state"), str):
+            return MemberFacts(member, problem=f"{member.api_url}: HTTP status {answer.status} without a member status")
+        problem = wrong_member_message(member, self._scope, document)
+        return MemberFacts(member, None if problem else document, problem)
