@@ -69,7 +69,8 @@ class RestApi:
 
         `on_operation` is called, from any thread, when a request for a change has been granted or refused. `remarks`
         returns the problems in the member's own configuration. `session_lost` returns True, without blocking, if
-        PostgreSQL has closed the HA loop's session. `reporter` computes the overall state.
+        PostgreSQL has closed the HA loop's session. `reporter` computes the overall state. Without one,
+        GET /overview uses only the member keys, and /metrics omits that state.
         """
         features = tuple(features)
         self._routes = routes([endpoint for feature in features for endpoint in feature.endpoints])

@@ -96,7 +96,7 @@ def environment() -> Iterator[str]:
 
 # ------------------------------------------------------------------------------------------------ REST
 
-LANES = {None: "from memory", STATUS: "asks the local server", STORE: "asks the store"}
+LANES = {"overview": "asks the members", None: "from memory", STATUS: "asks the local server", STORE: "asks the store"}
 
 
 def rest() -> Iterator[str]:

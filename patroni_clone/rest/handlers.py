@@ -60,6 +60,7 @@ class Handlers:
         self._features = tuple(features)
         self.node, self.waiter, self._logs, self._remarks = node, waiter, logs, remarks
         self.reporter = reporter or Reporter(node)
+        self._overall_state = reporter.state if reporter else lambda: None
         self._facts: Facts | None = None
         self._page = Page()
         self._changed_at = float("-inf")
@@ -121,7 +122,7 @@ class Handlers:
         if facts.silent:
             return text(503, "the HA loop has stopped publishing its status")
         sources = [feature.metrics for feature in self._features]
-        return Response(200, metrics(facts, features=sources, state=self.reporter.state()).encode(), "text/plain")
+        return Response(200, metrics(facts, features=sources, state=self._overall_state()).encode(), "text/plain")
 
     def failsafe_members(self, request: HttpRequest) -> Response:
         view = self.node.status().cluster  # Even an old view is used, because this key matters when the DCS is down.

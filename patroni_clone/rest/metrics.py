@@ -101,7 +101,8 @@ def _cluster(facts: Facts) -> Iterator[Metric]:
 
 def _overall(state: State | None) -> Iterator[Labelled]:
     if state is not None:
-        samples = {str(each): int(each is state) for each in State}
+        # A label value has no space, because simple programs split a sample at spaces.
+        samples = {each.name.lower(): int(each is state) for each in State}
         yield "cluster_state", "gauge", "1 for the overall state of the cluster, else 0.", "state", samples
 
 

@@ -27,6 +27,7 @@ from patroni_clone.domain.health import DiskSpace, Probe, ProbeState, Vitals
 from patroni_clone.domain.model import Role
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
+from patroni_clone.rules.reporting.overview import State
 from patroni_clone.system.log import Logs
 from tests.support.api import node_status
 from tests.support.programs import needed
@@ -147,7 +148,7 @@ def served() -> dict[str, set[str]]:
         status = node_status(role, lock=role is Role.PRIMARY)
         tried, rooms = {Probe.DATA: ProbeState(status.published_at)}, {"data": DiskSpace(1, 2)}
         status = replace(status, vitals=Vitals(tried, rooms), gave_way={"data disk full": 1})
-        text = metrics(Facts(status, status.published_at))
+        text = metrics(Facts(status, status.published_at), state=State.HEALTHY)
         for family in text_string_to_metric_families(text):
             for sample in family.samples:  # the library adds _total to counters; Prometheus itself does not
                 name = sample.name if f"# HELP {sample.name} " in text else sample.name.removesuffix("_total")
