@@ -79,6 +79,7 @@ NAMES: dict[str, dict[str, str]] = {
         "carried_on": "cli.progress:notice_on_interrupt",
     },
     "cli.selection": {
+        "choose_members": "_compat.selection:choose_members",
         "to_connect": "cli.selection:connection_candidates",
     },
     "cli.explain": {

@@ -12,7 +12,7 @@ from ..domain.cluster import Cluster
 from ..domain.parameter import Catalogue, Parameter
 from ..domain.values import is_true
 from ..rules import changes
-from .session import ApiError, Session, Store
+from .session import ApiError, Session, Store, with_group
 
 
 def server_catalogue(session: Session, cluster: Cluster) -> Catalogue:
@@ -56,4 +56,4 @@ def refuse_unsafe_change(
                 refusal = refusal or changes.without_watchdog(member.name)
         refusal = refusal or changes.refusal(store.name, cluster, found)
     if refusal:
-        raise click.ClickException(refusal)
+        raise click.ClickException(with_group(refusal, store.group))

@@ -30,8 +30,8 @@ def parse_dcs_url(url: str) -> dict[str, Any]:
     match = _URL.match(text)
     if not match or "," in text:
         raise click.ClickException(
-            f"Can not read the dcs url {url!r}: expected SCHEME://HOST:PORT/NAMESPACE with one host; "
-            "name several hosts in the configuration file"
+            f"Invalid DCS URL {url!r}. Use SCHEME://HOST:PORT/NAMESPACE with one host. "
+            "For several hosts, use a configuration file"
         )
     host, namespace = match["host"] or "localhost", (match["namespace"] or "").rstrip("/")
     port = int(match["port"]) if match["port"] else None

@@ -74,7 +74,7 @@ def edit(session: Session, name: str | None, group: int | None, changes: Changes
         _change(store, cluster, config, wanted, changes, force=force, quiet=quiet)
     except click.ClickException:
         if not changes.any:
-            click.echo(f"What you have written is in {_save_draft(dump_yaml(wanted), store.name)}", err=True)
+            click.echo(f"Your changes were saved in {_save_draft(dump_yaml(wanted), store.name)}", err=True)
         raise
 
 
@@ -130,7 +130,7 @@ def _validate(
             click.echo(f"{'Note' if finding.kind == 'restart' else 'Warning'}: {finding.text}", err=True)
     if errors:
         final = any(finding.whole or not finding.forcible for finding in errors)
-        remedy = "" if final else " Use --force option to write it nevertheless."
+        remedy = "" if final else " Use --force to write it anyway."
         reasons = "; ".join(finding.text for finding in errors)
         end = "" if reasons.endswith("?") else "."
         raise click.ClickException(f"{reasons}{end}{remedy} Nothing was changed")
@@ -143,7 +143,7 @@ def _check_storable(config: Mapping[str, Any]) -> None:
         json.dumps(config, allow_nan=False)
     except (TypeError, ValueError) as error:
         raise click.ClickException(
-            f"The configuration can not be stored: {error}. Put quotes around the value"
+            f"The configuration cannot be stored: {error}. Put quotes around the value"
         ) from error
 
 
@@ -160,16 +160,16 @@ def _read_file(path: str, *, merged: bool = False) -> dict[str, Any]:
         content = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
         document = parse_document(content, name, shared=True)
     except OSError as error:
-        raise click.ClickException(f"Can not read {path}: {error.strerror}") from error
+        raise click.ClickException(f"Cannot read {path}: {error.strerror}") from error
     except NotAMapping as error:
-        raise click.ClickException(f"{name} must hold `key: value` lines. Nothing was changed") from error
+        raise click.ClickException(f"{name} must contain `key: value` lines. Nothing was changed") from error
     except ConfigError as error:
         text = str(error).removeprefix(f"invalid config file {name}: ").removeprefix("it is not valid YAML")
         found = re.fullmatch(r": (line \d+, column \d+): (.*?)\.?", text)
         problem = f"{found[2]}, {found[1]}" if found else text.strip(": .")
-        raise click.ClickException(f"{name} is not YAML: {problem}. Nothing was changed") from error
+        raise click.ClickException(f"{name} is not valid YAML: {problem}. Nothing was changed") from error
     if not document.data and not (merged and content.strip() == b"{}"):
-        raise click.ClickException(f"{name} must hold `key: value` lines. Nothing was changed")
+        raise click.ClickException(f"{name} must contain `key: value` lines. Nothing was changed")
     if document.duplicates:
         raise click.ClickException(
             f"{name}: {'; '.join(duplicate_messages(document))}. Remove one. Nothing was changed"
@@ -203,7 +203,7 @@ def _parse_setting(text: str) -> tuple[tuple[str, ...], Any]:
     except ValueError as error:
         if parameter:
             return parts, value  # The value is in PostgreSQL's syntax, such as "$user", public.
-        raise click.ClickException(f"Invalid parameter setting {text}: the value is not YAML") from error
+        raise click.ClickException(f"Invalid parameter setting {text}: the value is not valid YAML") from error
     unquoted = value.strip()[:1] not in ("'", '"', "[")
     if parameter and unquoted and meant is not None and not isinstance(meant, bool) and str(meant) != value:
         return parts, value
@@ -231,7 +231,7 @@ def _editor() -> list[str]:
     try:
         wanted = shlex.split(os.environ.get("EDITOR", ""))
     except ValueError as error:
-        raise click.ClickException(f"EDITOR can not be read as a command: {error}") from error
+        raise click.ClickException(f"EDITOR is not a valid command line: {error}") from error
     if wanted:
         return wanted
     for name in ("editor", "vi"):
@@ -257,7 +257,7 @@ def _run_editor(text: str, cluster: str) -> dict[str, Any]:
         code = subprocess.run([*command, path], check=False).returncode
     except OSError as error:
         os.unlink(path)
-        raise click.ClickException(f"Can not run the editor {command[0]!r}: {error.strerror}. Check EDITOR") from error
+        raise click.ClickException(f"Cannot run the editor {command[0]!r}: {error.strerror}. Check EDITOR") from error
     if code:
         os.unlink(path)
         raise click.ClickException(f"Editor exited with return code {code}")

@@ -14,13 +14,13 @@ from ..domain.dynamic import Dynamic
 from ..domain.timing import Deadline, Timing
 from ..domain.values import parse_int, slot_name
 from ..watchdog.settings import Settings as WatchdogSettings
-from .session import ApiError, Session, Store, loop_seconds
+from .session import ApiError, Session, Store, loop_seconds, with_group
 
 _CYCLES = 3
 """The cycles after which a member surely uses a change. The first may have read the DCS before the change, and the
 second applies it at its end."""
 _POLL_SECONDS = 0.3
-_AGAIN = "The settings that are in effect are safe. Run the command again"
+_AGAIN = "The current settings are safe. Run the command again"
 
 
 def show(session: Session, name: str | None, group: int | None) -> None:
@@ -59,7 +59,8 @@ def _config_of(store: Store, cluster: Cluster) -> Mapping[str, Any]:
     if cluster.config is None:
         raise click.ClickException(f"The config key does not exist in the cluster {store.name}")
     if not cluster.config.valid:
-        raise click.ClickException("The dynamic configuration is invalid. Correct it with: patronictl edit-config")
+        text = "The dynamic configuration is invalid. Correct it with: patronictl edit-config"
+        raise click.ClickException(with_group(text, store.group))
     return cluster.config.data
 
 

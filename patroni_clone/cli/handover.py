@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from ..domain.cluster import Cluster
 from . import sites
 from .explain import show_dry_run
-from .members import dynamic, render_groups, timestamp, trouble
+from .members import dynamic, timestamp, trouble
 from .selection import check_group, confirm, example_time, parse_schedule
-from .session import REQUEST_SECONDS, ApiError, Session, Store
+from .session import REQUEST_SECONDS, ApiError, Session, Store, explain_denial, with_group
 
 logger = logging.getLogger(__name__)
 
@@ -72,24 +72,23 @@ def run(
     """
     if candidate and site:
         raise click.ClickException("--candidate and --site are mutually exclusive options")
-    whole_citus = group is None and session.citus_group is not None
     store = session.own_store(name, group) if dry_run else session.store(name, group)
     if dry_run:
         cluster = store.read()
         _check_site(store, cluster, site)
         when = _choose_time(cluster, scheduled, force=True)
         if when:
-            click.echo(f"The leader will decide at {when.isoformat()}. If it had to decide now:")
+            click.echo(f"The switchover would be scheduled for {when.isoformat()}. If it ran now:")
         if action == "failover":
             _warn_if_unhealthy(cluster, candidate)
         sys.exit(0 if show_dry_run(store, action, leader, candidate, site) else 1)
     click.echo("Current cluster topology")
-    if whole_citus:
-        click.echo(render_groups(store.name, store.read_groups()))
+    groups = store.read_all()
+    click.echo(store.table_of(groups))
+    if store.spans_groups:
         store = session.store(name, check_group(group, session.citus_group, force))
-    cluster = store.read()
-    if not whole_citus:
-        click.echo(store.table(cluster))
+        groups = store.read_all()
+    cluster = groups[store.group]
     if action == "switchover":
         leader = _choose_leader(store, cluster, leader, force)
     _check_site(store, cluster, site)
@@ -168,7 +167,9 @@ def _warn_if_unhealthy(cluster: Cluster, candidate: str | None) -> None:
     """Warn if the candidate is unhealthy. Unlike a switchover, a failover promotes it regardless."""
     member = cluster.member(candidate)
     if member is not None and member.trouble:
-        click.echo(f"Warning: {trouble(cluster, member)}. After this failover nobody may be able to write", err=True)
+        click.echo(
+            f"Warning: {trouble(cluster, member)}. After this failover, the cluster may not accept writes", err=True
+        )
 
 
 def _confirm_asynchronous(cluster: Cluster, plan: _Plan) -> None:
@@ -200,7 +201,7 @@ def _send_request(store: Store, cluster: Cluster, plan: _Plan) -> bool:
     member = cluster.leader_member or cluster.member(plan.candidate)
     try:
         if member is None:
-            raise ApiError("no member can be asked")
+            raise ApiError("the cluster has no leader or candidate to send the request to")
         seconds = _request_timeout(cluster)
         answer = store.session.request(member, "POST", f"/{plan.action}", plan.body, seconds)
         if answer.status == 501 and plan.action == "switchover" and _NOT_SUPPORTED in answer.text:
@@ -216,8 +217,15 @@ def _send_request(store: Store, cluster: Cluster, plan: _Plan) -> bool:
         return True
     outcome = "result unknown" if _UNKNOWN in answer.text else "failed"
     click.echo(f"{plan.action.title()} {outcome}, details: {answer.status}, {answer.text}")
+    explain_denial(member, answer)
     if answer.status == 412:
-        click.echo(f"Who could take over, and what stops the others: patronictl explain {store.name}", err=True)
+        advice = f"To see which members can be promoted, and why others cannot, run: patronictl explain {store.name}"
+        click.echo(with_group(advice, store.group), err=True)
+    elif answer.status >= 500:
+        advice = (
+            f"Before you try again, check the roles with patronictl list {store.name}, and the log of {member.name}"
+        )
+        click.echo(with_group(advice, store.group), err=True)
     return False
 
 
@@ -231,4 +239,6 @@ def _write_to_dcs(store: Store, plan: _Plan) -> None:
     leader = plan.leader if plan.action == "switchover" else None
     hold = plan.hold or ""
     if not store.dcs.manual_failover(leader, plan.candidate or None, plan.scheduled_at, site=plan.site, hold=hold):
-        raise click.ClickException(f"{plan.action.title()} failed: neither a member nor the store took the request")
+        raise click.ClickException(
+            f"{plan.action.title()} failed: no member responded, and the request could not be written to the DCS"
+        )

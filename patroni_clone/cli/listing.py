@@ -43,7 +43,7 @@ def show_members(
         views = []
         for name in clusters:
             store = session.store(name, group)
-            if group is None and session.citus_group is not None:
+            if store.spans_groups:
                 groups = store.read_groups()
                 more = [line for _, one in sorted(groups.items()) for line in remarks(one, features=session.features)]
                 views.append((render_groups(name, groups, output, extended=extended, site=site), more))

@@ -18,8 +18,8 @@ from ..domain.cluster import Cluster, Failover, Member
 from ..system.httpclient import Response
 from .members import dynamic, scheduled_restart, timestamp
 from .progress import Progress, notice_on_interrupt
-from .selection import check_version, choose_members, confirm, confirm_members, example_time, parse_schedule
-from .session import RESTART_SECONDS, ApiError, Session, Store, loop_seconds
+from .selection import Target, check_version, choose_targets, confirm, confirm_members, example_time, parse_schedule
+from .session import RESTART_SECONDS, ApiError, Session, Store, explain_denial, loop_seconds
 
 logger = logging.getLogger(__name__)
 
@@ -48,6 +48,7 @@ def _send_request(
     text = done.get(answer.status, failure)
     if text:
         click.echo(text)
+    explain_denial(member, answer)
     return answer
 
 
@@ -70,14 +71,13 @@ def restart(
     hold: str | None = None,
 ) -> None:
     """Restart PostgreSQL on the members, immediately or at a scheduled time."""
-    store = session.own_store(name, group)
-    cluster = store.read()
-    chosen = choose_members(store, cluster, members, role, force=force)
+    store = session.store(name, group)
+    chosen = choose_targets(store, store.read_all(), members, role, force=force)
     if scheduled is None and not force:
         scheduled = click.prompt(f"When should the restart take place (e.g. {example_time()}) ", default="now")
     when = parse_schedule(scheduled or "now")
     if pending and when is None:
-        chosen = [m for m in chosen if m.data.get("pending_restart")]
+        chosen = [m for m in chosen if m.member.data.get("pending_restart")]
         if not chosen:
             click.echo("Nothing to restart: no member is pending restart")
             return
@@ -91,18 +91,18 @@ def restart(
     if version:
         body["postgres_version"] = check_version(version)
     if when:
-        if dynamic(cluster).pause:
+        if any(dynamic(target.cluster).pause for target in chosen):
             raise click.ClickException("Can't schedule restart in the paused state")
         body["schedule"] = when.isoformat()
     if timeout is not None:
         body["timeout"] = timeout
     if hold is not None:
         body["hold"] = hold
-    for member in chosen:
-        _restart_one(store, member, body, replace=bool(when) and force)
+    for target in chosen:
+        _restart_one(store, target.member, body, replace=bool(when) and force)
 
 
-def _confirm_restart(members: Sequence[Member], when: datetime | None, pending: bool, force: bool) -> None:
+def _confirm_restart(members: Sequence[Target], when: datetime | None, pending: bool, force: bool) -> None:
     if when is None:
         confirm_members("restart", members, force)
         return
@@ -137,12 +137,11 @@ def _restart_one(store: Store, member: Member, body: dict[str, Any], replace: bo
 
 def reload(session: Session, name: str, members: Sequence[str], group: int | None, *, role: str, force: bool) -> None:
     """Make the members reload their configuration."""
-    store = session.own_store(name, group)
-    cluster = store.read()
-    chosen = choose_members(store, cluster, members, role, force=force)
+    store = session.store(name, group)
+    chosen = choose_targets(store, store.read_all(), members, role, force=force)
     confirm_members("reload", chosen, force)
-    wait = dynamic(cluster).timing.loop_wait
-    for member in chosen:
+    for target in chosen:
+        member, wait = target.member, dynamic(target.cluster).timing.loop_wait
         done = {
             200: f"No changes to apply on member {member.name}",
             202: f"Reload request received for member {member.name} and will be processed within {wait} seconds",
@@ -164,18 +163,22 @@ def reinit(
     wait: bool,
 ) -> None:
     """Rebuild the data directories of replicas."""
-    store = session.own_store(name, group)
-    cluster = store.read()
-    role = "any" if dynamic(cluster).standby_cluster is not None and cluster.leader_name in members else "replica"
-    chosen = choose_members(store, cluster, members, role, force=force, ask=True)
-    if not chosen:
+    store = session.store(name, group)
+    groups = store.read_all()
+    named_leaders = [cluster for cluster in groups.values() if cluster.leader_name in members]
+    only_standby_leaders = named_leaders and all(dynamic(each).standby_cluster is not None for each in named_leaders)
+    targets = choose_targets(
+        store, groups, members, "any" if only_standby_leaders else "replica", force=force, ask=True
+    )
+    if not targets:
         return
-    confirm_members("reinitialize", chosen, force)
-    seconds = loop_seconds(cluster)  # The member first has to cancel any action in progress.
-    started = {m.name: _start_time(status) for m in chosen if wait and (status := _fetch_status(store, m))}
+    confirm_members("reinitialize", targets, force)
+    seconds = max(loop_seconds(each.cluster) for each in targets)  # A member first cancels any action in progress.
+    chosen = [target.member for target in targets]
+    started = {m.api_url: _start_time(status) for m in chosen if wait and (status := _fetch_status(store, m))}
     begun = [m for m in chosen if _reinit_one(store, m, force, from_leader, seconds)]
     if wait and begun:
-        with notice_on_interrupt("The members go on to reinitialize: see patronictl list"):
+        with notice_on_interrupt("The reinitialization continues. Follow it with patronictl list"):
             _wait_for_clones(store, begun, started, _STOP_TIMEOUT_FACTOR * seconds)
 
 
@@ -195,35 +198,38 @@ def _reinit_one(store: Store, member: Member, force: bool, from_leader: bool, se
     return answer is not None and answer.status == 200
 
 
-def _wait_for_clones(store: Store, members: Sequence[Member], started: dict[str, object], timeout: float) -> None:
+def _wait_for_clones(
+    store: Store, members: Sequence[Member], started: dict[str | None, object], timeout: float
+) -> None:
     """Poll the members until their servers run on the new data. A member without a valid response is polled again.
 
-    `started` holds the start times of the old servers. An old server may keep running for a while, because a
-    synchronous standby must first leave the synchronous set, and removing much data takes time. If it still runs after
-    `timeout` seconds, the operation has failed and the server is left alone.
+    `started` holds the start times of the old servers by API URL, because names can repeat in other Citus groups. An
+    old server may keep running for a while, because a synchronous standby must first leave the synchronous set, and
+    removing much data takes time. If it still runs after `timeout` seconds, the operation has failed and the server is
+    left alone.
     """
     click.echo(f"Waiting for reinitialize to complete on: {', '.join(m.name for m in members)}")
-    left = {m.name: m for m in members}
-    seen: set[str] = set()
+    left = {m.api_url: m for m in members}
+    seen: set[str | None] = set()
     progress, until = Progress(), time.monotonic() + timeout
     while left:
         time.sleep(_POLL_SECONDS)
         news = []
-        for name, member in list(left.items()):
-            status = _fetch_status(store, member)
+        for url, member in list(left.items()):
+            name, status = member.name, _fetch_status(store, member)
             if status is None:
                 continue
-            state, before = status["state"], started.setdefault(name, _start_time(status))
+            state, before = status["state"], started.setdefault(url, _start_time(status))
             if state == _CREATING:
-                seen.add(name)
-            elif state == "running" and (name in seen or _start_time(status) != before):
+                seen.add(url)
+            elif state == "running" and (url in seen or _start_time(status) != before):
                 click.echo(f"Reinitialize is completed on: {name}")
-                del left[name]
+                del left[url]
                 continue
-            elif (state == "running" and time.monotonic() > until) or (state == "start failed" and name in seen):
-                what = "PostgreSQL goes on with its former data" if state == "running" else "PostgreSQL does not start"
-                click.echo(f"Failed: reinitialize for member {name}, {what}: see the log of its daemon")
-                del left[name]
+            elif (state == "running" and time.monotonic() > until) or (state == "start failed" and url in seen):
+                what = "PostgreSQL still runs on the old data" if state == "running" else "PostgreSQL does not start"
+                click.echo(f"Failed: reinitialize for member {name}, {what}. Check the member's log")
+                del left[url]
                 continue
             news.append(f"{name}: {state}{_progress(status)}")
         progress.show(", ".join(news))
@@ -259,11 +265,11 @@ def flush_restart(
     session: Session, name: str, members: Sequence[str], group: int | None, *, role: str, force: bool
 ) -> None:
     """Cancel the scheduled restarts of the members."""
-    store = session.own_store(name, group)
-    cluster = store.read()
-    chosen = choose_members(store, cluster, members, role, force=force)
+    store = session.store(name, group)
+    chosen = choose_targets(store, store.read_all(), members, role, force=force)
     confirm_members("flush", chosen, force)
-    for member in chosen:
+    for target in chosen:
+        cluster, member = target.cluster, target.member
         if scheduled_restart(member):
             done = {200: f"Success: flush scheduled restart for member {member.name}"}
             _send_request(
@@ -274,13 +280,23 @@ def flush_restart(
 
 
 def flush_switchover(session: Session, name: str, group: int | None) -> None:
-    """Cancel the scheduled switchover through any member that responds, or else directly in the DCS."""
-    store = session.own_store(name, group)
-    cluster = store.read()
-    planned = cluster.failover
-    if planned is None or planned.scheduled_at is None:
+    """Cancel the scheduled switchover of the cluster, or of each Citus group."""
+    store = session.store(name, group)
+    scheduled = [
+        (number, cluster, cluster.failover)
+        for number, cluster in store.read_all().items()
+        if cluster.failover and cluster.failover.scheduled_at
+    ]
+    if not scheduled:
         click.echo("No pending scheduled switchover")
-        return
+    for number, cluster, planned in scheduled:
+        if store.spans_groups:
+            click.echo(f"Citus group: {number}")
+        _cancel_switchover(session.store(name, number), cluster, planned)
+
+
+def _cancel_switchover(store: Store, cluster: Cluster, planned: Failover) -> None:
+    """Cancel a switchover through any member that responds, or else directly in the DCS."""
     for member in leader_first(cluster):
         try:
             answer = store.session.request(member, "DELETE", "/switchover", seconds=loop_seconds(cluster))
@@ -303,7 +319,7 @@ def _cancel_in_dcs(store: Store, planned: Failover) -> None:
     click.echo(f"{timestamp()} Could not find any accessible member of cluster {store.name}")
     if not store.dcs.manual_failover(None, None, revision=planned.revision):
         raise click.ClickException(
-            "The scheduled switchover was not deleted: it has changed meanwhile, or the store did not answer"
+            "The scheduled switchover was not deleted, because it has changed or the DCS did not respond. Try again"
         )
 
 

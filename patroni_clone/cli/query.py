@@ -13,10 +13,10 @@ from typing import Any
 import click
 from msgspec import Struct
 
-from ..domain.cluster import Cluster, Member
+from ..domain.cluster import Member
 from .listing import repeat, watch_interval
 from .members import timestamp
-from .selection import connection_candidates
+from .selection import reachable_members
 from .session import Session, Store
 from .table import as_json, as_yaml, draw
 
@@ -85,7 +85,7 @@ def run(
         raise click.ClickException("The SQL contains a NUL character. Save the file in UTF-8")
     if "\0" in (target.password or ""):
         raise click.ClickException("The password contains a NUL character. Type it again")
-    store = session.own_store(name, group)
+    store = session.store(name, group)
 
     def show() -> None:
         try:
@@ -112,9 +112,8 @@ def _decode(content: bytes) -> str:
 
 
 def _run_query(store: Store, target: Target, sql: str) -> Rows:
-    cluster = store.read()
     failure = target.unavailable
-    for member in _members(cluster, target):
+    for member in reachable_members(store.read_all(), target.role, target.member):
         try:
             with _connect(member, target) as connection:
                 return _execute(connection, sql)
@@ -123,15 +122,6 @@ def _run_query(store: Store, target: Target, sql: str) -> Rows:
         except ConnectionError as error:
             failure = str(error)
     raise _QueryFailed(failure)
-
-
-def _members(cluster: Cluster, target: Target) -> list[Member]:
-    if target.member:
-        found = cluster.member(target.member)
-        members = [found] if found else []
-    else:
-        members = connection_candidates(cluster, target.role or "leader")
-    return [m for m in members if m.conn_kwargs.get("host")]
 
 
 class _WrongRole(Exception):
@@ -173,7 +163,7 @@ def _format_error(error: Any) -> str:
     Scripts search for the prefix, because the exit code is 0.
     """
     text = error.pgcode or " ".join(str(error).split())
-    more = " (give the login with -U USER --password)" if "no password supplied" in text else ""
+    more = " (use -U USER --password)" if "no password supplied" in text else ""
     return f"ERROR, SQLSTATE: {text}{more}"
 
 

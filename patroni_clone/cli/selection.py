@@ -6,9 +6,21 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 import click
+from msgspec import Struct
 
 from ..domain.cluster import Cluster, Member
-from .session import Store
+from .session import Groups, Store
+
+
+class Target(Struct, frozen=True):
+    """A member that a command acts on, with the view of its own cluster or Citus group."""
+
+    cluster: Cluster
+    member: Member
+
+    @property
+    def name(self) -> str:
+        return self.member.name
 
 
 def with_role(cluster: Cluster, role: str) -> list[Member]:
@@ -33,23 +45,23 @@ def confirm(question: str, refusal: str, force: bool) -> None:
         raise click.ClickException(refusal)
 
 
-def choose_members(
-    store: Store, cluster: Cluster, names: Sequence[str], role: str, *, force: bool, ask: bool = False
-) -> list[Member]:
-    """Print the member table, and return the named members that have the role.
+def choose_targets(
+    store: Store, groups: Groups, names: Sequence[str], role: str, *, force: bool, ask: bool = False
+) -> list[Target]:
+    """Print the member table, and return the named members that have the role, group by group.
 
     If no member is named, all that have the role are returned. With `ask`, which `reinit` uses, the user is asked for
     one instead.
     """
-    candidates = with_role(cluster, role)
+    candidates = [Target(cluster, member) for cluster in groups.values() for member in with_role(cluster, role)]
     if not candidates and not names:
         raise click.ClickException(f"{store.name} cluster doesn't have any members")
-    click.echo(store.table(cluster))
+    click.echo(store.table_of(groups))
     if not names and not ask:
         return candidates
     if not names:
         if force:
-            click.echo("Warning: no member is named, so that none is reinitialized", err=True)
+            click.echo("Warning: no member was named, so nothing is reinitialized", err=True)
             return []
         shown = ", ".join(m.name for m in candidates)
         answer = click.prompt(f"Which member do you want to reinitialize [{shown}]?", default="")
@@ -57,23 +69,37 @@ def choose_members(
         if answer not in {m.name for m in candidates}:
             raise click.ClickException(f"{answer} is not a member of cluster")
     chosen = [m for m in candidates if m.name in names]
-    left = [_why_excluded(store, cluster, name, role) for name in names if name not in {m.name for m in chosen}]
+    left = [_why_excluded(store, groups, name, role) for name in names if name not in {m.name for m in chosen}]
     if not chosen:
         shown = role if ask else f"'{role}'"
         raise click.ClickException(f"No {shown} among provided members: {'; '.join(left)}")
     for text in left:
-        click.echo(f"Warning: {text}, left out", err=True)
+        click.echo(f"Warning: {text}, so it is skipped", err=True)
     return chosen
 
 
-def _why_excluded(store: Store, cluster: Cluster, name: str, role: str) -> str:
-    if cluster.member(name) is not None:
-        return f"{name} is no {role}"
-    known = ", ".join(m.name for m in cluster.members)
-    return f"{name} is not a member of cluster {store.name}" + (f" ({known})" if known else "")
+def _why_excluded(store: Store, groups: Groups, name: str, role: str) -> str:
+    known = [member.name for cluster in groups.values() for member in cluster.members]
+    if name in known:
+        return f"{name} is not a {role}"
+    return f"{name} is not a member of cluster {store.name}" + (f" ({', '.join(known)})" if known else "")
 
 
-def confirm_members(action: str, members: Sequence[Member], force: bool) -> None:
+def reachable_members(groups: Groups, role: str | None, name: str | None) -> list[Member]:
+    """Return the members to try for a connection: the named one, or those with the role, by default the leader.
+
+    They all belong to the first Citus group that has such a member. A statement for the coordinator must not run on a
+    worker only because the coordinator refuses the connection."""
+    for cluster in groups.values():
+        found = (
+            [m for m in cluster.members if m.name == name] if name else connection_candidates(cluster, role or "leader")
+        )
+        if reachable := [member for member in found if member.conn_kwargs.get("host")]:
+            return reachable
+    return []
+
+
+def confirm_members(action: str, members: Sequence[Member | Target], force: bool) -> None:
     """Ask for confirmation of an action on the members. `action` is a verb."""
     shown = ", ".join(m.name for m in members)
     confirm(f"Are you sure you want to {action} members {shown}?", f"Aborted {action}", force)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
@@ -15,10 +16,11 @@ import click
 from ..config.checks.fatal import refusal_reason
 from ..config.schema import FOREIGN_SECTIONS, STORES
 from ..dcs import Dcs, DcsConfigError, DcsError, TooLarge, create_dcs
+from ..dcs.groups import configured_group
 from ..domain.cluster import Cluster, Member
 from .endpoints import unreachable_message
 from .feature import CliFeature
-from .members import dynamic, remarks, render
+from .members import dynamic, remarks, render, render_groups
 from .settings import Found, load
 
 if TYPE_CHECKING:  # The HTTP client takes several megabytes, and commands that only read the DCS do not need it.
@@ -32,6 +34,19 @@ REQUEST_SECONDS = 10.0
 RESTART_SECONDS = 3600.0
 """The timeout of a restart. PostgreSQL may write a long checkpoint first, and replay much WAL afterwards."""
 
+Groups = Mapping[int | None, Cluster]
+"""The clusters that a command covers, by Citus group. Without Citus, the only key is None."""
+
+_COMMAND_WITHOUT_GROUP = re.compile(
+    r"patronictl (doctor|edit-config|events|explain|failover|failover-time|flush|list|pause|poolers|reinit|reload"
+    r"|remove|restart|resume|show-config|status|switchover|upgrade)(?![-\w]| --group)"
+)
+
+
+def with_group(advice: str, group: int | None) -> str:
+    """Add `--group` to the commands in a message, because they would otherwise act on other Citus groups."""
+    return advice if group is None else _COMMAND_WITHOUT_GROUP.sub(rf"\g<0> --group {group}", advice)
+
 
 def loop_seconds(cluster: Cluster) -> float:
     """Return the timeout of a request that a member's HA loop must answer.
@@ -41,6 +56,22 @@ def loop_seconds(cluster: Cluster) -> float:
     """
     timing = dynamic(cluster).timing
     return timing.ttl + timing.retry_timeout + REQUEST_SECONDS
+
+
+def explain_denial(member: Member, answer: Response) -> None:
+    """Print the cause and the remedy on standard error if a member has denied access to its REST API."""
+    if answer.status == 401:
+        click.echo(
+            f"The REST API of {member.name} requires a user name and password, and patronictl sent none or wrong ones. "
+            "Set ctl.authentication to the member's restapi.authentication, or pass the member's configuration with -c",
+            err=True,
+        )
+    elif answer.status == 403:
+        click.echo(
+            f"The REST API of {member.name} denies access to this client. Add this machine to the member's "
+            "restapi.allowlist, or set ctl.certfile and ctl.keyfile if the member requires a client certificate",
+            err=True,
+        )
 
 
 class ApiError(Exception):
@@ -78,9 +109,8 @@ class Session:
     @property
     def citus_group(self) -> int | None:
         """The Citus group in the configuration, or None if this is not a Citus cluster."""
-        section = self.config.get("citus")
-        group = section.get("group") if isinstance(section, Mapping) else None
-        return group if isinstance(group, int) and not isinstance(group, bool) else None
+        with self.store_errors():
+            return configured_group(self.config)
 
     def store(self, name: str | None, group: int | None = None) -> Store:
         """Return the DCS connection for a cluster, by default the configured one. Connections are reused."""
@@ -118,7 +148,7 @@ class Session:
         named = ", ".join(name for name in FOREIGN_SECTIONS if name in self.config)
         if not named or any(name in self.config for name in STORES):
             return ""
-        return f"\nNot supported by this version: {named}. The configuration names {named}: use one of the others"
+        return f"\nThe configuration names {named}, which this version does not support. Use one of the DCS types above"
 
     def where_looked(self) -> str:
         """Return the locations that were searched, starting on a new line, if no configuration or DCS was found."""
@@ -182,12 +212,12 @@ class Session:
             if seconds is not None and seconds > REQUEST_SECONDS:
                 # Probe first, so that a dead machine or a hung daemon does not cost the long timeout.
                 client.request("GET", endpoint_url(member.api_url, "liveness"), timeout=REQUEST_SECONDS)
-                sent = "" if method == "GET" else f". {member.name} may carry it out all the same"
+                sent = "" if method == "GET" else f". {member.name} may still carry out the request"
             answer = client.request(
                 method, url, body, timeout=REQUEST_SECONDS if seconds is None else seconds, headers=headers
             )
             if answer.status == 421:
-                raise ApiError(f"{url}, the address that {member.name} has published, is another's: {answer.text}")
+                raise ApiError(f"{member.name} has published {url}, but another member responds there: {answer.text}")
             return answer
         except (ApiUnreachable, OSError, ValueError) as error:
             raise ApiError(f"no answer from {url}: {error}{sent}") from error
@@ -224,13 +254,28 @@ class Store:
         with self.session.store_errors():
             cluster = self.dcs.get_cluster()
         if cluster.initialize is None and not cluster.members:
-            self._warn_once(" is empty: check the name of the cluster, and `namespace` in the configuration")
+            self._warn_once(self._empty_message())
+        self._report_problems(cluster, self.group)
+        return cluster
+
+    def _empty_message(self) -> str:
+        """Return the warning about a cluster without keys. It lists the Citus groups of the scope, if there are any."""
+        groups: list[int] = []
+        with suppress(DcsError, DcsConfigError):
+            groups = self.dcs.citus_groups()
+        if not groups:
+            return " is empty. Check the name of the cluster, and `namespace` in the configuration"
+        shown = ", ".join(map(str, groups))
+        return f" has no members. The Citus groups of {self.name} are {shown}; select one with --group"
+
+    def _report_problems(self, cluster: Cluster, group: int | None) -> None:
+        prefix = "" if group == self.group else f"{group}/"
         for problem in cluster.problems:
-            self._warn_once(problem)
+            self._warn_once(prefix + problem)
         refusal = refusal_reason(cluster.config.data) if cluster.config and cluster.config.valid else None
         if refusal:
-            self._warn_once(f"config: {refusal}: no member uses it. Correct it with: patronictl edit-config")
-        return cluster
+            remedy = with_group("Correct it with: patronictl edit-config", group)
+            self._warn_once(f"{prefix}config: {refusal}. The members ignore this configuration. {remedy}")
 
     def _warn_once(self, problem: str) -> None:
         if problem not in self._told:
@@ -240,16 +285,38 @@ class Store:
     def read_groups(self) -> dict[int, Cluster]:
         """Read the state of every group of a Citus cluster. Raises ClickException if the DCS is unreachable."""
         with self.session.store_errors():
-            return self.dcs.read_groups()
+            groups = self.dcs.read_groups()
+        if not groups:
+            self._warn_once(" has no Citus groups. Check the name of the cluster, `namespace` and the section `citus`")
+        for group, cluster in groups.items():
+            self._report_problems(cluster, group)
+        return groups
+
+    @property
+    def spans_groups(self) -> bool:
+        """True if this is a whole Citus cluster, because the configuration has a group and the user named none."""
+        return self.group is None and self.session.citus_group is not None
+
+    def read_all(self) -> Groups:
+        """Read all Citus groups in ascending order if `spans_groups` is true, and otherwise the one cluster."""
+        return dict(self.read_groups().items()) if self.spans_groups else {self.group: self.read()}
 
     def show_outcome(self) -> None:
         """Print the member table after an operation. If the DCS is unreachable, the operation still counts as done."""
         try:
             click.echo(self.table(self.read()))
         except StoreUnreachable as error:
-            logger.warning("The members cannot be shown: %s", error.message)
+            logger.warning("Could not read the member table: %s", error.message)
 
     def table(self, cluster: Cluster) -> str:
         """Return the human-readable member table."""
         notes = remarks(cluster, features=self.session.features)
         return "\n".join([render(self.name, cluster, group=self.group), *notes])
+
+    def table_of(self, groups: Groups) -> str:
+        """Return the human-readable member table for the result of `read_all`."""
+        if self.group in groups:
+            return self.table(groups[self.group])
+        numbered = {group: cluster for group, cluster in groups.items() if group is not None}
+        notes = [line for cluster in groups.values() for line in remarks(cluster, features=self.session.features)]
+        return "\n".join([render_groups(self.name, numbered), *notes])

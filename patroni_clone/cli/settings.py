@@ -50,13 +50,13 @@ def _environment_suffices(environ: Mapping[str, str]) -> bool:
 
 def _why_unreadable(file: str) -> str:
     """Return why this user cannot read a file."""
-    return f"{file}: {'no read rights' if os.path.exists(file) else 'does not exist'}"
+    return f"{file}: {'permission denied' if os.path.exists(file) else 'does not exist'}"
 
 
 def _daemons_files() -> list[tuple[str, list[str]]]:
     return [
-        ("the file of a running daemon", daemons.of_processes()),
-        ("the file of a unit patroni*.service", daemons.named_by_units()),
+        ("the configuration of a running daemon", daemons.of_processes()),
+        ("the configuration of a systemd unit patroni*.service", daemons.named_by_units()),
     ]
 
 
@@ -85,13 +85,13 @@ def find(
     tried = [
         "-c/--config-file, PATRONICTL_CONFIG_FILE: not given",
         *map(_why_unreadable, places),
-        "PATRONI_CONFIGURATION and the other PATRONI_* variables: no store named",
+        "PATRONI_CONFIGURATION and the other PATRONI_* variables: no DCS is set",
     ]
     for whose, files in () if suffices else daemons_files():
         readable = [file for file in files if os.access(file, os.R_OK)]
         if len(readable) == 1:
             return Found(_load(readable[0], environ))
-        several = f"several, name one with -c: {', '.join(readable)}" if readable else ""
+        several = f"several exist, so choose one with -c: {', '.join(readable)}" if readable else ""
         tried.append(f"{whose}: {several or ', '.join(map(_why_unreadable, files)) or 'none'}")
     return Found(_load(None, environ), tuple(tried))
 

@@ -18,7 +18,7 @@ from .check import refuse_unsafe_change
 from .members import dynamic, timestamp
 from .progress import notice_on_interrupt
 from .selection import confirm
-from .session import ApiError, Session, Store, StoreUnreachable, loop_seconds
+from .session import ApiError, Session, Store, StoreUnreachable, loop_seconds, with_group
 
 logger = logging.getLogger(__name__)
 
@@ -61,7 +61,8 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
     confirm(question, f"Aborted cluster {_NOUN[action]}", force)
     _confirm_despite_swap(store, cluster, force)
     if dynamic(cluster).pause:
-        logger.warning("The cluster is paused: nothing happens before `patronictl resume %s`", store.name)
+        resume = with_group(f"patronictl resume {store.name}", store.group)
+        logger.warning("The cluster is paused. The %s begins after `%s`", _NOUN[action], resume)
     failed = f"Failed to {action} {store.name} cluster: "
     try:
         body, headers = {"standby_cluster": section}, {PLANNED_HEADER: "true"} if section else None
@@ -71,7 +72,7 @@ def _change(session: Session, name: str | None, action: Action, section: dict[st
     if answer.status != 200:
         text = f"{failed}/config PATCH status code={answer.status}, ({answer.text})"
         raise click.ClickException(failed + text)
-    with notice_on_interrupt(f"The {_NOUN[action]} goes on: see patronictl list"):
+    with notice_on_interrupt(f"The {_NOUN[action]} continues. Follow it with patronictl list"):
         cluster = _wait_for_roles(store, action, leader.name)
         if section is not None:
             _verify_demotion(store, cluster, section)
@@ -87,7 +88,7 @@ def _confirm_despite_swap(store: Store, cluster: Cluster, force: bool) -> None:
         text = f"swap-cluster has chosen {other} as the primary cluster. If it accepts writes, there will be two"
         click.echo(f"Warning: {text} primaries", err=True)
         confirm(
-            f"Is {other} stopped for good, so that {store.name} may be promoted?", "Aborted cluster promotion", force
+            f"Is {other} permanently stopped, so that {store.name} may be promoted?", "Aborted cluster promotion", force
         )
 
 
@@ -106,9 +107,9 @@ def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, act
         if status.get("replication_state") == "streaming":
             return ""
         return (
-            f"{leader.name} does not stream from {source}: commits that it has not received will be missing after the "
-            f"promotion, and if {source} still takes writes there will be two primaries. After a `demote-cluster` "
-            "there that succeeded without a warning this is expected, and nothing is missing"
+            f"{leader.name} does not stream from {source}. Commits that it has not received will be lost, and if "
+            f"{source} still accepts writes, there will be two primaries. Ignore this warning if `demote-cluster` has "
+            "succeeded on the other cluster without a warning"
         )
     senders = status.get("replication")
     own = {*_WAL_ARCHIVERS, *cluster.spelled}
@@ -118,7 +119,7 @@ def _missing_wal_warning(session: Session, cluster: Cluster, leader: Member, act
             return ""
     return (
         f"No server of another cluster streams from {leader.name}. Before you promote the other cluster, make sure "
-        "that it has all WAL from here, for example by the archive: commits that it lacks are lost"
+        "that it has all WAL of this cluster, for example from the archive. Otherwise commits will be lost"
     )
 
 
@@ -146,22 +147,23 @@ def _verify_demotion(store: Store, cluster: Cluster, section: dict[str, Any]) ->
         return
     if not (section.get("host") or section.get("port")):
         click.echo(
-            f"Warning: The remote server has no address and cannot be asked. {_manual_check_advice(demotion)}", err=True
+            f"Warning: Without --host or --port, the remote server cannot be checked. {_manual_check_advice(demotion)}",
+            err=True,
         )
         return
     demotion = _wait_for_remote(store, demotion, 2 * dynamic(cluster).timing.loop_wait + _CATCH_UP_SECONDS)
-    demoted = f"Cluster {store.name} is demoted and takes no writes"
+    demoted = f"Cluster {store.name} is demoted and accepts no writes"
     if demotion.phase == "blocked":
         raise click.ClickException(f"{demoted}. {demotion.blocked_message}")
     if demotion.phase == "closed":
         if demotion.missing:
             click.echo(f"Warning: The remote primary lacks {demotion.shortfall}, which a rewind removes", err=True)
         return
-    undo = f"To take writes here again, run `patronictl promote-cluster {store.name}`"
+    undo = f"To make it the primary cluster again, run `patronictl promote-cluster {store.name}`"
     if not demotion.received:
         raise click.ClickException(
-            f"{demoted}, but the remote server could not be asked whether it has all commits; the log of the standby "
-            f"leader says why. {_manual_check_advice(demotion)}. {undo}"
+            f"{demoted}, but the remote server could not be asked whether it has all commits. The standby leader's "
+            f"log has the reason. {_manual_check_advice(demotion)}. {undo}"
         )
     if demotion.missing:
         raise click.ClickException(

@@ -18,8 +18,8 @@ from ..domain.values import format_version, parse_int
 from .check import refuse_unsafe_change
 from .maintenance import leader_first
 from .members import Format, dynamic, is_paused, render
-from .selection import check_group, connection_candidates
-from .session import ApiError, Session, Store, StoreUnreachable, loop_seconds
+from .selection import check_group, reachable_members
+from .session import ApiError, Session, Store, StoreUnreachable, explain_denial, loop_seconds
 
 logger = logging.getLogger(__name__)
 
@@ -44,6 +44,7 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
             continue
         if answer.status != 200:
             click.echo(f"Failed: {action} cluster management status code={answer.status}, ({answer.text})")
+            explain_denial(member, answer)
         elif not wait or _wait_for_members(store, cluster, paused):
             click.echo(f"Success: cluster management is {'paused' if paused else 'resumed'}")
         if leader_missed and not paused:
@@ -87,7 +88,7 @@ def show_version(
     if not name:
         return
     click.echo("")
-    for member in session.own_store(name, group).read().members:
+    for member in (each for cluster in session.store(name, group).read_all().values() for each in cluster.members):
         if members and member.name not in members:
             continue
         try:
@@ -116,13 +117,10 @@ def show_dsn(session: Session, name: str | None, group: int | None, role: str | 
     """Print a libpq connection string for the first matching member, by default the leader."""
     if role and member:
         raise click.ClickException("--role and --member are mutually exclusive options")
-    cluster = session.own_store(name, group).read()
-    found = (
-        [m for m in cluster.members if m.name == member] if member else connection_candidates(cluster, role or "leader")
-    )
-    address = next((m.conn_kwargs for m in found if m.conn_kwargs.get("host")), None)
-    if address is None:
+    found = reachable_members(session.store(name, group).read_all(), role, member)
+    if not found:
         raise click.ClickException("Can not find a suitable member")
+    address = found[0].conn_kwargs
     click.echo(f"host={address['host']} port={address.get('port', 5432)}")
 
 

@@ -93,7 +93,7 @@ def test_swap_and_swap_back(clusters: Pair) -> None:
     assert "already done" in repeated
     assert "exchange the files of -c and --with" in repeated
     declined = old.attempt("promote-cluster", answers="y\nn\n")
-    assert (declined.returncode, f"Is cluster {new.scope} stopped for good" in declined.stdout) == (1, True)
+    assert (declined.returncode, f"Is cluster {new.scope} permanently stopped" in declined.stdout) == (1, True)
 
     old.ctl(*swap(new, "--force"))
     assert by_role(clusters)[1] is old

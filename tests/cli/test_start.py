@@ -46,7 +46,7 @@ def test_a_configuration_that_no_member_uses_is_told_beside_the_table(batman: Cl
     assert (done.returncode, len(done.stdout.splitlines())) == (0, 4)
     [line] = done.stderr.splitlines()
     assert line.endswith(
-        f"/service/{batman.name}/config: ttl='abc' is not an integer: no member uses it. "
+        f"/service/{batman.name}/config: ttl='abc' is not an integer. The members ignore this configuration. "
         "Correct it with: patronictl edit-config"
     )
 
@@ -58,7 +58,7 @@ def test_a_store_that_is_not_supported_is_named(tmp_path: Path) -> None:
     assert done.exit_code == 1
     assert "Error: Can not find suitable configuration of distributed configuration store\n" in done.output
     assert f"\nAvailable implementations: {SHOWN_IMPLEMENTATIONS}\n" in done.output
-    assert "The configuration names exhibitor: use one of the others" in done.output
+    assert "The configuration names exhibitor, which this version does not support" in done.output
 
 
 # ---------------------------------------------------------------- former commands

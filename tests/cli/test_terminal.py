@@ -82,7 +82,7 @@ def test_ctrl_c_after_a_request_does_not_look_like_its_end(batman: Cluster3) -> 
             time.sleep(0.05)
             assert child.isalive()
         child.sendintr()
-        child.expect_exact("The request was sent. n0 may carry it out all the same")
+        child.expect_exact("The request was sent. n0 may still carry out the request")
         child.expect_exact("Aborted!")
         assert ended(child) == 1
 
@@ -92,7 +92,7 @@ def test_ctrl_c_while_a_cluster_is_demoted_does_not_look_like_its_end(batman: Cl
     with terminal("-c", str(batman.config), "demote-cluster", "--host", "far", "--force") as child:
         child.expect_exact("leader role: primary")
         child.sendintr()
-        child.expect_exact("The demotion goes on: see patronictl list")
+        child.expect_exact("The demotion continues. Follow it with patronictl list")
         child.expect_exact("Aborted!")
         assert ended(child) == 1
 

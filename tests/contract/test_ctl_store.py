@@ -199,7 +199,9 @@ def test_failover_to_an_asynchronous_member_is_asked_twice(batman: Cluster3) -> 
 
 def test_failover_to_a_member_that_cannot_lead_is_warned_of(batman: Cluster3) -> None:
     batman.publish("n2", unable={"why": "data disk full"})
-    warning = "Warning: n2 cannot lead: data disk full. After this failover nobody may be able to write\nAre you sure"
+    warning = (
+        "Warning: n2 cannot lead: data disk full. After this failover, the cluster may not accept writes\nAre you sure"
+    )
     assert warning in batman.run("failover", "--candidate", "n2", typed="n\n", code=1)
     assert "Warning" not in batman.run("failover", "--candidate", "n1", typed="n\n", code=1)
 
@@ -320,8 +322,8 @@ def test_reinit_does_not_wait_for_a_member_that_keeps_its_data(
     ]
     out = batman.run("reinit", batman.name, "n1", "n2", "--force", "--wait")
     assert sorted(out.splitlines()[-2:]) == [
-        "Failed: reinitialize for member n1, PostgreSQL goes on with its former data: see the log of its daemon",
-        "Failed: reinitialize for member n2, PostgreSQL does not start: see the log of its daemon",
+        "Failed: reinitialize for member n1, PostgreSQL still runs on the old data. Check the member's log",
+        "Failed: reinitialize for member n2, PostgreSQL does not start. Check the member's log",
     ]
 
 
@@ -502,7 +504,7 @@ def test_promote_cluster(batman: Cluster3) -> None:
 @pytest.mark.parametrize("setting", ["ttl=.nan", "key=!!set {a}"])
 def test_edit_config_refuses_what_json_can_not_hold(batman: Cluster3, setting: str) -> None:
     out = batman.run("edit-config", "-s", setting, "--force", code=1)
-    assert out.startswith("Error: The configuration can not be stored: ")
+    assert out.startswith("Error: The configuration cannot be stored: ")
     assert batman.run("show-config") == "loop_wait: 10\nttl: 30\n\n"
 
 
@@ -522,7 +524,7 @@ def test_edit_config_from_standard_input(batman: Cluster3) -> None:
     assert batman.run("edit-config", "-q", "--apply", "-", typed="ttl: 40") == "Use --force option to apply changes\n"
     assert batman.run("edit-config", "-q", "--apply", "-", "--force", typed="ttl: 40") == "Configuration changed\n"
     assert batman.run("edit-config", "--replace", "-", "--force", typed="[1]", code=1).startswith(
-        "Error: Standard input must hold"
+        "Error: Standard input must contain"
     )
     assert batman.run("show-config") == "loop_wait: 10\nttl: 40\n\n"
 
@@ -553,7 +555,7 @@ def test_edit_config_on_a_terminal_shows_a_page_and_notices_a_race(batman: Clust
     assert "\x1b[32m+ttl: 40\x1b[0m" in page
     *_, kept, error, _ = rest.split("\r\n")
     assert (code, error) == (1, "Error: Config modification aborted due to concurrent changes")
-    draft = Path(kept.removeprefix("What you have written is in "))
+    draft = Path(kept.removeprefix("Your changes were saved in "))
     assert (draft.read_text(), draft.stat().st_mode & 0o777) == ("loop_wait: 10\nttl: 40\n", 0o600)
     draft.unlink()
     assert batman.run("show-config") == "loop_wait: 8\nttl: 30\n\n"
@@ -604,9 +606,9 @@ def test_citus_groups(batman: Cluster3) -> None:
     assert "Group |" not in one
     rows = json.loads(batman.run("list", "-f", "json"))
     assert [(row["Group"], row["Member"]) for row in rows] == [(0, "c0"), (1, "c1")]
-    assert batman.run("dsn") == "host=10.0.1.2 port=5432\n"  # its own group's leader
-    assert batman.run("dsn", "--group", "0") == "host=10.0.1.1 port=5432\n"
-    assert "restart members c1?" in batman.run("restart", batman.name, typed="now\nn\n", code=1)
+    assert batman.run("dsn") == "host=10.0.1.1 port=5432\n"  # the coordinator's leader, whatever the configured group
+    assert batman.run("dsn", "--group", "1") == "host=10.0.1.2 port=5432\n"
+    assert "restart members c0, c1?" in batman.run("restart", batman.name, typed="now\nn\n", code=1)
     assert "Error: For Citus clusters the --group must me specified" in batman.run("switchover", "--force", code=1)
     assert "Error: For Citus clusters the --group must me specified" in batman.run("remove", batman.name, code=1)
     out = batman.run("switchover", typed="1\n", code=1)

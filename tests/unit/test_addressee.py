@@ -14,7 +14,7 @@ from tests.support.api import GivenNode, node_status, running
 
 
 def refused(reason: str) -> Any:
-    return pytest.raises(ApiError, match=f"is another's: {reason}")
+    return pytest.raises(ApiError, match=f"but another member responds there: {reason}")
 
 
 THIS = "This is member n1 of cluster batman"

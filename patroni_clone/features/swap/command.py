@@ -35,9 +35,11 @@ def run(
     """Make this cluster the primary cluster, and the one in `other_file` its standby cluster."""
     if not os.access(other_file, os.R_OK):
         raise click.ClickException(f"The file {other_file} does not exist or is not readable. Check the option --with")
-    new = Side(session.own_store(name, None))  # This comes first, so that PATRONI_* variables apply only to it.
+    _refuse_citus(session)  # This comes first, so that PATRONI_* variables apply only to this cluster.
+    new = Side(session.store(name))
     with closing(Session(other_file, None, session.insecure, features=session.features)) as other:
-        old = Side(other.own_store(None, None))
+        _refuse_citus(other)
+        old = Side(other.store(None))
         swap = _Swap(new, old, {key: value for key, value in remote.items() if value}, timeout)
         try:
             swap.run(dry_run=dry_run, force=force)
@@ -46,6 +48,14 @@ def run(
                 "another swap is under way, or the configuration was changed meanwhile. Look at both clusters with "
                 "`patronictl list`, and repeat the command in the direction that you want"
             ) from None
+
+
+def _refuse_citus(session: Session) -> None:
+    if session.citus_group is not None:
+        raise click.ClickException(
+            "swap-cluster does not support Citus, because a distributed transaction spans several groups. Nothing was "
+            "changed. Run demote-cluster for every group, and then promote-cluster for every group of the other cluster"
+        )
 
 
 def _report(text: str) -> None:

@@ -62,7 +62,7 @@ def test_setting_without_name_or_value(setting: str) -> None:
 
 
 def test_setting_that_is_not_yaml() -> None:
-    with pytest.raises(click.ClickException, match=r"^Invalid parameter setting a=\[1: the value is not YAML"):
+    with pytest.raises(click.ClickException, match=r"^Invalid parameter setting a=\[1: the value is not valid YAML"):
         apply_changes(CONFIG, Changes(settings=["a=[1"]))
 
 
@@ -134,7 +134,12 @@ def test_replace_then_apply_then_set(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("text", "problem"),
-    [("", "key: value"), ("- a", "key: value"), ("a: [", "is not YAML"), ("ttl: 20\nttl: 25", "ttl is set twice")],
+    [
+        ("", "key: value"),
+        ("- a", "key: value"),
+        ("a: [", "is not valid YAML"),
+        ("ttl: 20\nttl: 25", "ttl is set twice"),
+    ],
 )
 def test_file_that_is_no_mapping_changes_nothing(tmp_path: Path, text: str, problem: str) -> None:
     path = tmp_path / "f"
@@ -146,14 +151,14 @@ def test_file_that_is_no_mapping_changes_nothing(tmp_path: Path, text: str, prob
 
 
 def test_file_that_does_not_exist(tmp_path: Path) -> None:
-    with pytest.raises(click.ClickException, match=r"Can not read .*: No such file"):
+    with pytest.raises(click.ClickException, match=r"Cannot read .*: No such file"):
         apply_changes(CONFIG, Changes(replace=str(tmp_path / "none")))
 
 
 def test_a_question_ends_without_a_full_stop() -> None:
     with pytest.raises(click.ClickException) as refused:
         edit._validate({}, {"loop_wai": 5}, False, {})
-    assert "Did you mean loop_wait? Use --force option to write it nevertheless. Nothing" in refused.value.message
+    assert "Did you mean loop_wait? Use --force to write it anyway. Nothing" in refused.value.message
 
 
 @pytest.fixture
@@ -199,13 +204,13 @@ def test_text_that_can_not_be_used_is_kept(editor: Path, tmp_path: Path, line: s
 
 def test_editor_that_is_no_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDITOR", "vi 'open")
-    with pytest.raises(click.ClickException, match="EDITOR can not be read as a command: No closing quotation"):
+    with pytest.raises(click.ClickException, match="EDITOR is not a valid command line: No closing quotation"):
         edit._run_editor("ttl: 30\n", "batman")
 
 
 def test_editor_that_does_not_exist(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EDITOR", "no-such-editor")
-    with pytest.raises(click.ClickException, match="Can not run the editor 'no-such-editor'"):
+    with pytest.raises(click.ClickException, match="Cannot run the editor 'no-such-editor'"):
         edit._run_editor("ttl: 30\n", "batman")
 
 

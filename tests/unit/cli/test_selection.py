@@ -126,7 +126,7 @@ def test_a_query_without_a_password_says_how_to_give_one(tmp_path: Path, monkeyp
         with (
             pytest.raises(
                 ConnectionError,
-                match=r"^ERROR, SQLSTATE: .*no password supplied \(give the login with -U",
+                match=r"^ERROR, SQLSTATE: .*no password supplied \(use -U",
             ),
             query._connect(member, query.Target(username="u", password=None)),
         ):

@@ -174,7 +174,7 @@ def test_the_file_of_the_only_daemon_is_used(home: Path) -> None:
     assert find(None, {}, [], lambda: one).config == {"scope": "a.yml"}
     several = find(None, {}, [], lambda: [("a running daemon", [first, second])])
     assert several.config == {}
-    assert several.tried[-1] == f"a running daemon: several, name one with -c: {first}, {second}"
+    assert several.tried[-1] == f"a running daemon: several exist, so choose one with -c: {first}, {second}"
     assert find(None, {"PATRONI_ETCD3_HOST": "h"}, [], lambda: one).config == {"etcd3": {"host": "h"}}
 
 
