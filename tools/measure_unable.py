@@ -183,7 +183,7 @@ class Result(NamedTuple):
 def explained(cluster: TestCluster, member: Member) -> list[str]:
     """What `patronictl explain` says of a leader that may be unable."""
     with suppress(AssertionError, subprocess.TimeoutExpired):
-        return [line for line in cluster.ctl("explain", member=member).splitlines() if "Ability:" in line]
+        return cluster.ctl("explain", member=member).partition("Faults:\n")[2].partition("\n\n")[0].splitlines()
     return []
 
 

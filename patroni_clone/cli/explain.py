@@ -11,6 +11,7 @@ import click
 
 from ..domain.cluster import Cluster, Member
 from .session import ApiError, Session, Store, StoreUnreachable
+from .wrapping import wrapped
 
 
 def show(session: Session, name: str | None, group: int | None, member: str | None, output: str) -> None:
@@ -28,9 +29,9 @@ def show(session: Session, name: str | None, group: int | None, member: str | No
         own = _own_member(session)
         if own is None or name not in (None, session.scope) or member not in (None, own.name):
             raise
-        click.echo(f"{error.message}\nThis is what {own.name} knows:", err=True)
+        click.echo(f"{error.message}\nAsking {own.name} for its last view of the cluster.", err=True)
         document = _first_explanation(session, [own], {})
-    click.echo(json.dumps(document, indent=2) if output == "json" else document["text"])
+    click.echo(json.dumps(document, indent=2) if output == "json" else wrapped(document["text"]))
 
 
 def _add_dcs_majority(session: Session, cluster: Cluster, document: dict[str, Any]) -> None:
@@ -50,7 +51,7 @@ def _reject_member_name(session: Session, name: str | None) -> None:
         return
     if session.own_store(None, None).read().member(name):
         command = f"patronictl explain {session.scope} {name}"
-        raise click.ClickException(f"{name} is a member of {session.scope}, not a cluster: {command}")
+        raise click.ClickException(f"{name} is a member of {session.scope}, not a cluster. Run: {command}")
 
 
 def _own_member(session: Session) -> Member | None:
@@ -83,7 +84,7 @@ def show_dry_run(store: Store, action: str, leader: str | None, candidate: str |
     elif site:
         query["site"] = site
     document = _fetch_explanation(store, cluster, None, query)
-    click.echo(document["text"])
+    click.echo(wrapped(document["text"]))
     return bool(document.get("able")) and not document.get("refusal")
 
 
@@ -118,16 +119,18 @@ def _first_explanation(session: Session, members: list[Member], query: dict[str,
             unable.append(member.name)  # Patroni answers an unknown path as it answers /.
             continue
         if answer.status != 200:
-            problems.append(f"{member.name}: {answer.status}, {answer.text}")
+            problems.append(f"{member.name} returned status {answer.status}: {answer.text}")
             continue
         if document is not None and "text" in document:
             return document
         unable.append(member.name)
     if unable:
         problems.append(
-            f"{', '.join(unable)} cannot explain (Patroni itself, or another version); `list` shows the members"
+            f"GET /explain is not supported by {', '.join(unable)}, which may run Patroni. Use `patronictl list`"
         )
-    raise click.ClickException("No member explains: " + ("; ".join(problems) or "there are none"))
+    raise click.ClickException(
+        "No member returned an explanation: " + ("; ".join(problems) or "the cluster has no members")
+    )
 
 
 def _parse_document(content: str) -> dict[str, Any] | None:

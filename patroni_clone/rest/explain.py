@@ -55,7 +55,7 @@ def explain(query: Mapping[str, str], node: Node, *, features: Iterable[AwaitedL
         try:
             cluster, age, silent = node.fresh_cluster(), 0.0, False
         except DcsError as error:
-            refuse(503, f"{status.name} has not seen the cluster yet, because the store does not answer: {error}")
+            refuse(503, f"{status.name} has not read the cluster state yet, because the DCS is unreachable: {error}")
     return explain_view(node, cluster, status.dynamic, request, age=age, silent=silent, features=features)
 
 
@@ -65,7 +65,7 @@ def describe_crashes(status: NodeStatus) -> tuple[str, ...]:
     count = sum(time.time() - at < within for at in status.vitals.crashes)
     if not count or status.dynamic.unable_mode == "off":
         return ()
-    return (f"PostgreSQL of {status.name} has crashed or not started {count} times within {within} s: see its log",)
+    return (f"PostgreSQL on {status.name} has crashed or failed to start {count} times in {within} s. See its log",)
 
 
 def describe_connection_limit(node: Node) -> tuple[str, ...]:
@@ -76,8 +76,8 @@ def describe_connection_limit(node: Node) -> tuple[str, ...]:
     used, limit = node.connections()
     if not limit or used < limit:
         return ()
-    text = f"{node.status().name} refuses new sessions: all {limit} connections of clients are in use"
-    return (f"{text}. That moves no leader, as the clients would follow. End idle sessions, or use a connection pool",)
+    text = f"{node.status().name} refuses new sessions, because all {limit} connections are in use"
+    return (f"{text}. A failover would not help, so close idle sessions or use a connection pooler",)
 
 
 def explain_view(

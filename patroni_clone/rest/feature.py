@@ -21,4 +21,4 @@ class RestFeature(Struct, frozen=True, kw_only=True):
     metrics: MetricSource = lambda facts: ()
     """Returns its samples for `/metrics`. It runs on the I/O thread, so it must answer from memory."""
     awaited: AwaitedLines = lambda facts: ()
-    """Returns what the cluster is waiting for. `explain` prints each string in a line that begins with `Awaited:`."""
+    """Returns what the cluster is waiting for. `explain` lists each string under "The cluster is waiting for"."""

@@ -33,8 +33,10 @@ def outage(cluster: TestCluster, begin: Callable[[], None], end: Callable[[], No
             cluster.until_value(member, "SELECT pg_is_in_recovery()", True)
         assert writer.acknowledged == last_row
         shown = cluster.ctl("explain")  # asked of the member whose configuration it is
-        assert "the store has not answered for" in shown
-        assert f"{leader.name} held the leader key then, could not renew it, and takes no writes any more" in shown
+        assert "the DCS has not answered for" in shown
+        assert (
+            f"{leader.name} was the leader, but could not renew the leader lock and no longer accepts writes" in shown
+        )
         end()
         cluster.settle()
         cluster.until_written(writer)

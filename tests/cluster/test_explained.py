@@ -38,7 +38,7 @@ def test_explain(cluster: TestCluster) -> None:
     shown = cluster.wait(lambda: s if text in (s := cluster.ctl("explain", cluster.scope, asked)) else "", 60, text)
     with pytest.raises(AssertionError, match=f"patronictl explain {cluster.scope} {asked}"):
         cluster.ctl("explain", asked)
-    assert f"{leader.name} holds the leader key, and its server is a primary" in shown
+    assert f"{leader.name} holds the leader lock, and its server is a primary" in shown
 
 
 def test_a_dry_run_writes_nothing(cluster: TestCluster) -> None:
@@ -46,9 +46,9 @@ def test_a_dry_run_writes_nothing(cluster: TestCluster) -> None:
     before = cluster.stored("failover")
     for action in ("switchover", "failover"):
         shown = cluster.ctl(action, "--dry-run", "--candidate", candidate.name)
-        assert f"Requested: {action}" in shown
+        assert f"This is a dry run of a {action}" in shown
         assert f"the new leader would be {candidate.name}." in shown
-    with pytest.raises(AssertionError, match=f"{leader.name} is the leader already"):
+    with pytest.raises(AssertionError, match=f"{leader.name} is already the leader"):
         cluster.ctl("failover", "--dry-run", "--candidate", leader.name)
     with pytest.raises(AssertionError, match="Unable to parse"):
         cluster.ctl("switchover", "--dry-run", "--scheduled", "some day")

@@ -95,7 +95,7 @@ def test_a_cascade_and_roles(shown: Shown) -> None:
 def test_nobody_leads(shown: Shown) -> None:
     shown.show(view(None))
     shown.has("Nobody leads: the cluster takes no writes.", "#notices")
-    shown.has("nobody holds the leader key", "#leading")
+    shown.has("no member holds the leader lock", "#leading")
     assert not shown.driver.find_element(By.ID, "switchover").is_enabled()
 
 

@@ -92,12 +92,12 @@ def test_explain_tells_the_probes_the_way_and_the_loss() -> None:
         "No space left",
         "n2 takes over",
         "in order",
-        "lost: nothing",
+        "no commit is lost",
     ):
         assert part in text
     assert describe_faults(replace(found, health=Health()), found.published_at) == ()
     paused = replace(found, dynamic=Dynamic({"pause": True}))
-    assert "in pause only people act" in describe_faults(paused, found.published_at)[-1]
+    assert "does not step down while the cluster is paused" in describe_faults(paused, found.published_at)[-1]
 
 
 def listed(**trouble: Any) -> str:
@@ -126,7 +126,7 @@ def test_explain_counts_crashes_also_of_a_server_that_is_up_again() -> None:
     now, found = time.time(), status(health=Health())
     crashed = replace(found, vitals=Vitals(crashes=(now - 5000, now - 100, now - 50)))
     assert [re.sub(".* has", "", line) for line in describe_crashes(crashed)] == [
-        " crashed or not started 2 times within 600 s: see its log"
+        " crashed or failed to start 2 times in 600 s. See its log"
     ]
     assert describe_crashes(found) == ()
 

@@ -48,14 +48,14 @@ def test_metrics_and_lines_of_explain() -> None:
     )
     metrics, explanation = served(features=(feature,))
     assert 'patroni_paused_clients{scope="batman",name="n1"} 7\n' in metrics
-    assert "Awaited: the poolers of batman." in json.loads(explanation)["text"]
+    assert "waiting for:\n  - The poolers of batman." in json.loads(explanation)["text"]
     assert "upgrade" not in metrics + explanation
 
 
 def test_an_api_without_the_argument_reports_the_upgrade() -> None:
     metrics, explanation = served()
     assert 'patroni_upgrade_phase{scope="batman",name="n1"} 1\n' in metrics
-    assert "Awaited: the upgrade to PostgreSQL 18 (convert)." in json.loads(explanation)["text"]
+    assert "waiting for:\n  - The upgrade to PostgreSQL 18 (convert)." in json.loads(explanation)["text"]
 
 
 def test_notes_below_the_member_table() -> None:

@@ -66,11 +66,11 @@ WAYS = {
     RELEASE: "the standby leader releases the lock",
 }
 LOSSES = {
-    CLEAN: "nothing: a member takes over only if it has all WAL",
-    READ_ONLY: "nothing: a member takes over only if it has all WAL",
-    FENCE: "what was acknowledged with synchronous_commit=off and not flushed yet",
-    ABANDON: "commits that no other member had received when the server ended",
-    RELEASE: "nothing",
+    CLEAN: "no commit is lost, because a standby is promoted only if it has all WAL",
+    READ_ONLY: "no commit is lost, because a standby is promoted only if it has all WAL",
+    FENCE: "commits made with synchronous_commit=off are lost if they were not flushed",
+    ABANDON: "commits that no standby had received when the server stopped are lost",
+    RELEASE: "no commit is lost",
 }
 HEALING = Outlook("its probes succeed again, so it stays")
 _LATER_SECONDS = 60.0  # Each change is written to the member key, which wakes the other members.
@@ -464,7 +464,9 @@ def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
     health, dynamic = status.health, status.dynamic
     rooms = {where: room for where, room in status.vitals.rooms.items() if where not in PLACES}
     spaces = [
-        f"{where} of {status.name} is full, which moves no leader" for where, r in rooms.items() if r.free < SCARCE
+        f"{where} of {status.name} is full, which does not cause a failover"
+        for where, r in rooms.items()
+        if r.free < SCARCE
     ]
     if health.ability is Ability.ABLE:
         return tuple(spaces)
@@ -473,17 +475,21 @@ def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
     verb = "is" if health.unable else "may be"
     lines = [*spaces, f"{status.name} {verb} unable to serve: {health.why}{for_seconds}{error}"]
     for proof, tried in status.vitals.tried.items():
-        good = "never succeeded" if tried.succeeded_at is None else f"succeeded {now - tried.succeeded_at:.0f} s ago"
-        bad = f", last error: {tried.error or tried.trouble}" if tried.trouble is not None else ""
-        lines.append(f"probe {proof}: {good}{bad}")
+        good = (
+            "has never succeeded"
+            if tried.succeeded_at is None
+            else f"last succeeded {now - tried.succeeded_at:.0f} s ago"
+        )
+        bad = f" (last error: {tried.error or tried.trouble})" if tried.trouble is not None else ""
+        lines.append(f"the {proof} probe {good}{bad}")
     if not status.is_leader(now):
         return tuple(lines)
     way = way_for(status.server, health, standby_cluster=dynamic.standby_cluster is not None)
     if dynamic.pause:
-        return (*lines, "what follows: nothing, as in pause only people act")
-    lines.append(f"what follows: {status.outlook.text or 'the members are being asked'}")
+        return (*lines, "the primary does not step down while the cluster is paused")
+    lines.append(status.outlook.text or "the daemon is querying the other members")
     if status.outlook.better:
         lag = way == FENCE and dynamic.unable_may_lose
-        more = f"; unable_primary.may_lose allows up to {dynamic.maximum_lag_on_failover} bytes of WAL more"
-        lines += [f"how: {WAYS[way]}", f"what could be lost: {LOSSES[way]}{more if lag else ''}"]
+        more = f". unable_primary.may_lose permits the loss of {dynamic.maximum_lag_on_failover} more bytes of WAL"
+        lines += [WAYS[way], f"{LOSSES[way]}{more if lag else ''}"]
     return tuple(lines)

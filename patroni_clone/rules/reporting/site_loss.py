@@ -8,7 +8,9 @@ from msgspec.structs import replace
 
 from ...domain.model import PeerAnswer
 from ..replication import cross_site
-from .explain import Facts, SiteLoss, explain
+from .explain import explain
+from .explanation import Facts, SiteLoss
+from .risks import amount_of_wal
 
 
 def outcomes(facts: Facts) -> tuple[SiteLoss, ...]:
@@ -33,8 +35,7 @@ def _loss_of_home_site(facts: Facts, site: str) -> SiteLoss:
     found = explain(replace(facts, answers={**facts.answers, **down}), features=())
     loss = found.guarantees.loss_bytes
     if found.able:
-        amount = "an unknown amount" if loss is None else f"{loss} bytes"
-        risk = f"commits that have not arrived there are lost (now {amount} of WAL)"
+        risk = f"commits that have not arrived there are lost (currently {amount_of_wal(loss)})"
         if facts.dynamic.standby_cluster is not None or (facts.dynamic.synchronous_mode != "off" and loss == 0):
             risk = "no acknowledged commit is lost"
         role = "is promoted" if facts.dynamic.standby_cluster is None else "becomes the standby leader"
@@ -42,7 +43,7 @@ def _loss_of_home_site(facts: Facts, site: str) -> SiteLoss:
     tagged = {member.name for member in facts.cluster.members if member.tags.nofailover}
     running = [c for c in found.candidates if c.position and c.name not in tagged]
     if not running:
-        return SiteLoss(site, lost, (), None, "no member that could be promoted is left")
+        return SiteLoss(site, lost, (), None, "no remaining member can be promoted")
     best = max(running, key=lambda c: (c.timeline, c.position))
     why = best.reasons[-1].text if best.reasons else "it is not eligible"
     command = f"patronictl failover {shlex.quote(facts.scope)} --candidate {shlex.quote(best.name)}"

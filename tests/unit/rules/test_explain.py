@@ -17,7 +17,8 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import DiskSpace
 from patroni_clone.domain.model import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.upgrading import Upgrade
-from patroni_clone.rules.reporting.explain import Explanation, Facts, _timeline_ends, explain, text
+from patroni_clone.rules.reporting.candidacy import timeline_ends
+from patroni_clone.rules.reporting.explain import Explanation, Facts, explain, text
 from tests.support.api import MB, GivenNode, call, member, node_status, running, snapshot, view
 
 
@@ -43,7 +44,42 @@ def test_a_whole_cluster() -> None:
     assert found.able == ("n1", "n2")
     assert found.guarantees.loss_bytes == 0
     assert found.guarantees.takeover_seconds == 30 + 10 + 2
-    assert "n0 holds the leader key" in text(found)
+    assert "n0 holds the leader lock" in text(found)
+
+
+def test_the_text_states_each_fact_once_and_calls_no_risk_a_guarantee() -> None:
+    found = explained(told=answers(n0=100 * MB, n1=100 * MB - 700, n2=90 * MB))
+    shown = text(found)
+    assert [shown.count(position) for position in ("0/6400000", "0/63FFD44", "0/5A00000")] == [1, 1, 1]
+    assert "Who can become the leader if n0 fails now?\n  n1: yes" in shown
+    assert "can lose commits (currently 700 bytes of WAL)" in shown
+    assert not re.search("Guarantee|taken for lost|assumed to be down", json.dumps(found.document()))
+    assert max(map(len, shown.splitlines())) <= 120
+
+
+SWAPPED = {"yields": True, "yields_to": "west", "swap_id": "1"}
+
+
+@pytest.mark.parametrize(
+    ("section", "phase", "unfinished", "remedy"),
+    [
+        ({"swap_id": "1"}, None, True, True),  # This cluster was to be promoted.
+        (SWAPPED, "stopping", True, True),
+        (SWAPPED, "stopped", True, True),
+        ({}, "stopped", True, False),  # demote-cluster has run, but promote-cluster has not.
+        (SWAPPED, "closed", False, False),
+        (SWAPPED, None, False, False),  # The swap was rolled back.
+    ],
+)
+def test_an_interrupted_swap_leaves_no_primary_cluster(
+    section: dict[str, Any], phase: Any, unfinished: bool, remedy: bool
+) -> None:
+    status = Status(5 * MB, demotion=phase and Demotion(1, 5 * MB, phase=phase, received=5 * MB))
+    told = {name: PeerAnswer(name, None, True, 5 * MB, 1) for name in ("n0", "n1", "n2")}
+    found = explained(view(status=status), dynamic={"standby_cluster": {"host": "far", **section}}, told=told)
+    assert ("no cluster accepts writes" in text(found)) is unfinished
+    assert ("the primary cluster" in text(found), found.guarantees.loss_bytes == 0) == (not unfinished, not unfinished)
+    assert ("swap-cluster" in text(found)) is remedy
 
 
 def seconds(text: str, before: str) -> int:
@@ -96,7 +132,7 @@ def test_only_the_member_that_is_ahead_may_take_over() -> None:
     behind = next(c for c in found.candidates if c.name == "n2")
     assert behind.reasons[0].about == "n1"
     assert behind.verdict == "would yield to n1"
-    assert "  n2: would yield to n1 (0/" in text(found)
+    assert "  n2: would yield to n1 (at 0/" in text(found)
 
 
 def test_the_verdict_has_the_right_word() -> None:
@@ -143,11 +179,11 @@ def test_a_member_on_an_older_timeline_lacks_all_since_that_ended() -> None:
     [stale] = found.candidates
     assert stale.verdict.startswith("only with the loss")
     assert stale.lag_bytes == found.guarantees.loss_bytes == 40 * MB
-    assert stale.reasons[0].text == "n1 is on timeline 1, n0 on 2"
+    assert stale.reasons[0].text == "n1 is on timeline 1, but n0 is on timeline 2"
     assert "n1: yes" not in text(found)
     unknown = explained(view(members=two), told=told)
     assert (unknown.candidates[0].lag_bytes, unknown.guarantees.loss_bytes) == (None, None)
-    assert "an unknown number of bytes" in text(unknown)
+    assert "an unknown amount of WAL" in text(unknown)
     told["n2"] = PeerAnswer("n2", None, True, 100 * MB - 7, 2)
     with_another = explained(view(history=ended), told=told)
     assert with_another.able == ("n2",)
@@ -160,7 +196,7 @@ def test_silent_members_and_tags() -> None:
     assert found.able == ()
     assert [c.reasons[0].test for c in found.candidates] == ["nofailover", "member"]
     assert found.guarantees.takeover_seconds is None
-    assert "takes no writes" in text(found)
+    assert "accepts no writes" in text(found)
 
 
 def test_synchronous_mode_loses_nothing_and_bars_the_others() -> None:
@@ -168,9 +204,9 @@ def test_synchronous_mode_loses_nothing_and_bars_the_others() -> None:
     found = explained(cluster, dynamic={"synchronous_mode": True})
     assert found.able == ("n1",)
     assert found.guarantees.loss_bytes == 0
-    assert "they are on n1." in text(found)
+    assert "each is on n1." in text(found)
     two = explained(replace(cluster, sync=SyncState("n0", ("n1", "n2"), 0, 5)), dynamic={"synchronous_mode": True})
-    assert "they are on at least one of n1, n2." in text(two)
+    assert "each is on at least one of n1, n2." in text(two)
 
 
 def test_a_requested_failover_tells_what_it_costs() -> None:
@@ -180,12 +216,12 @@ def test_a_requested_failover_tells_what_it_costs() -> None:
     lossy = explained(cluster, Failover(None, "n2"), told=told, dynamic={"synchronous_mode": True})
     assert lossy.able == ("n2",)
     assert lossy.guarantees.loss_bytes == 700
-    assert "up to 700 bytes of acknowledged commits would be lost" in text(lossy)
-    assert "n2 is asynchronous and 700 bytes behind" in text(lossy)
-    assert "are not lost" not in text(lossy)
+    assert "would be lost (currently 700 bytes of WAL)" in text(lossy)
+    assert "because it is not a synchronous standby" in text(lossy)
+    assert "commit is lost" not in text(lossy)
     safe = explained(cluster, Failover(None, "n1"), told=told, dynamic={"synchronous_mode": True})
     assert safe.guarantees.loss_bytes == 0
-    assert "acknowledged commits are not lost: they are on n1" in text(safe)
+    assert "No acknowledged commit is lost, because each is on n1" in text(safe)
 
 
 def test_a_voter_of_the_quorum_may_lack_commits() -> None:
@@ -194,14 +230,14 @@ def test_a_voter_of_the_quorum_may_lack_commits() -> None:
     told = answers(n0=100 * MB, n1=100 * MB, n2=100 * MB - 700)
     found = explained(cluster, Failover(None, "n2"), told=told, dynamic={"synchronous_mode": "quorum"})
     assert found.guarantees.loss_bytes == 700
-    assert "up to 700 bytes of acknowledged commits would be lost: n2 is 700 bytes behind" in text(found)
+    assert "Commits that n2 has not received would be lost (currently 700 bytes of WAL)." in text(found)
 
 
 def test_a_switchover_waits_for_what_is_missing() -> None:
     told = answers(n0=100 * MB, n1=100 * MB, n2=100 * MB - 700)
     found = explained(request=Failover("n0", "n2"), told=told)
     assert (found.able, found.guarantees.loss_bytes) == (("n2",), 0)
-    assert "acknowledged commits are not lost" in text(found)
+    assert "No acknowledged commit is lost" in text(found)
 
 
 def test_nobody_speaks_for_another_member() -> None:
@@ -222,9 +258,9 @@ def test_nobody_speaks_for_another_member() -> None:
         )
     ]
     assert re.findall(r".*\b(?:[Mm]y|[Ii]|us|this node)\b.*", "\n".join(shown)) == []
-    assert "n1's wal position exceeds maximum replication lag" in shown[2]
+    assert "n1's WAL position exceeds maximum replication lag" in shown[2]
     assert "to n2, not to n1" in shown[4]
-    assert "not a synchronous standby [sync: only n1]" in shown[6]
+    assert "not a synchronous standby (synchronous: n1)" in shown[6]
 
 
 def test_names_that_contain_such_words_stay_as_they_are() -> None:
@@ -232,8 +268,9 @@ def test_names_that_contain_such_words_stay_as_they_are() -> None:
     names = ("my-release-pg-0", "my-release-pg-1", "us.my.db")
     told = {n: PeerAnswer(n, None, n != names[0], 100 * MB - i // 2 * MB, 1) for i, n in enumerate(names)}
     shown = text(explained(view(names[0], members=tuple(map(member, names))), told=told))
-    assert "Wal position of my-release-pg-1 is ahead of us.my.db's wal position" in shown
-    assert "(my-release-pg-0: taken for lost, us.my.db: 0/6300000)" in shown
+    assert "WAL position of my-release-pg-1 is ahead of us.my.db's WAL position" in shown
+    assert "if my-release-pg-0 fails now?" in shown
+    assert "  us.my.db: would yield to my-release-pg-1 (at 0/6300000" in shown
 
 
 def test_a_refused_request_leaves_the_cluster_as_it_is() -> None:
@@ -241,7 +278,7 @@ def test_a_refused_request_leaves_the_cluster_as_it_is() -> None:
     found = explained(cluster, Failover("n0", "n2"), dynamic={"synchronous_mode": True})
     assert found.refusal
     assert found.able == ("n1",)
-    assert "they are on n1" in text(found)
+    assert "each is on n1" in text(found)
 
 
 def test_a_store_that_is_away_is_told_first() -> None:
@@ -249,7 +286,7 @@ def test_a_store_that_is_away_is_told_first() -> None:
     node.current = replace(node.current, cluster_at=node.current.cluster_at - 100)
     with running(node) as (_, port):
         document = json.loads(call(port, "GET", "/explain").body)
-    assert 100 <= seconds(document["why"], "the store has not answered for") < 300
+    assert 100 <= seconds(document["why"], "the DCS has not answered for") < 300
     assert document["leader"] == "n0"
     assert document["guarantees"]["takeover_seconds"] is None
 
@@ -257,11 +294,11 @@ def test_a_store_that_is_away_is_told_first() -> None:
 @pytest.mark.parametrize(
     ("leader", "dynamic", "outcome"),
     [
-        (PeerAnswer("n0", None, True, MB, 1), {}, "could not renew it, and takes no writes any more"),
-        (PeerAnswer("n0", None, False, MB, 1), {}, "goes on as the primary until its lock ends"),
+        (PeerAnswer("n0", None, True, MB, 1), {}, "could not renew the leader lock and no longer accepts writes"),
+        (PeerAnswer("n0", None, False, MB, 1), {}, "remains the primary until its lock expires"),
         (PeerAnswer("n0", None, False, MB, 1), {"failsafe_mode": True}, "while all members agree (failsafe mode)"),
-        (PeerAnswer("n0", None, False, MB, 1), {"pause": True}, "because of the pause"),
-        (PeerAnswer("n0", "refused"), {}, "what its server does is not known (refused)"),
+        (PeerAnswer("n0", None, False, MB, 1), {"pause": True}, "because the cluster is paused"),
+        (PeerAnswer("n0", "refused"), {}, "the state of its server is unknown (refused)"),
     ],
 )
 def test_what_an_outage_of_the_store_has_led_to(leader: PeerAnswer, dynamic: dict[str, Any], outcome: str) -> None:
@@ -270,7 +307,7 @@ def test_what_an_outage_of_the_store_has_led_to(leader: PeerAnswer, dynamic: dic
         found = json.loads(call(port, "GET", "/explain").body)
         dry = json.loads(call(port, "GET", "/explain?action=failover&candidate=n2").body)
     assert outcome in found["why"]
-    assert "n1 cannot know who leads now: others may reach the store" in found["text"]
+    assert "Other members may still reach the DCS, and may have elected a new leader" in found["text"]
     assert [reason["test"] for reason in dry["refusal"]] == ["store"]
 
 
@@ -278,18 +315,18 @@ def test_a_member_that_has_never_read_the_store_says_so() -> None:
     with running(GivenNode(node_status(seen=False), fresh=DcsError("away"))) as (_, port):
         answer = call(port, "GET", "/explain")
     assert answer.status == 503
-    assert answer.text == "n1 has not seen the cluster yet, because the store does not answer: away"
+    assert answer.text == "n1 has not read the cluster state yet, because the DCS is unreachable: away"
 
 
 def test_a_leader_without_its_daemon_has_one_way_to_go() -> None:
     found = text(explained(told=answers(n0=None, n1=100 * MB, n2=100 * MB)))
-    assert "its lock ends 30 s after it was last renewed" in found
-    assert "while its daemon lives" not in found
+    assert "The lock expires 30 s after its last renewal" in found
+    assert "only PostgreSQL crashes" not in found
     node = GivenNode(node_status(), peers={**answers(n2=100 * MB), "n0": PeerAnswer("n0", "refused")})
     node.current = replace(node.current, optime_since=node.current.published_at - 12)
     with running(node) as (_, port):
         why = json.loads(call(port, "GET", "/explain").body)["why"]
-    assert 12 <= seconds(why, "the last sign of it in the store is") < 300
+    assert 12 <= seconds(why, "last published a new position") < 300
 
 
 def test_pause_is_awaited() -> None:
@@ -303,24 +340,24 @@ def test_a_standby_cluster_has_no_primary_and_loses_nothing() -> None:
     told = {n: PeerAnswer(n, position=100 * MB, timeline=1) for n in ("n0", "n1", "n2")}
     found = explained(told=told, dynamic={"standby_cluster": source})
     followed = "the primary cluster (10.0.0.1,10.0.0.2)"
-    assert found.why == f"n0 holds the leader key, and its server follows {followed}"
-    assert found.guarantees.texts[0] == f"no commit is lost with a member: all of them are in {followed}"
-    assert "a primary that crashes" not in text(found)
+    assert found.why == f"n0 holds the leader lock, and its server follows {followed}"
+    assert found.guarantees.texts[0] == "no commit is lost, because the primary cluster has all of them"
+    assert "only PostgreSQL crashes" not in text(found)
     facts = Facts("batman", view(), Dynamic({"standby_cluster": source}), told, datetime.now(UTC), 20.0, silent=True)
-    assert explain(facts).why.endswith(f"n0 held the leader key then, and its server goes on to follow {followed}")
+    assert explain(facts).why.endswith(f"n0 was the leader, and its server still follows {followed}")
 
 
 def test_without_a_leader() -> None:
     found = explained(view(None), told=answers(n0=None, n1=100 * MB, n2=100 * MB))
-    assert found.why == "nobody holds the leader key"
+    assert found.why == "no member holds the leader lock"
     assert "n1" in found.able
     assert "a leader" in found.awaited[0]
 
 
 def test_after_the_store_has_lost_its_keys_it_says_that_former_standbys_wait() -> None:
     empty = replace(view(leader=None), status=Status(0))
-    assert any("former standbys wait for 30 seconds" in text for text in explained(empty).awaited)
-    assert not any("former standbys" in text for text in explained(view(leader=None)).awaited)
+    assert any("Former standbys wait for 30 s" in text for text in explained(empty).awaited)
+    assert not any("Former standbys" in text for text in explained(view(leader=None)).awaited)
 
 
 def test_after_a_clean_stop_it_says_who_is_awaited_and_what_a_failover_would_give_up() -> None:
@@ -329,7 +366,7 @@ def test_after_a_clean_stop_it_says_who_is_awaited_and_what_a_failover_would_giv
         view(leader=None, status=status, members=(member("n0"), member("n1"), member("n2"))), told=answers(n2=4 * MB)
     )
     assert found.able == ()
-    assert "n0, n1 or, after primary_return_timeout, a member that lacks commits" in text(found)
+    assert "every commit (n0 or n1). After primary_return_timeout, a member that lacks commits" in text(found)
     assert "waiting for n0 or n1" in text(found)
     assert "patronictl failover --candidate n2" in text(found)
     cluster = view(leader=None, status=status, members=(member("n2"),))
@@ -398,9 +435,9 @@ def test_used_up_connections_are_named(clients: tuple[int, int], told: bool) -> 
     node = GivenNode(node_status(Role.PRIMARY, lock=True), peers=answers(n1=100 * MB), clients=clients)
     with running(node) as (_, port):
         document = json.loads(call(port, "GET", "/explain").body)
-    assert ("Ability: n0 refuses new sessions: all 97 connections" in document["text"]) is told
+    assert ("- n0 refuses new sessions, because all 97 connections" in document["text"]) is told
 
 
 def test_damaged_rows_of_the_history_are_left_out() -> None:
     rows = ((), (1,), ("x", 5), (1, 5, "no recovery target specified"))
-    assert _timeline_ends(Cluster(history=History(rows))) == (HistoryLine(1, 5),)
+    assert timeline_ends(Cluster(history=History(rows))) == (HistoryLine(1, 5),)

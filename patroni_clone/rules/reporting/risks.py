@@ -1,0 +1,113 @@
+"""State what a failover would lose and how long it would take, on behalf of `explain`."""
+
+from __future__ import annotations
+
+from ...domain.demotion import SWAP_ID_KEY, YIELDS_KEY, YIELDS_TO_KEY
+from ...domain.dynamic import Dynamic
+from ...domain.values import format_size, is_true
+from .explanation import Candidacy, Facts, Guarantees
+
+POLL_SECONDS = 2  # A candidate waits this long for members that do not answer.
+
+
+def upstream(facts: Facts) -> str:
+    """Describe the server that a standby cluster follows. Return an empty string for any other cluster."""
+    settings = facts.dynamic.standby_cluster
+    if settings is None:
+        return ""
+    other = "the other cluster" if _role_change(facts) else "the primary cluster"
+    return f"{other} ({settings.get('host') or 'through its WAL archive'})"
+
+
+def only_copy_warning(facts: Facts) -> str:
+    """Return a warning if the remote server lacks commits from before this cluster was demoted."""
+    demotion = facts.cluster.status.demotion
+    return demotion.warning if demotion is not None and facts.dynamic.standby_cluster is not None else ""
+
+
+def _role_change(facts: Facts) -> tuple[str, ...]:
+    """Describe a swap or demotion that has not finished, during which the remote server need not be a primary."""
+    section, demotion = facts.dynamic.standby_cluster, facts.cluster.status.demotion
+    if section is None:
+        return ()
+    repeat = "unless `patronictl swap-cluster` is still running, repeat it, or exchange its two files to go back"
+    demoted_by_swap = is_true(section.get(YIELDS_KEY))
+    if section.get(SWAP_ID_KEY) and not demoted_by_swap:
+        return ("the swap that promotes this cluster has not finished, so perhaps no cluster accepts writes", repeat)
+    if demotion is None or demotion.phase not in ("stopping", "stopped"):
+        return ()
+    other = f"cluster {section[YIELDS_TO_KEY]}" if section.get(YIELDS_TO_KEY) else "the other cluster"
+    text = f"this cluster was demoted and has not seen a primary in {other}, so perhaps no cluster accepts writes"
+    return (text, repeat) if demoted_by_swap else (text,)
+
+
+def of_failure(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
+    """Return what follows if the leader fails now."""
+    dynamic = facts.dynamic
+    if facts.silent:
+        text = "other members may still reach the DCS, and may have elected a new leader"
+        return Guarantees(None, None, (text,))
+    if unsettled := tuple(filter(None, (only_copy_warning(facts), *_role_change(facts)))):
+        return Guarantees(None, None, unsettled)
+    able, source = [c for c in field if c.able], upstream(facts)
+    if not able or dynamic.pause:
+        cause = "automatic failover is paused" if dynamic.pause else "no standby can be promoted automatically"
+        effect = f"does not follow {source}" if source else "accepts no writes"
+        return Guarantees(None, None, (f"{cause}, so without a leader the cluster {effect}",))
+    seconds, timing = _failover_time(dynamic)
+    if source:
+        return Guarantees(0, seconds, ("no commit is lost, because the primary cluster has all of them", timing[0]))
+    leader = facts.answers.get(facts.cluster.leader_name or "")
+    if leader is not None and leader.error:
+        timing = timing[:1]  # The second case applies only while the leader's daemon runs.
+    if dynamic.synchronous_mode != "off" and facts.cluster.sync.active and facts.cluster.sync.voters:
+        voters = facts.cluster.sync.voters
+        where = voters[0] if len(voters) == 1 else f"at least one of {', '.join(voters)}"
+        return Guarantees(0, seconds, (f"no acknowledged commit is lost, because each is on {where}", *timing))
+    lags = [c.lag_bytes for c in [c for c in able if not c.stale] or able if c.lag_bytes is not None]
+    loss, limit = min(lags, default=None), format_size(dynamic.maximum_lag_on_failover)
+    risk = f"replication is asynchronous, so a failover can lose commits (currently {amount_of_wal(loss)})"
+    bound = f"a standby is promoted automatically only if it lags by at most {limit} (maximum_lag_on_failover)"
+    return Guarantees(loss, seconds, (risk, bound, *timing))
+
+
+def of_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | None:
+    """Return what the requested switchover or failover would lose, or None if there is no request or no candidate."""
+    able = [c for c in field if c.able]
+    if facts.request is None or not able:
+        return None
+    seconds = _failover_time(facts.dynamic)[0]
+    if facts.request.leader:
+        text = "no acknowledged commit is lost, because a switchover waits until the candidate has all of them"
+        return Guarantees(0, seconds, (text,))
+    names, mode, sync = " or ".join(c.name for c in able), facts.dynamic.synchronous_mode, facts.cluster.sync
+    listed = sync.active and all(sync.lists(c.name) for c in able)
+    if mode == "on" and listed:  # In quorum mode, a listed member may lack commits that others confirmed.
+        return Guarantees(0, seconds, (f"no acknowledged commit is lost, because each is on {names}",))
+    lags = [c.lag_bytes for c in able]
+    loss = None if None in lags else max(lag for lag in lags if lag is not None)
+    text = f"commits that {names} has not received would be lost (currently {amount_of_wal(loss)})"
+    if mode != "off" and not listed:
+        text += ", because it is not a synchronous standby"
+    return Guarantees(loss, seconds, (text,))
+
+
+def amount_of_wal(size: int | None) -> str:
+    return "an unknown amount of WAL" if size is None else f"{format_size(size)} of WAL"
+
+
+def _failover_time(dynamic: Dynamic) -> tuple[int, tuple[str, ...]]:
+    """Return within how many seconds a failed leader has a successor, and sentences that explain the figure."""
+    timing, backoff, timeout = dynamic.timing, dynamic.primary_race_backoff, dynamic.primary_start_timeout
+    parts = [("ttl", timing.ttl), ("loop_wait", timing.loop_wait)]
+    if backoff and dynamic.standby_cluster is None:
+        parts.append(("primary_race_backoff", backoff))
+        if backoff < timing.loop_wait:
+            parts.append(("loop_wait", timing.loop_wait))  # Such a short backoff ends with the following cycle.
+    seconds = sum(value for _, value in parts) + POLL_SECONDS
+    sums = " + ".join(f"{name} {value}" for name, value in parts)
+    crash = f"has up to {timeout} s (primary_start_timeout) to restart" if timeout else "is replaced at once"
+    return seconds, (
+        f"a new leader is elected within {seconds} s ({sums} + {POLL_SECONDS} to query the members)",
+        f"if only PostgreSQL crashes, the primary {crash}",
+    )
