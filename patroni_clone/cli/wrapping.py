@@ -12,19 +12,19 @@ _INDENT = re.compile(r" *(?:->? )?")
 _COMMAND = re.compile(r"`[^`]*`|(?<=\b[Rr]un: ).*")
 
 
-def wrapped(text: str) -> str:
+def wrapped(text: str, indent: int = 0) -> str:
     """Wrap the text if standard output is a terminal. Otherwise each statement stays on one line, for grep."""
-    return wrap(text, min(shutil.get_terminal_size().columns, _WIDEST)) if sys.stdout.isatty() else text
+    return wrap(text, min(shutil.get_terminal_size().columns, _WIDEST), indent) if sys.stdout.isatty() else text
 
 
-def wrap(text: str, width: int) -> str:
-    """Wrap each line with a hanging indent. A command is never split, so that it can be copied."""
-    return "\n".join(_wrap_line(line, width) for line in text.split("\n"))
+def wrap(text: str, width: int, indent: int = 0) -> str:
+    """Wrap each line with a hanging indent of at least `indent`. A command is never split, so that it can be copied."""
+    return "\n".join(_wrap_line(line, width, indent) for line in text.split("\n"))
 
 
-def _wrap_line(line: str, width: int) -> str:
+def _wrap_line(line: str, width: int, least: int) -> str:
     start = _INDENT.match(line)
     joined = _COMMAND.sub(lambda command: command[0].replace(" ", "\0"), line)
-    indent = " " * (start.end() if start else 0)
+    indent = " " * max(least, start.end() if start else 0)
     filled = textwrap.fill(joined, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
     return filled.replace("\0", " ")

@@ -120,6 +120,6 @@ def wrong_member_message(member: Member, scope: str, status: Mapping[str, Any]) 
     if (name, of) == (member.name, scope or of):
         return ""
     return (
-        f"{member.api_url}, the address that it has published, is that of {name} in the cluster {of}: commands for "
-        f"{member.name} are refused there"
+        f"its published address {member.api_url} belongs to {name} in the cluster {of}, which refuses commands for "
+        f"{member.name}"
     )

@@ -189,14 +189,17 @@ def tells(found: dict[str, list[str]], check: str, part: str) -> bool:
 
 def test_a_healthy_cluster(cluster: TestCluster) -> None:
     cluster.wait(lambda: doctor(cluster)[1] == {}, 60, "nothing for the doctor to find")
-    passed = ("store: etcd3 answers a read in ", "passwords: ", "pg_hba: ", "pg_rewind: ", "slots: ", "clocks: ")
+    passed = ("DCS: etcd3 answers a read in ", "passwords: ", "pg_hba: ", "pg_rewind: ", "slots: ", "clocks: ")
 
     def healthy() -> bool:
-        text = ctl(cluster, "doctor").stdout
+        text = ctl(cluster, "doctor", "-v").stdout
         summed_up = f"{cluster.scope}: 0 errors" in text.splitlines()[-1] or "disk space" in text
         return summed_up and all(f"ok      {check}" in text for check in passed)
 
     cluster.wait(healthy, 60, f"a doctor that tells what has passed: {passed}")
+    brief = ctl(cluster, "doctor").stdout
+    assert "hint    DCS: etcd3 is used without a password" in brief
+    assert not [line for line in brief.splitlines() if line.startswith("ok ")]
 
 
 def test_a_changed_password_a_lost_right_and_a_failing_archive(cluster: TestCluster) -> None:
@@ -208,13 +211,13 @@ def test_a_changed_password_a_lost_right_and_a_failing_archive(cluster: TestClus
         cluster.sql(leader, f"ALTER ROLE {REPLICATION[0]} PASSWORD 'another'")
         cluster.sql(leader, f"REVOKE EXECUTE ON FUNCTION {function} FROM {REWIND[0]}")
         cluster.sql(leader, "SELECT pg_switch_wal()")
-        failing = f"{leader.name}: failed "
+        failing = f"{leader.name}: archiving failed "
         code, found = cluster.wait(
             lambda: now if tells((now := doctor(cluster))[1], "WAL archive", failing) else None,
             120,
             "a failing archive",
         )
-        assert tells(found, "passwords", f"replication login of {REPLICATION[0]} is refused: ")
+        assert tells(found, "passwords", f"the replication login as {REPLICATION[0]} is refused: ")
         assert f"{leader.name}: {REWIND[0]} has no EXECUTE privilege on {function}" in found["pg_rewind"]
         assert code == 2
     finally:
@@ -240,8 +243,8 @@ def test_a_forgotten_slot_pause_a_certificate_among_the_data_and_a_lacking_exten
         own = [f"{f['check']}: {f['text']}" for f in findings if f["member"] == leader.name and f["severity"] != "ok"]
         for text in (
             "slots: physical slot forgotten belongs to no member",
-            "certificates: ssl_cert_file server.crt lies in the data directory",
-            "extensions: has no files of elsewhere 1.0, which is used in postgres",
+            "certificates: ssl_cert_file server.crt is in the data directory",
+            "extensions: lacks the files of elsewhere 1.0, which is used in postgres",
         ):
             assert any(found.startswith(text) for found in own), own
         assert any("the cluster is paused" in f["text"] for f in findings)
@@ -279,7 +282,7 @@ def test_a_machine_that_is_gone(cluster: TestCluster) -> None:
         code, found = doctor(cluster)  # its key is still there, for ttl seconds
         assert code == 2
         assert tells(found, "REST API", f"{replica.name}: no answer from")
-        assert tells(found, "servers", f"{replica.name}: superuser login: ")
+        assert tells(found, "servers", f"{replica.name}: cannot log in as the superuser: ")
         shown = until_state(cluster, "degraded", f"{replica.name} is (unreachable|missing)", via=leader)
         assert [m["name"] for m in shown["members"] if not m["ok"]] == [replica.name]
         sample = f'patroni_cluster_state{{scope="batman",name="{leader.name}",state="degraded"}} 1'

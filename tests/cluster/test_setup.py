@@ -87,6 +87,7 @@ class Site:
         output = self.run("db1", *CTL, "-c", str(self.config("db1")), "doctor", "-f", "json", code=None)
         found = json.loads(output[output.index("{") :])["findings"]
         warnings = [f for f in found if f["severity"] == "warning" and f["check"] not in ABOUT_THE_TEST_MACHINE]
+        warnings += [f for f in found if "without a password" in f["text"] or " TLS, so " in f["text"] if f["remedy"]]
         return warnings + [f for f in found if f["severity"] == "error" and f["check"] != "disk space"]
 
     def end(self) -> None:

@@ -15,6 +15,7 @@ from ...domain.values import join_host_port, split_host_port
 from ...rules.reporting.checks import leadership, server_state
 from ..feature import CliFeature
 from ..session import Store
+from . import access
 from .results import CheckResult, Severity, hint, ok, warning
 
 __all__ = ["configuration", "dcs_servers", "down_on_purpose", "endpoints", "leadership", "replication", "store"]
@@ -33,10 +34,11 @@ def store(target: Store) -> Iterator[CheckResult]:
         seconds.append(time.monotonic() - began)
     config = target.session.config
     name, best = section_of(config), min(seconds)
-    text = f"{name} answers a read in {best * 1000:.0f} ms, at worst {max(seconds) * 1000:.0f} ms"
-    remedy = "Check the disks and the network of the store: each HA loop waits for it"
+    text = f"{name} answers a read in {best * 1000:.0f} ms (the slowest took {max(seconds) * 1000:.0f} ms)"
+    remedy = "Check the disks and the network of the DCS servers, because every member waits for them in each cycle"
     yield warning("store", text, remedy) if best > _SLOW_SECONDS else ok("store", text)
     yield from endpoints(config, name)
+    yield from access.examine(config[name], name)
     with target.session.store_errors():
         for found in target.dcs.diagnose(cluster):
             yield CheckResult(Severity[found.severity.upper()], name, found.text, found.remedy, found.member)
@@ -49,14 +51,16 @@ def endpoints(config: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
         try:
             socket.create_connection((host, port), 3.0).close()
         except OSError as problem:
-            remedy = (
-                f"Start it, or remove it from section {name!r} of the configuration: it may be needed for a majority"
-            )
+            remedy = f"Start it, because the DCS may need it for a majority, or remove it from the section {name}"
             shown = join_host_port(host, port)
-            yield warning("store", f"{name} server {shown} can not be reached: {problem}", remedy)
+            yield warning("store", f"{name} server {shown} is unreachable: {problem}", remedy)
     if len(found) == 1 and KNOWN[name].has("hosts") and not config[name].get("proxy"):
         shown = join_host_port(*found[0])
-        yield hint("store", f"only one server of {name} is named: {shown}", "Name all of them, three or five")
+        yield hint(
+            "store",
+            f"the configuration names only one {name} server ({shown})",
+            f"Run three or five, and list all of them in {name}.hosts",
+        )
 
 
 def dcs_servers(section: Mapping[str, Any], name: str) -> list[tuple[str, int]]:

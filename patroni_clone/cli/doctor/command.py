@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from ..check import server_catalogue
 from ..members import dynamic
 from ..session import Session
+from ..wrapping import wrapped
 from . import cluster as cluster_checks
 from . import machine, members, servers, sites
 from .cluster import down_on_purpose
@@ -21,20 +22,27 @@ from .results import CheckResult, Severity, error, warning
 
 DOCUMENT_VERSION = 1
 _COLOURS = {Severity.OK: "green", Severity.HINT: None, Severity.WARNING: "yellow", Severity.ERROR: "red"}
+_NOUNS = {Severity.ERROR: "error", Severity.WARNING: "warning", Severity.HINT: "hint", Severity.OK: "check"}
+_TOPICS = {"store": "DCS", "ability": "health"}
+"""How the text names two checks. Their names in the JSON output cannot change."""
+_MARGIN = 8
 
 
-def run(session: Session, name: str | None, group: int | None, output: str) -> int:
+def run(session: Session, name: str | None, group: int | None, output: str, verbose: bool = False) -> int:
     """Print the results, and return the exit code: 2 if there are errors, 1 if there are warnings, and otherwise 0."""
     found: list[CheckResult] = []
     try:
         found += examine(session, name, group)
     except click.ClickException as problem:
-        found.append(error("store", problem.message, "Correct this first: the other checks need the store"))
+        found.append(error("store", problem.message, "Fix this first, because the other checks need the DCS"))
     worst = max((finding.severity for finding in found), default=Severity.OK)
     shown = name or session.scope or ""
     if shown:
         found = [replace(f, remedy=f.remedy.replace("CLUSTER", shlex.quote(shown))) for f in found]
-    click.echo(json.dumps(as_document(shown, found, worst), indent=2) if output == "json" else as_text(shown, found))
+    if output == "json":
+        click.echo(json.dumps(as_document(shown, found, worst), indent=2))
+    else:
+        click.echo(as_text(shown, found, verbose))
     return worst.exit_code
 
 
@@ -46,7 +54,7 @@ def examine(session: Session, name: str | None, group: int | None) -> Iterator[C
     cluster = store.read()
     settings, (known, complaints) = dynamic(cluster), logins(session.config)
     for sentence in complaints:
-        yield warning("passwords", sentence, "The daemon needs it as well: correct the file, its rights or the command")
+        yield warning("passwords", sentence, "Fix the file, its permissions or the command, which the daemon uses too")
     yield from cluster_checks.leadership(cluster)
     yield from sites.examine(session.config, cluster)
     yield from cluster_checks.configuration(cluster, server_catalogue(session, cluster))
@@ -72,14 +80,24 @@ def as_document(name: str, found: Sequence[CheckResult], worst: Severity) -> dic
     return {"version": DOCUMENT_VERSION, "cluster": name, "severity": worst.name.lower(), "findings": rows}
 
 
-def as_text(name: str, found: Sequence[CheckResult]) -> str:
-    """Return the human-readable report. The most severe results come last, where they stay on the screen."""
-    lines = []
-    for finding in sorted(found, key=lambda f: f.severity):
-        mark = click.style(f"{finding.severity.name.lower():8}", fg=_COLOURS[finding.severity])
-        whose = f"{finding.member}: " if finding.member else ""
-        lines.append(f"{mark}{finding.check}: {whose}{finding.text}")
-        lines += [f"        -> {finding.remedy}"] if finding.remedy else []
-    count = {severity: sum(f.severity is severity for f in found) for severity in Severity}
-    summary = f"{count[Severity.ERROR]} errors, {count[Severity.WARNING]} warnings, {count[Severity.HINT]} hints"
-    return "\n".join([*lines, f"{name}: {summary}, {count[Severity.OK]} checks passed"])
+def as_text(name: str, found: Sequence[CheckResult], verbose: bool = True) -> str:
+    """Return the report: the most severe results first, passed checks only if `verbose`, and a summary line."""
+    members_with: dict[CheckResult, list[str]] = {}  # A result that several members share is printed once.
+    for result in sorted(found, key=lambda f: -f.severity):
+        if verbose or result.severity is not Severity.OK:
+            members_with.setdefault(replace(result, member=None), []).extend(filter(None, [result.member]))
+    lines = [_paragraph(result, names) for result, names in members_with.items()]
+    counts = ", ".join(_count(found, severity, noun) for severity, noun in _NOUNS.items())
+    return "\n".join([*lines, f"{name}: {counts} passed{'' if verbose else ' (-v lists them)'}"])
+
+
+def _paragraph(result: CheckResult, names: Sequence[str]) -> str:
+    topic, whose = _TOPICS.get(result.check, result.check), f"{', '.join(names)}: " if names else ""
+    text = f"{result.severity.name.lower():{_MARGIN}}{topic}: {whose}{result.text}"
+    text = wrapped(f"{text}\n{'':{_MARGIN}}-> {result.remedy}" if result.remedy else text, _MARGIN)
+    return click.style(text[:_MARGIN], fg=_COLOURS[result.severity]) + text[_MARGIN:]
+
+
+def _count(found: Sequence[CheckResult], severity: Severity, noun: str) -> str:
+    number = sum(result.severity is severity for result in found)
+    return f"{number} {noun}{'' if number == 1 else 's'}"

@@ -57,6 +57,6 @@ def examine(members: Mapping[str, Sequence[Lacking]]) -> Iterator[CheckResult]:
             if not another or any(row[:3] not in [r[:3] for r in others] for others in members.values()):
                 where.setdefault((name, version), []).append(database)
         for (name, version), databases in where.items():
-            text = f"has no files of {name} {version}, which is used in {', '.join(databases)}"
-            remedy = "Install its package there, as on the leader: after a failover, statements that need it would fail"
+            text = f"lacks the files of {name} {version}, which is used in {', '.join(databases)}"
+            remedy = "Install the extension's package on that member. Otherwise queries fail after a failover to it"
             yield warning("extensions", text, remedy, member)

@@ -90,7 +90,7 @@ def _query_api(session: Session, member: Member, scope: str) -> MemberFacts:
         return MemberFacts(member, problem=str(error))
     document = answer.json()
     if not isinstance(document, dict):
-        return MemberFacts(member, problem=f"status {answer.status} without a JSON document from {member.api_url}")
+        return MemberFacts(member, problem=f"{member.api_url} returned status {answer.status} and no JSON")
     if problem := wrong_member_message(member, scope, document):
         return MemberFacts(member, problem=problem)
     clock = _offset(answer.headers.get("date"), began, time.time())
@@ -157,7 +157,7 @@ def _measure_clock(member: Member, login: Credentials) -> Offset | None:
 
 def _query_server(member: Member, known: Mapping[str, Credentials], config: Mapping[str, Any]) -> ServerFacts:
     if not member.conn_kwargs.get("host"):
-        return ServerFacts("it has not published the address of its server")
+        return ServerFacts("the member has not published the address of its server")
     connection = Connection(lambda: _address(member, known["superuser"]), "Patroni ctl")
     try:
         rows = dict(

@@ -19,6 +19,7 @@ from .results import CheckResult, error, hint, ok, warning
 
 _FREE_WARNING, _FREE_ERROR = 0.10, 0.05
 _DAYS_WARNING, _DAYS_ERROR = 30, 7
+_TLS_REMEDY = "Unless the network is trusted, configure certificates. The manual describes this under Security"
 _CERTIFICATES = (
     *("restapi.certfile", "ctl.certfile", *(f"{store}.cert" for store in WITH_CERTIFICATE)),
     *(f"postgresql.authentication.{who}.sslcert" for who in ("superuser", "replication", "rewind")),
@@ -33,7 +34,9 @@ def examine(config: Mapping[str, Any]) -> Iterator[CheckResult]:
         yield from _watchdog(config)
     else:
         yield hint(
-            "disk space", "cannot be checked from here", "Run this on each member, with the daemon's configuration"
+            "disk space",
+            "was not checked, because no member runs here",
+            "Run doctor on each member, with the daemon's file",
         )
     for path in _CERTIFICATES:
         file = lookup(config, path)
@@ -53,7 +56,7 @@ def _disks(data_dir: str) -> Iterator[CheckResult]:
             device = os.stat(path).st_dev
             usage = shutil.disk_usage(path)
         except OSError as problem:
-            yield hint("disk space", f"{what} {path}: {problem.strerror}", "Run this as the account of the server")
+            yield hint("disk space", f"{what} {path}: {problem.strerror}", "Run doctor as PostgreSQL's OS user")
             continue
         if device not in seen:
             seen.add(device)
@@ -63,7 +66,7 @@ def _disks(data_dir: str) -> Iterator[CheckResult]:
 def space(what: str, path: str, free: int, total: int) -> CheckResult:
     """Rate the free space of a disk. The sizes are in bytes."""
     text = f"{what} {path}: {free >> 20} MB of {total >> 20} MB are free"
-    remedy = "Make room or enlarge the disk: a server without room for WAL stops. See slots and WAL archive, too"
+    remedy = "Free disk space or enlarge the disk, because PostgreSQL stops when it cannot write WAL"
     if free < total * _FREE_ERROR:
         return error("disk space", text, remedy)
     return warning("disk space", text, remedy) if free < total * _FREE_WARNING else ok("disk space", text)
@@ -72,24 +75,24 @@ def space(what: str, path: str, free: int, total: int) -> CheckResult:
 def _watchdog(config: Mapping[str, Any]) -> Iterator[CheckResult]:
     mode = str(lookup(config, "watchdog.mode") or "automatic").lower()
     if mode in ("off", "false"):
-        remedy = "Set watchdog.mode to automatic or required: without it a primary keeps writing while its daemon hangs"
-        yield hint("watchdog", "disabled", remedy)
+        remedy = "Set watchdog.mode to automatic or required"
+        yield hint("watchdog", "it is off, so a primary keeps accepting writes if its daemon hangs", remedy)
         return
     if str(lookup(config, "watchdog.driver") or "default").lower() == "guardian":
-        yield ok("watchdog", "the guardian process is used instead")
+        yield ok("watchdog", "the guardian process is used as the watchdog")
         return
     device = str(lookup(config, "watchdog.device") or "/dev/watchdog")
     if os.access(device, os.W_OK):
         yield ok("watchdog", f"{device} is available")
         return
-    why = "is not writable for this account" if os.path.exists(device) else "does not exist"
-    remedy = f"Load a driver (modprobe softdog) and give {device} to the account of the daemon"
+    why = "is not writable for this OS user" if os.path.exists(device) else "does not exist"
+    remedy = f"Load a driver (modprobe softdog) and make {device} writable for the daemon's OS user"
     if "kubernetes" in config:
         remedy = "A pod usually has no watchdog device. Use watchdog.mode automatic, so that the guardian replaces it"
     if mode.startswith("require"):
-        yield error("watchdog", f"{device} {why}, but is required: this member cannot become leader", remedy)
+        yield error("watchdog", f"{device} {why}. The watchdog is required, so this member cannot be promoted", remedy)
     else:
-        text = f"{device} {why}: the guardian process is used instead. It cannot help if the machine hangs"
+        text = f"{device} {why}, so the guardian process is used. It cannot stop a primary if the whole machine hangs"
         yield hint("watchdog", text, remedy)
 
 
@@ -105,12 +108,12 @@ def certificate(what: str, end_of: Callable[[], datetime | None], member: str | 
     except (OSError, ValueError) as problem:
         return warning("TLS", f"{what}: {problem}", "Check the file, or that the server accepts TLS", member)
     if end is None:
-        return ok("TLS", f"{what}: no TLS", member)
+        return hint("TLS", f"{what} does not use TLS, so its traffic is not encrypted", _TLS_REMEDY, member)
     left = end - datetime.now(UTC)
-    text = f"{what}: the certificate ends {end:%Y-%m-%d %H:%M} UTC"
-    remedy = "Renew it; afterwards: patronictl reload CLUSTER"
+    text = f"{what}: the certificate expires on {end:%Y-%m-%d %H:%M} UTC"
+    remedy = "Renew the certificate, and run: patronictl reload CLUSTER"
     if left < timedelta(0):
-        return error("TLS", text.replace("ends", "ended"), remedy, member)
+        return error("TLS", text.replace("expires on", "expired on"), remedy, member)
     if left < timedelta(days=_DAYS_ERROR):
         return error("TLS", f"{text}, in {left.days} days", remedy, member)
     if left < timedelta(days=_DAYS_WARNING):

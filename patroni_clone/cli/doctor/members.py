@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 from urllib.parse import urlsplit
 
-from ... import __version__
+from ... import RELEASE
 from ...domain.dynamic import Dynamic
-from ...domain.values import format_major, parse_int
+from ...domain.values import format_major, format_version, parse_int
 from ...rules.reporting.checks import CLOCK_SECONDS, daemon_state, disk_space, remarks
 from ...system.worker_pool import map_in_parallel
+from ..state import program_name
 from . import tls
 from .facts import MemberFacts, Offset
 from .machine import certificate
@@ -20,8 +21,8 @@ from .results import CheckResult, error, hint, ok, warning
 __all__ = ["CLOCK_SECONDS", "clocks", "disk_space", "examine"]
 
 _OPEN = (
-    "takes changes from this machine without a password, and from every client that reaches it unless "
-    "restapi.allowlist is set"
+    "accepts changes from this machine without a password. Unless restapi.allowlist is set, it accepts them from any "
+    "client"
 )
 
 
@@ -38,18 +39,16 @@ def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
     name, status = facts.name, facts.status
     yield from remarks(facts)
     if status is None:
-        remedy = (
-            "Start its daemon, or correct restapi.connect_address; HAProxy and the other members cannot reach it either"
-        )
+        remedy = "Start its daemon. If it is running, check restapi.connect_address, the firewall and the TLS settings"
         yield error("REST API", facts.problem, remedy, name)
         return
     if facts.open:
         remedy = (
-            "Set restapi.authentication, with username and password, on all members; then: patronictl reload CLUSTER"
+            "Set a username and a password in restapi.authentication on all members, and run: patronictl reload CLUSTER"
         )
         yield warning("REST API", _OPEN, remedy, name)
     else:
-        yield ok("REST API", "answers, and takes no changes without a password", name)
+        yield ok("REST API", "responds, and refuses changes without a password", name)
     yield from daemon_state(facts, settings)
 
 
@@ -67,7 +66,7 @@ def _certificates(facts: MemberFacts) -> list[CheckResult]:
             return None
         end = tls.server_expiry_time(str(conn["host"]), int(conn.get("port", 5432)), postgresql=True)
         if end is None and facts.server is not None and facts.server.settings.get("ssl") == "on":
-            raise ValueError("ssl is on, but the server could not load its certificate, and could not start again")
+            raise ValueError("ssl is on, but the server could not load its certificate, so its next start would fail")
         return end
 
     found = [certificate("REST API", of_rest, member.name), certificate("PostgreSQL", of_server, member.name)]
@@ -75,31 +74,43 @@ def _certificates(facts: MemberFacts) -> list[CheckResult]:
 
 
 def _versions(facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
-    """Report differing versions, which are expected only during an upgrade."""
-    software = {f.name: _daemon_version(f.status) for f in facts if f.status}
-    servers = {f.name: parse_int(f.status.get("server_version")) or 0 for f in facts if f.status}
-    for what, found in (
-        ("the daemons", software),
-        ("PostgreSQL", {n: format_major(v) for n, v in servers.items() if v}),
-    ):
-        shown = ", ".join(f"{name} {version}" for name, version in sorted(found.items()))
-        if len(set(found.values())) > 1:
-            yield warning("versions", f"{what} differ: {shown}", "Finish the upgrade")
-        elif found:
-            yield ok("versions", f"{what}: {next(iter(found.values()))}")
-    minor = {name: version for name, version in servers.items() if version}
-    if len({format_major(v) for v in minor.values()}) == 1 and len(set(minor.values())) > 1:
-        shown = ", ".join(f"{name} {version}" for name, version in sorted(minor.items()))
-        yield warning(
-            "versions", f"minor releases of PostgreSQL differ: {shown}", "Finish the upgrade: patronictl upgrade"
-        )
-    if software and __version__ not in software.values():
-        yield hint("versions", f"this is patronictl {__version__}", "Use the version of the daemons")
+    """Report differing versions, which are expected only during an upgrade or a migration."""
+    answers = {f.name: f.status for f in facts if f.status}
+    abouts = {name: status.get("patroni") for name, status in answers.items()}
+    yield from _daemon_versions({name: about if isinstance(about, dict) else {} for name, about in abouts.items()})
+    servers = {name: number for name, s in answers.items() if (number := parse_int(s.get("server_version")))}
+    majors = {name: format_major(number) for name, number in servers.items()}
+    if len(set(majors.values())) > 1:
+        text = f"the major versions of PostgreSQL differ: {_by_member(majors)}"
+        yield warning("versions", text, "To see the state of the upgrade, run: patronictl upgrade CLUSTER --dry-run")
+    elif len(set(servers.values())) > 1:
+        shown = _by_member({name: format_version(number) for name, number in servers.items()})
+        remedy = "Install the same version on all members, and run: patronictl upgrade CLUSTER"
+        yield warning("versions", f"the minor versions of PostgreSQL differ: {shown}", remedy)
+    elif servers:
+        yield ok("versions", f"PostgreSQL {format_version(max(servers.values()))} runs on {', '.join(servers)}")
 
 
-def _daemon_version(status: Any) -> str:
-    own = status.get("patroni")
-    return str(own.get("version", "unknown")) if isinstance(own, dict) else "unknown"
+def _daemon_versions(daemons: Mapping[str, Mapping[str, Any]]) -> Iterator[CheckResult]:
+    """Compare the daemons. Releases that offer the same Patroni version work together, so that is only a hint."""
+    offered = {name: str(about.get("version", "unknown")) for name, about in daemons.items()}
+    programs = {name: program_name(about) for name, about in daemons.items()}
+    remedy = "Finish the upgrade or the migration"
+    if len(set(offered.values())) > 1:
+        shown = _by_member({name: f"{offered[name]} ({programs[name]})" for name in daemons})
+        yield warning("versions", f"the daemons differ: {shown}", remedy)
+    elif len(set(programs.values())) > 1:
+        yield hint("versions", f"the daemons differ: {_by_member(programs)}", remedy)
+    elif programs:
+        running = next(iter(programs.values()))
+        yield ok("versions", f"{running} runs on {', '.join(programs)}")
+    if daemons and not any(about.get("release") == RELEASE for about in daemons.values()):
+        text = f"patronictl belongs to patroni_clone {RELEASE}, which no member runs"
+        yield hint("versions", text, "If you have just installed this release, restart the daemons")
+
+
+def _by_member(versions: Mapping[str, str]) -> str:
+    return "; ".join(f"{name} runs {version}" for name, version in sorted(versions.items()))
 
 
 def clocks(offsets: dict[str, Offset]) -> Iterator[CheckResult]:
@@ -109,7 +120,7 @@ def clocks(offsets: dict[str, Offset]) -> Iterator[CheckResult]:
     behind = min(known, key=lambda name: known[name].high)
     difference = known[ahead].low - known[behind].high
     if difference > CLOCK_SECONDS:
-        remedy = "Synchronize the clocks (chrony, systemd-timesyncd): schedules and logs go by them"
+        remedy = "Synchronize the clocks, for example with chrony, because schedules and logs depend on them"
         yield warning("clocks", f"{ahead} is at least {difference:.1f} s ahead of {behind}", remedy)
     elif offsets:
-        yield ok("clocks", f"{', '.join(offsets)} agree with this machine")
+        yield ok("clocks", f"the clocks of {', '.join(offsets)} agree with this machine's")

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 
 PASSWORD_REMEDY = (
-    "Make the password of the role and postgresql.authentication of every member the same (ALTER ROLE on the leader)"
+    "Make the password of the role match postgresql.authentication on every member (ALTER ROLE on the primary)"
 )
 _POOLER_REMEDY = (
-    "The answer seems to come from a connection pooler such as PgBouncer. postgresql.connect_address must name "
-    "PostgreSQL itself; put the pooler's address into postgresql.proxy_address"
+    "The error seems to come from a connection pooler such as PgBouncer. postgresql.connect_address must name "
+    "PostgreSQL itself. The pooler's address belongs in postgresql.proxy_address"
 )
 _REMEDIES = (
     (r"password authentication failed for user|no password supplied", PASSWORD_REMEDY),

@@ -19,27 +19,25 @@ _RETAINED_BYTES = 1 << 30
 _WAITING_SEGMENTS = 10
 _BUSY_FRACTION = 0.9  # The fraction of connections in use that causes a warning.
 _SERVER_REMEDY = (
-    "If this server does not run, the log of its daemon says why. If it does, correct postgresql.connect_address, the "
-    "firewall, or the login"
+    "If the server is down, read its daemon's log. If it is running, check postgresql.connect_address, the firewall "
+    "and the login"
 )
 _CONNECTIONS_REMEDY = (
-    "End sessions that are not needed (pg_stat_activity), and use a connection pool. No other member takes over for "
-    "this: the applications would follow"
+    "Close idle sessions (see pg_stat_activity), and use a connection pooler. A failover would not help, because the "
+    "clients would move with the primary"
 )
 _OWN_LOGIN_REMEDY = (
-    "Members stream with this role, so their password is right and ALTER ROLE would cut them off: correct "
-    "postgresql.authentication.replication in the configuration that was used here, then reload that member"
+    "Correct postgresql.authentication.replication in the file that patronictl has read, and reload that member. Do "
+    "not use ALTER ROLE, because standbys are streaming with the current password"
 )
-_ABSENT_REMEDY = (
-    "Start its daemon. If the member is gone for good, the leader drops the slot by itself (after member_slots_ttl)"
-)
+_ABSENT_REMEDY = "Start its daemon. If the member does not return, the leader drops the slot after member_slots_ttl"
 _MEMBER_REMEDY = (
-    "Start its server, and watch the leader's disk. A delayed replica streams again when it has replayed what it has. "
-    "Keep the slot: without it the member may need a new copy"
+    "Start that standby, and watch the primary's disk. A delayed standby streams again after it has replayed its WAL. "
+    "Keep the slot, because the standby may otherwise need a new base backup"
 )
 _UNRESERVED_REMEDY = (
-    "Raise max_slot_wal_keep_size at once (patronictl edit-config): the next checkpoint removes WAL that the consumer "
-    "has not received"
+    "Raise max_slot_wal_keep_size at once with patronictl edit-config. Otherwise the next checkpoint removes WAL that "
+    "the consumer has not received"
 )
 
 
@@ -57,8 +55,8 @@ def examine(
     including absent ones.
     """
     if "superuser" not in known:
-        remedy = "Name a member's own configuration with -c: the logins are in its section postgresql.authentication"
-        yield hint("servers", "not checked: the configuration has no login of the superuser", remedy)
+        remedy = "Give -c a member's own configuration file, which has the logins in postgresql.authentication"
+        yield hint("servers", "they were not checked, because the configuration has no superuser login", remedy)
         return
     rewinds = _uses_pg_rewind(config, settings)
     asked = {m.name: m for m in facts if m.server is not None}
@@ -70,7 +68,7 @@ def examine(
             remedy = refusals.remedy(problem, known["superuser"].username) or _SERVER_REMEDY
             if "too many clients" in problem:
                 remedy = _CONNECTIONS_REMEDY
-            yield error("servers", f"superuser login: {problem}", remedy, member.name)
+            yield error("servers", f"cannot log in as the superuser: {problem}", remedy, member.name)
             continue
         yield from _logins(member.name, member.server, known, rewinds, working)
         yield from _admission(member, facts, known, rewinds, config)
@@ -96,9 +94,14 @@ def connections(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     """Check that applications can still connect. The superuser's login succeeds anyway, on a reserved connection."""
     for used, limit in server.rows.get("connections", ()):
         if used >= limit:
-            yield error("connections", f"all {limit} are in use: applications are refused", _CONNECTIONS_REMEDY, name)
+            yield error(
+                "connections",
+                f"all {limit} connections are in use, so applications are refused",
+                _CONNECTIONS_REMEDY,
+                name,
+            )
         elif used >= limit * _BUSY_FRACTION:
-            yield warning("connections", f"{used} of {limit} are in use", _CONNECTIONS_REMEDY, name)
+            yield warning("connections", f"{used} of {limit} connections are in use", _CONNECTIONS_REMEDY, name)
 
 
 def _uses_pg_rewind(config: Mapping[str, Any], settings: Dynamic) -> bool:
@@ -122,13 +125,13 @@ def _logins(
             continue
         reason = server.refused.get(who)
         if reason is None:
-            yield ok("passwords", f"{who} login of {known[who].username}", name)
+            yield ok("passwords", f"the {who} login as {known[who].username} works", name)
         elif "pg_hba.conf" in reason:
             yield hint(
-                "passwords", f"{who} login of {known[who].username} cannot be tested from here: {reason}", "", name
+                "passwords", f"the {who} login as {known[who].username} cannot be tested from here: {reason}", "", name
             )
         else:
-            text = f"{who} login of {known[who].username} is refused: {reason}"
+            text = f"the {who} login as {known[who].username} is refused: {reason}"
             remedy = refusals.remedy(reason, known[who].username)
             if remedy == refusals.PASSWORD_REMEDY and who == "replication" and known[who].username in working:
                 remedy = _OWN_LOGIN_REMEDY
@@ -149,7 +152,7 @@ def _admission(
     rules = [Rule.read(row) for row in server.rows["hba"]]
     for rule in rules:
         if rule.problem:
-            remedy = "Correct postgresql.pg_hba (or the file): at its next start the server would refuse the whole file"
+            remedy = "Correct postgresql.pg_hba or the file itself. Otherwise the server's next start fails"
             yield error("pg_hba", f"line {rule.line}: {rule.problem}", remedy, member.name)
     wanted = [(REPLICATION, known["replication"])] if "replication" in known else []
     own_database = str(lookup(config, "postgresql.database") or "postgres")
@@ -183,16 +186,19 @@ def _hba_line(client: Client) -> str:
 
 def _own_daemon_not_admitted(server: str, client: Client) -> CheckResult:
     text = (
-        f"does not admit its own daemon ({client.host}) as {client.user} for replication: after a failover it may not "
-        "detect that it has diverged"
+        f"does not admit its own daemon ({client.host}) as {client.user} for replication, so after a failover the "
+        "daemon may not detect that the server has diverged"
     )
-    return warning("pg_hba", text, f"Add to postgresql.pg_hba: {_hba_line(client)}", server)
+    return warning("pg_hba", text, f"Add this line to postgresql.pg_hba: {_hba_line(client)}", server)
 
 
 def _not_admitted(server: str, other: str, client: Client) -> CheckResult:
     text = f"does not admit {other} ({client.host}) as {client.user} for {client.database}"
     return error(
-        "pg_hba", text, f"Add to postgresql.pg_hba, before any line that rejects it: {_hba_line(client)}", server
+        "pg_hba",
+        text,
+        f"Add this line to postgresql.pg_hba, before any that rejects the login: {_hba_line(client)}",
+        server,
     )
 
 
@@ -211,20 +217,16 @@ def _is_in_data_dir(server: ServerFacts, path: str) -> bool:
 def _certificate(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     path = server.settings.get("ssl_cert_file")
     if server.settings.get("ssl") == "on" and path and _is_in_data_dir(server, path):
-        text = (
-            f"ssl_cert_file {path} lies in the data directory: the next copy of the leader replaces it by the leader's"
-        )
-        remedy = "If it names this member, move it and its key out of the data directory, and set both parameters"
+        text = f"ssl_cert_file {path} is in the data directory, so a base backup would replace it with the primary's"
+        remedy = "If the certificate names this member, move it and its key elsewhere, and set both parameters"
         yield hint("certificates", text, remedy, name)
 
 
 def _tablespaces(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     for space, path in server.rows.get("tablespaces", ()):
         if path and _is_in_data_dir(server, path):
-            text = (
-                f"the tablespace {space} lies in the data directory: pg_basebackup fails, so no replica can be created"
-            )
-            remedy = f"Create another one elsewhere, and move all of {space} there: ALTER TABLE ... SET TABLESPACE"
+            text = f"the tablespace {space} is in the data directory, so pg_basebackup cannot create a standby"
+            remedy = f"Create a tablespace elsewhere, and empty {space} with ALTER TABLE ... SET TABLESPACE"
             yield error("tablespaces", text, remedy, name)
 
 
@@ -233,17 +235,22 @@ def _tablespaces(name: str, server: ServerFacts) -> Iterator[CheckResult]:
 
 def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) -> Iterator[CheckResult]:
     if not {server.settings.get("data_checksums"), server.settings.get("wal_log_hints")} & {"on"}:
-        remedy = "Set wal_log_hints: on (patronictl edit-config) and restart, or enable data checksums"
-        yield error("pg_rewind", "neither data checksums nor wal_log_hints are on: pg_rewind would fail", remedy, name)
+        remedy = "Turn wal_log_hints on with patronictl edit-config and restart, or enable data checksums"
+        yield error(
+            "pg_rewind", "neither data checksums nor wal_log_hints are on, so pg_rewind would fail", remedy, name
+        )
     if server.settings.get("full_page_writes") == "off":
         yield error(
-            "pg_rewind", "full_page_writes is off: pg_rewind would fail", "Enable it with: patronictl edit-config", name
+            "pg_rewind",
+            "full_page_writes is off, so pg_rewind would fail",
+            "Turn it on with patronictl edit-config",
+            name,
         )
     sockets = str(server.settings.get("unix_socket_directories") or "")
     if sockets_inside(sockets):
-        remedy = "Set unix_socket_directories to an absolute path outside of the data directory, then restart"
+        remedy = "Set unix_socket_directories to an absolute path outside the data directory, and restart"
         yield error(
-            "pg_rewind", f"unix_socket_directories is {sockets!r}: pg_rewind cannot copy a socket", remedy, name
+            "pg_rewind", f"unix_socket_directories is {sockets!r}, and pg_rewind cannot copy a socket", remedy, name
         )
     login = known.get("rewind")
     if login is None:
@@ -251,12 +258,15 @@ def _rewind(name: str, server: ServerFacts, known: Mapping[str, Credentials]) ->
         return
     roles = {row[0] for row in server.rows.get("roles", ())}
     if login.username not in roles:
-        yield error("pg_rewind", f"the role {login.username} does not exist", "Create it, with its password", name)
+        yield error("pg_rewind", f"the role {login.username} does not exist", "Create it with its password", name)
     elif server.rewind_functions:
         for function in server.rewind_functions:
             text = f"{login.username} has no EXECUTE privilege on {function}"
             yield error(
-                "pg_rewind", text, f"On the leader: GRANT EXECUTE ON FUNCTION {function} TO {login.username}", name
+                "pg_rewind",
+                text,
+                f"On the primary, run: GRANT EXECUTE ON FUNCTION {function} TO {login.username}",
+                name,
             )
     else:
         yield ok("pg_rewind", f"{login.username} has all privileges that it needs", name)
@@ -267,9 +277,7 @@ def _delayed_standby_tags(member: MemberFacts) -> Iterator[CheckResult]:
     missing = [name for name in ("nofailover", "nosync", "noloadbalance") if not getattr(tags, name)]
     if member.delay and missing:
         text = f"replays {member.delay} s late (recovery_min_apply_delay), but lacks the tags {', '.join(missing)}"
-        remedy = (
-            "Set them in its file, then patronictl reload CLUSTER. Else clients read old data, or it becomes leader"
-        )
+        remedy = "Set the tags in its file and reload it. Otherwise clients may read old data, or it may be promoted"
         yield warning("members", text, remedy, member.name)
 
 
@@ -284,7 +292,9 @@ def _unmanaged_slots(name: str, server: ServerFacts, wanted: Set[str]) -> Iterat
     for slot, kind, active, wal_status, retained in server.rows.get("slots", ()):
         if not active and slot not in wanted and retained is not None and wal_status != "lost":
             text = f"{kind} slot {slot} belongs to no member, is inactive and retains {retained >> 20} MB of WAL"
-            remedy = f"If no consumer needs it: SELECT pg_drop_replication_slot('{slot}'). Else name it in slots"
+            remedy = (
+                f"Add it to the setting slots or, if it is not needed, run: SELECT pg_drop_replication_slot('{slot}')"
+            )
             yield warning("slots", text, remedy, name)
 
 
@@ -301,15 +311,15 @@ def _slots(
     for slot, kind, active, wal_status, retained in rows:
         shown = f"{kind} slot {slot}"
         if wal_status == "lost":
-            remedy = "Its WAL is gone: rebuild the consumer, then drop the slot"
+            remedy = "Rebuild the consumer, and drop the slot"
             if slot in members:
                 whose = members[slot]
-                remedy = f"Its WAL is gone. Unless {whose} gets it from the archive: patronictl reinit CLUSTER {whose}"
-            yield error("slots", f"{shown} is lost", remedy, name)
+                remedy = f"Unless {whose} can restore the WAL from the archive, run: patronictl reinit CLUSTER {whose}"
+            yield error("slots", f"{shown} is lost, because its WAL was removed", remedy, name)
         elif wal_status == "unreserved":
-            yield error("slots", f"{shown} is unreserved: its WAL is about to be removed", _UNRESERVED_REMEDY, name)
+            yield error("slots", f"{shown} is unreserved, so its WAL is about to be removed", _UNRESERVED_REMEDY, name)
         elif not active and slot in kept - wanted - {slot_name(name)}:
-            text = f"a member is away: its slot {slot} retains {(retained or 0) >> 20} MB of WAL"
+            text = f"the slot {slot} of a missing member retains {(retained or 0) >> 20} MB of WAL"
             yield warning("members", text, _ABSENT_REMEDY, name)
         elif not active and slot in wanted and retained is not None and retained > _RETAINED_BYTES:
             remedy = (
@@ -321,13 +331,13 @@ def _slots(
         direct = [slot for slot, member in members.items() if _streams_from(facts, member, name)]
         missing = sorted(set(direct) - {row[0] for row in rows})
         if missing:
-            remedy = "See the leader's log: max_replication_slots may be used up"
-            yield warning("slots", f"slots of members are missing: {', '.join(missing)}", remedy, name)
+            remedy = "Read the leader's log, and check whether max_replication_slots is too low"
+            yield warning("slots", f"these slots of members are missing: {', '.join(missing)}", remedy, name)
     limit = int(server.settings.get("max_replication_slots", "0"))
-    text = f"{found} of {limit} in use"
+    text = f"{found} of {limit} slots are in use"
     full = found >= limit > 0
     yield (
-        warning("slots", text, "Raise max_replication_slots (patronictl edit-config)", name)
+        warning("slots", text, "Raise max_replication_slots with patronictl edit-config", name)
         if full
         else ok("slots", text, name)
     )
@@ -341,23 +351,31 @@ def _streams_from(facts: Sequence[MemberFacts], name: str, leader: str) -> bool:
 def _archive(name: str, server: ServerFacts) -> Iterator[CheckResult]:
     mode = server.settings.get("archive_mode", "off")
     if mode == "off":
-        yield hint("WAL archive", "archiving is off: no recovery to a point in time", "See archive_mode", name)
+        yield hint(
+            "WAL archive",
+            "archiving is off, so point-in-time recovery (PITR) is not possible",
+            "Set archive_mode and archive_command",
+            name,
+        )
         return
     if not (server.settings.get("archive_command") or server.settings.get("archive_library")):
         yield warning(
-            "WAL archive", "archive_mode is on, but no archive_command is set", "Set it: WAL accumulates", name
+            "WAL archive",
+            "archive_mode is on, but no archive_command is set",
+            "Set it, because WAL accumulates until then",
+            name,
         )
         return
     [(failures, wal, when, failing)] = server.rows.get("archiver") or [(0, None, None, False)]
     waiting = next((row[0] for row in server.rows.get("waiting", ())), 0)
-    queue = f", {waiting} segments wait" if waiting else ""
+    queue = f"; {waiting} segments are waiting" if waiting else ""
     if failing:
-        remedy = (
-            "Run archive_command by hand as the account of the server, and see its log: WAL fills the disk meanwhile"
+        remedy = "Read PostgreSQL's log, and try archive_command as its OS user. Until it works, WAL fills the disk"
+        yield error(
+            "WAL archive", f"archiving failed {failures} times, most recently for {wal} at {when}{queue}", remedy, name
         )
-        yield error("WAL archive", f"failed {failures} times, last {wal} at {when}{queue}", remedy, name)
     elif waiting > _WAITING_SEGMENTS:
-        remedy = "The archive is slower than the server writes: look at archive_command"
-        yield warning("WAL archive", f"{waiting} segments wait to be archived", remedy, name)
+        remedy = "Speed up archive_command, because the server writes WAL faster than it is archived"
+        yield warning("WAL archive", f"{waiting} segments are waiting to be archived", remedy, name)
     else:
-        yield ok("WAL archive", f"works{queue}", name)
+        yield ok("WAL archive", f"archiving works{queue}", name)

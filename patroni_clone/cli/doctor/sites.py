@@ -105,13 +105,13 @@ def _synchronous_standbys(cluster: Cluster) -> Iterator[CheckResult]:
     both = f"{_SET}balanced -s synchronous_node_count=2"
     if mode in ("local_only", "prefer_local"):
         text = f"with synchronous_cross_site {mode}, no failover is automatic if site {home} is lost"
-        yield warning("sites", text, f"If that is not intended: {both}")
+        yield warning("sites", text, f"If that is not intended, run: {both}")
     elif mode in ("remote_only", "prefer_remote"):
         text = f"with synchronous_cross_site {mode}, every failover moves the primary to another site"
-        yield hint("sites", text, f"To fail over within the site first, with synchronous_mode on: {both}")
+        yield hint("sites", text, f"To fail over within the site first, set synchronous_mode to on, and run: {both}")
     elif mode == "any" or settings.synchronous_mode == "quorum":
         text = f"a commit need not reach another site, so the loss of site {home} may prevent an automatic failover"
-        yield hint("sites", text, f"To have every commit in two sites: {_SET}remote_only")
+        yield hint("sites", text, f"To have every commit in two sites, run: {_SET}remote_only")
 
 
 def _priorities(cluster: Cluster) -> Iterator[CheckResult]:
@@ -122,4 +122,4 @@ def _priorities(cluster: Cluster) -> Iterator[CheckResult]:
     remote = [m for m in cluster.members if highest is not None and m.tags.failover_priority > highest]
     if remote:
         text = f"the higher failover_priority of {', '.join(m.name for m in remote)} does not apply across sites"
-        yield hint("sites", text, "To move the primary to another site: patronictl switchover CLUSTER --site SITE")
+        yield hint("sites", text, "To move the primary to another site, run: patronictl switchover CLUSTER --site SITE")

@@ -48,7 +48,7 @@ def file_expiry_time(path: str) -> datetime:
     begin = text.find("-----BEGIN CERTIFICATE-----")
     end = text.find("-----END CERTIFICATE-----", begin)
     if begin < 0 or end < 0:
-        raise ValueError("it holds no certificate")
+        raise ValueError("the file contains no certificate")
     return expiry_time(ssl.PEM_cert_to_DER_cert(text[begin:end] + "-----END CERTIFICATE-----"))
 
 
@@ -68,5 +68,5 @@ def server_expiry_time(host: str, port: int, *, postgresql: bool = False) -> dat
         with context.wrap_socket(plain, server_hostname=host) as wrapped:
             certificate = wrapped.getpeercert(binary_form=True)
     if certificate is None:
-        raise ValueError("it shows no certificate")
+        raise ValueError("the server presented no certificate")
     return expiry_time(certificate)

@@ -11,14 +11,16 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from patroni_clone import RELEASE
+from patroni_clone.cli.doctor import access, extensions, machine, members, servers, tls
 from patroni_clone.cli.doctor import cluster as of_cluster
-from patroni_clone.cli.doctor import extensions, machine, members, servers, tls
 from patroni_clone.cli.doctor.command import as_document, as_text
 from patroni_clone.cli.doctor.facts import (
     MemberFacts,
@@ -29,7 +31,7 @@ from patroni_clone.cli.doctor.facts import (
     wrong_member_message,
 )
 from patroni_clone.cli.doctor.hba import REPLICATION, Client, Rule, is_admitted
-from patroni_clone.cli.doctor.results import CheckResult, Severity, error, ok, warning
+from patroni_clone.cli.doctor.results import CheckResult, Severity, error, hint, ok, warning
 from patroni_clone.cli.settings import find
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
 from patroni_clone.domain.demotion import Demotion
@@ -37,6 +39,7 @@ from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.postgresql.server.settings import Credentials
 
 LOGINS = {who: Credentials(who, "x") for who in ("superuser", "replication", "rewind")}
+NO_RELEASE = "Patroni, or patroni_clone before 1.0.0"
 REWINDS = Dynamic({"postgresql": {"use_pg_rewind": True}})
 
 
@@ -133,8 +136,8 @@ def test_healthy_servers() -> None:
 @pytest.mark.parametrize(
     ("problem", "remedy"),
     [
-        ("Connection refused Is the server running on that host?", "If this server does not run, "),
-        ("FATAL: the database system is starting up", "If this server does not run, "),
+        ("Connection refused Is the server running on that host?", "If the server is down, "),
+        ("FATAL: the database system is starting up", "If the server is down, "),
         ('FATAL: password authentication failed for user "postgres"', "Make the password of the role "),
     ],
 )
@@ -146,26 +149,26 @@ def test_passwords_are_blamed_only_when_the_server_does(problem: str, remedy: st
 @pytest.mark.parametrize(
     ("server", "expected"),
     [
-        (ServerFacts("FATAL: no"), ("ERROR", "servers", "n1: superuser login: FATAL: no")),
+        (ServerFacts("FATAL: no"), ("ERROR", "servers", "n1: cannot log in as the superuser: FATAL: no")),
         (
             healthy(refused={"replication": "FATAL: password authentication failed"}),
             (
                 "ERROR",
                 "passwords",
-                "n1: replication login of replication is refused: FATAL: password authentication failed",
+                "n1: the replication login as replication is refused: FATAL: password authentication failed",
             ),
         ),
         (
             healthy(settings={"wal_log_hints": "off"}),
-            ("ERROR", "pg_rewind", "n1: neither data checksums nor wal_log_hints are on: pg_rewind would fail"),
+            ("ERROR", "pg_rewind", "n1: neither data checksums nor wal_log_hints are on, so pg_rewind would fail"),
         ),
         (
             healthy(settings={"full_page_writes": "off"}),
-            ("ERROR", "pg_rewind", "n1: full_page_writes is off: pg_rewind would fail"),
+            ("ERROR", "pg_rewind", "n1: full_page_writes is off, so pg_rewind would fail"),
         ),
         (
             healthy(settings={"unix_socket_directories": "/tmp, ."}),
-            ("ERROR", "pg_rewind", "n1: unix_socket_directories is '/tmp, .': pg_rewind cannot copy a socket"),
+            ("ERROR", "pg_rewind", "n1: unix_socket_directories is '/tmp, .', and pg_rewind cannot copy a socket"),
         ),
         (healthy(rows={"roles": []}), ("ERROR", "pg_rewind", "n1: the role rewind does not exist")),
         (
@@ -174,7 +177,7 @@ def test_passwords_are_blamed_only_when_the_server_does(problem: str, remedy: st
         ),
         (
             healthy(rows={"slots": [("n2", "physical", True, "lost", None)]}),
-            ("ERROR", "slots", "n1: physical slot n2 is lost"),
+            ("ERROR", "slots", "n1: physical slot n2 is lost, because its WAL was removed"),
         ),
         (
             healthy(
@@ -186,19 +189,20 @@ def test_passwords_are_blamed_only_when_the_server_does(problem: str, remedy: st
             healthy(rows={"slots": [("n2", "physical", False, "extended", 2 << 30)]}),
             ("WARNING", "slots", "n1: physical slot n2 is inactive and retains 2048 MB of WAL"),
         ),
-        (healthy(rows={"slots": []}), ("WARNING", "slots", "n1: slots of members are missing: n2")),
-        (healthy(settings={"max_replication_slots": "1"}), ("WARNING", "slots", "n1: 1 of 1 in use")),
+        (healthy(rows={"slots": []}), ("WARNING", "slots", "n1: these slots of members are missing: n2")),
+        (healthy(settings={"max_replication_slots": "1"}), ("WARNING", "slots", "n1: 1 of 1 slots are in use")),
         (
             healthy(rows={"archiver": [(3, "000000010000000000000001", "today", True)], "waiting": [(2,)]}),
             (
                 "ERROR",
                 "WAL archive",
-                "n1: failed 3 times, last 000000010000000000000001 at today, 2 segments wait",
+                "n1: archiving failed 3 times, most recently for 000000010000000000000001 at today; "
+                "2 segments are waiting",
             ),
         ),
         (
             healthy(rows={"waiting": [(11,)]}),
-            ("WARNING", "WAL archive", "n1: 11 segments wait to be archived"),
+            ("WARNING", "WAL archive", "n1: 11 segments are waiting to be archived"),
         ),
         (
             healthy(settings={"archive_command": ""}),
@@ -209,7 +213,7 @@ def test_passwords_are_blamed_only_when_the_server_does(problem: str, remedy: st
             (
                 "ERROR",
                 "tablespaces",
-                "n1: the tablespace fast lies in the data directory: pg_basebackup fails, so no replica can be created",
+                "n1: the tablespace fast is in the data directory, so pg_basebackup cannot create a standby",
             ),
         ),
         (
@@ -259,11 +263,11 @@ def test_a_wrong_password_here_does_not_ask_for_another_one_of_the_role() -> Non
         found = servers.examine(facts, "n1", LOGINS, {}, REWINDS)
         return next(f.remedy for f in found if f.check == "passwords" and f.severity is Severity.ERROR)
 
-    assert "(ALTER ROLE on the leader)" in remedy()
-    assert "(ALTER ROLE on the leader)" in remedy(streaming=[("somebody",)])
+    assert "(ALTER ROLE on the primary)" in remedy()
+    assert "(ALTER ROLE on the primary)" in remedy(streaming=[("somebody",)])
     told = remedy(streaming=[("replication",)])
-    assert "would cut them off" in told
-    assert "postgresql.authentication.replication in the configuration that was used here" in told
+    assert "Do not use ALTER ROLE" in told
+    assert "postgresql.authentication.replication in the file that patronictl has read" in told
 
 
 def test_the_daemon_must_be_let_in_to_its_own_server() -> None:
@@ -327,7 +331,7 @@ def test_a_member_without_the_files_of_an_extension_is_found_before_it_leads() -
     lacks = {"n1": [newer], "n2": [newer, ("app", "vector", "0.7.0", False), ("web", "vector", "0.7.0", False)]}
     facts = [MemberFacts(member(n), {}, server=healthy(rows={"extensions": rows})) for n, rows in lacks.items()]
     found = [f for f in servers.examine(facts, "n1", LOGINS, {}, REWINDS) if f.check == "extensions"]
-    assert [(f.member, f.text) for f in found] == [("n2", "has no files of vector 0.7.0, which is used in app, web")]
+    assert [(f.member, f.text) for f in found] == [("n2", "lacks the files of vector 0.7.0, which is used in app, web")]
     only_there = [("n1", ()), ("n2", [newer])]
     assert [f.member for f in extensions.examine(dict(only_there))] == ["n2"]
 
@@ -337,7 +341,7 @@ def test_nobody_is_advised_to_drop_the_slot_of_a_member_that_is_only_down() -> N
     facts = [MemberFacts(member(name), {}, server=healthy(rows=rows)) for name in ("n1", "n2")]
     kept = frozenset({"n1", "n2", "n3"})
     found = [f for f in servers.examine(facts, "n1", LOGINS, {}, REWINDS, kept) if f.severity is not Severity.OK]
-    assert [f.text for f in found] == ["a member is away: its slot n3 retains 9 MB of WAL"]
+    assert [f.text for f in found] == ["the slot n3 of a missing member retains 9 MB of WAL"]
     assert "Start its daemon" in found[0].remedy
     without_leader = servers.examine(facts, None, LOGINS, {}, REWINDS)
     assert not [f for f in without_leader if "drop" in f.remedy]
@@ -348,7 +352,7 @@ def test_nobody_is_advised_to_drop_the_slot_of_a_member_that_is_only_down() -> N
     [
         (False, "extended", "Keep the slot"),
         (True, "unreserved", "Raise max_slot_wal_keep_size at once"),
-        (False, "lost", "Unless n2 gets it from the archive: patronictl reinit CLUSTER n2"),
+        (False, "lost", "Unless n2 can restore the WAL from the archive, run: patronictl reinit CLUSTER n2"),
     ],
 )
 def test_nobody_is_advised_to_drop_the_slot_of_a_member_that_is_there(active: bool, status: str, remedy: str) -> None:
@@ -409,7 +413,7 @@ def test_an_address_that_is_another_members_is_told() -> None:
         == ""
     )
     for whose in ({"name": "n2", "scope": "batman"}, {"name": "n1", "scope": "robin"}):
-        assert f"is that of {whose['name']} in the cluster {whose['scope']}" in wrong_member_message(
+        assert f"belongs to {whose['name']} in the cluster {whose['scope']}" in wrong_member_message(
             asked, "batman", {"patroni": whose}
         )
 
@@ -433,14 +437,30 @@ def test_what_a_member_says_of_itself() -> None:
 @pytest.mark.parametrize(
     ("other", "expected"),
     [
-        (status("4.1.4"), "the daemons differ: n1 4.1.5, n2 4.1.4"),
-        (status(server=160001), "PostgreSQL differ: n1 15, n2 16"),
-        (status(server=150003), "minor releases of PostgreSQL differ: n1 150004, n2 150003"),
+        (status("4.1.4"), f"the daemons differ: n1 runs 4.1.5 ({NO_RELEASE}); n2 runs 4.1.4 ({NO_RELEASE})"),
+        (status(server=160001), "the major versions of PostgreSQL differ: n1 runs 15; n2 runs 16"),
+        (status(server=150003), "the minor versions of PostgreSQL differ: n1 runs 15.4; n2 runs 15.3"),
     ],
 )
 def test_versions(other: dict[str, Any], expected: str) -> None:
     found = of_members(MemberFacts(nowhere("n1"), status()), MemberFacts(nowhere("n2"), other))
     assert found == [("WARNING", "versions", f": {expected}")]
+
+
+@pytest.mark.parametrize(
+    ("releases", "expected"),
+    [
+        ((RELEASE, RELEASE), [("OK", f"patroni_clone {RELEASE} runs on n1, n2")]),
+        ((RELEASE, None), [("HINT", f"n1 runs patroni_clone {RELEASE}; n2 runs {NO_RELEASE}")]),
+        ((RELEASE, "1.0.0"), [("HINT", "n2 runs patroni_clone 1.0.0")]),
+        (("1.0.0", "1.0.0"), [("OK", "patroni_clone 1.0.0 runs on n1, n2"), ("HINT", "which no member runs")]),
+    ],
+)
+def test_releases_are_compared(releases: tuple[str | None, ...], expected: list[tuple[str, str]]) -> None:
+    abouts = [{"version": "4.1.5", **({"release": release} if release else {})} for release in releases]
+    facts = [MemberFacts(nowhere(f"n{n}"), {"patroni": about}) for n, about in enumerate(abouts, 1)]
+    found = [f for f in members.examine(facts, Dynamic({})) if f.check == "versions"]
+    assert [(f.severity.name, f.text[-len(end) :]) for f, (_, end) in zip(found, expected, strict=True)] == expected
 
 
 def test_clocks() -> None:
@@ -480,7 +500,7 @@ def test_the_servers_of_the_store_are_looked_for_where_the_daemon_finds_them() -
         for name, section in sections.items():
             assert (name, list(of_cluster.endpoints({name: section}, name))) == (name, [])
     [found] = of_cluster.endpoints({"consul": sections["consul"]}, "consul")
-    assert f"consul server 127.0.0.1:{port} can not be reached" in found.text
+    assert f"consul server 127.0.0.1:{port} is unreachable" in found.text
 
 
 def test_a_healthy_view() -> None:
@@ -650,7 +670,7 @@ def test_certificate_that_has_ended_or_is_none(tmp_path: Path) -> None:
     past = machine.certificate("REST API", lambda: datetime.now(UTC) - timedelta(days=1))
     assert past is not None
     assert past.severity is Severity.ERROR
-    assert "the certificate ended" in past.text
+    assert "the certificate expired" in past.text
     path.write_text("nothing")
     none = machine.certificate("file", lambda: tls.file_expiry_time(str(path)))
     assert none is not None
@@ -702,7 +722,7 @@ def test_server_without_tls() -> None:
         thread.join(60)
 
 
-@pytest.mark.parametrize(("setting", "text"), [("on", "could not load its certificate"), ("off", "no TLS")])
+@pytest.mark.parametrize(("setting", "text"), [("on", "could not load its certificate"), ("off", "does not use TLS")])
 def test_a_server_that_could_not_load_its_certificate(setting: str, text: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = serve_once(listener, lambda connection: connection.sendall(b"N" if connection.recv(8) else b""))
@@ -712,6 +732,30 @@ def test_a_server_that_could_not_load_its_certificate(setting: str, text: str) -
         found = list(members.examine([facts], Dynamic({})))
         thread.join(60)
     assert [f for f in found if f.check == "TLS" and text in f.text]
+    assert not [f for f in found if f.check == "TLS" and f.severity is Severity.OK]
+
+
+@pytest.mark.parametrize(
+    ("name", "section", "missing"),
+    [
+        ("etcd3", {"host": "h"}, ["a password", "TLS"]),
+        ("etcd3", {"host": "h", "username": "u", "password_file": "/p"}, ["TLS"]),
+        ("etcd", {"url": "https://h:2379"}, ["a password"]),
+        ("etcd", {"url": "https://u:secret@h:2379"}, []),
+        ("etcd3", {"hosts": ["a", "b"], "protocol": "https", "cert": __file__, "key": __file__}, []),
+        ("consul", {"host": "h"}, ["a password", "TLS"]),
+        ("consul", {"url": "https://h:8501", "token": "secret"}, []),
+        ("zookeeper", {"hosts": "h"}, ["a password", "TLS"]),
+        ("zookeeper", {"hosts": "h", "use_ssl": True, "auth_data": {"digest": "u:secret"}}, []),
+        ("raft", {}, ["a password"]),
+        ("raft", {"password_file": "/p"}, []),
+    ],
+)
+def test_an_unprotected_dcs_is_a_hint(name: str, section: dict[str, Any], missing: list[str]) -> None:
+    found = list(access.examine(section, name))
+    assert [f.severity for f in found] == ([Severity.HINT] * len(missing) or [Severity.OK])
+    assert all(f"without {what}," in f.text for what, f in zip(missing, found, strict=False))
+    assert "secret" not in repr(found)
 
 
 # ---------------------------------------------------------------- what is printed
@@ -731,8 +775,22 @@ def test_document_and_text() -> None:
     }
     lines = as_text("batman", found[::-1]).splitlines()
     assert "        -> drop it" in lines
-    assert lines[-1] == "batman: 1 errors, 1 warnings, 0 hints, 1 checks passed"
+    assert lines[-1] == "batman: 1 error, 1 warning, 0 hints, 1 check passed"
     assert [severity.exit_code for severity in Severity] == [0, 0, 1, 2]
+
+
+def test_findings_come_first_and_passed_checks_only_on_request() -> None:
+    found = [ok("store", "fine"), *(hint("TLS", "off", "", name) for name in ("n1", "n2"))]
+    found += [warning("slots", "old", "drop it", "n1"), error("ability", "disk full", "", "n2")]
+    findings = [
+        "error   health: n2: disk full",
+        "warning slots: n1: old",
+        "        -> drop it",
+        "hint    TLS: n1, n2: off",
+    ]
+    summary = "batman: 1 error, 1 warning, 2 hints, 1 check passed"
+    assert click.unstyle(as_text("batman", found, False)).splitlines() == [*findings, f"{summary} (-v lists them)"]
+    assert click.unstyle(as_text("batman", found, True)).splitlines() == [*findings, "ok      DCS: fine", summary]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,57 @@
+"""Checks whether the connection to the DCS is authenticated and encrypted.
+
+The results are hints, because a private network may protect the DCS, and monitoring systems alert on warnings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from ...domain.values import is_true
+from .results import CheckResult, hint, ok
+
+
+class _Access(NamedTuple):
+    """What a DCS section provides, and the keys that authenticate the client."""
+
+    authenticated: bool
+    encrypted: bool
+    keys: str
+
+
+def examine(section: Mapping[str, Any], name: str) -> Iterator[CheckResult]:
+    """Check the section `name`, with which the DCS has just answered a read."""
+    access = _access(section, name)
+    if access is None:
+        return
+    if not access.authenticated:
+        text = f"{name} is used without a password, so any client that reaches it may be able to change the leader"
+        yield hint("store", text, f"Turn authentication on in the DCS, and on all members set {access.keys}")
+    if not access.encrypted:
+        remedy = f"Enable TLS in the DCS, and in the section {name} on all members"
+        yield hint("TLS", f"{name} is used without TLS, so its traffic is not encrypted", remedy)
+    if access.authenticated and access.encrypted:
+        yield ok("store", f"{name} is used with credentials and encryption")
+
+
+def _access(section: Mapping[str, Any], name: str) -> _Access | None:
+    def has(*keys: str) -> bool:
+        return any(section.get(key + suffix) for key in keys for suffix in ("", "_file", "_command"))
+
+    if name in ("etcd", "etcd3"):
+        from ...dcs.etcd_common.endpoints import EtcdSettings
+
+        etcd = EtcdSettings.parse(section, name)
+        tls = all(server.tls for server in etcd.static) if etcd.static else bool(etcd.cacert)
+        return _Access(bool(etcd.username or etcd.cert), tls, f"{name}.username and {name}.password, or {name}.cert")
+    if name == "consul":
+        from ...dcs.consul.settings import ConsulSettings
+
+        return _Access(has("token", "cert"), ConsulSettings.parse(section).scheme == "https", "consul.token")
+    if name == "zookeeper":
+        keys = "zookeeper.auth_data and zookeeper.set_acls"
+        return _Access(has("auth_data", "cert"), is_true(section.get("use_ssl")), keys)
+    if name == "raft":  # The password also encrypts, so its absence is only one finding.
+        return _Access(has("password"), True, "raft.password")
+    return None  # Kubernetes has its own checks.
