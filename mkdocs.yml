@@ -23,7 +23,7 @@ nav:
       - Connecting applications: applications.md
       - Replication modes: replication.md
       - Member roles: member-roles.md
-      - Several data centres: sites.md
+      - Several data centers: sites.md
       - Standby clusters: standby-cluster.md
       - Security: security.md
       - Monitoring: monitoring.md

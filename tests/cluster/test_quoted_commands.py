@@ -23,6 +23,7 @@ ELSEWHERE = {
     "demote-cluster": "takes a second cluster: test_standby_cluster.py",
     "promote-cluster": "the same",
     "edit-config -s standby_cluster.": "the same",
+    "edit-config --force -p archive_mode": "needs an archive: tests/acceptance/systemd/test_runbooks.py",
     "swap-cluster": "takes a second cluster: tests/acceptance/test_swap_cluster.py",
     "list --site": "needs sites: test_sites.py",
     "switchover --site": "the same",

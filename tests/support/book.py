@@ -69,7 +69,8 @@ def configurations() -> list[tuple[str, dict[str, Any]]]:
 def fenced_blocks(page: str, section: str, language: str) -> list[tuple[str, str]]:
     """The fenced blocks between a heading and the next one, each with the text of its `run` comment, if any."""
     text = (TOP / "docs" / page).read_text(encoding="utf-8")
-    part = re.split(r"\n#+ ", re.split(rf"\n#+ {re.escape(section)}\n", text)[1])[0]
+    rest = re.split(rf"\n#+ {re.escape(section)}\n", text)[1]
+    part = re.findall(r"(?:```.*?```|(?!\n#+ ).)*", rest, re.DOTALL)[0]  # A comment in a block is not a heading.
     found = re.findall(rf"(?:<!-- run: ([^\n]*) -->\n)?```{language}\n(.*?)```", part, re.DOTALL)
     assert found, f"no {language} block in {page}, {section}"
     return found
@@ -77,3 +78,29 @@ def fenced_blocks(page: str, section: str, language: str) -> list[tuple[str, str
 
 def shell_blocks(page: str, section: str) -> list[tuple[str, str]]:
     return fenced_blocks(page, section, "sh")
+
+
+_UNUSUAL = (
+    r"(?:[A-Z_]+=\S+|/\S+/patronictl|scripts/[\w-]+|python3|pg_\w+|pgbackrest|psql|syncobj_admin|journalctl|systemd-\w+"
+    r"|buildah|helm|kubectl|apt-get|cat|chmod|cp|ln|mkdir|openssl|rm|sed|ssh|sudo|sysctl|(?:ALTER|CREATE|DROP) [A-Z]+) "
+)
+
+
+def unusual_commands() -> list[str]:
+    """Return the indented commands that the functions above do not find, and the inline `journalctl` commands."""
+    text = re.sub(r"```.*?```", "", "\n".join(page.read_text(encoding="utf-8") for page in pages()), flags=re.DOTALL)
+    found = re.findall(rf"^ {{4,}}({_UNUSUAL}.*)$|`(journalctl [^`]*)`", text, re.MULTILINE)
+    commands = {re.split(r" {3,}", line or " ".join(inline.split()))[0] for line, inline in found}
+    return sorted(commands - set(shell_commands()))
+
+
+def sections_with_shell_blocks() -> list[tuple[str, str]]:
+    """Return the page and the heading of each ```sh block."""
+    found = []
+    for page in pages():
+        heading = ""
+        for title, language in re.findall(r"^#+ ([^\n]+)$|^```(\w*)\n.*?^```", page.read_text("utf-8"), re.M | re.S):
+            heading = title or heading
+            if language == "sh":
+                found.append((page.name, heading))
+    return list(dict.fromkeys(found))

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.book import shell_commands
+from tests.support.book import shell_blocks, shell_commands
 from tests.support.etcd import wait_until
 from tests.support.systemd import POSTMASTER_PID, Machine, Machines, on_all, python_version
 
@@ -164,7 +164,7 @@ def test_three_machines_step_by_step(cluster: Mapping[str, Machine]) -> None:
 
 def test_another_version_of_the_daemon_leaves_the_servers_running(cluster: Mapping[str, Machine]) -> None:
     before = servers(cluster)
-    follow(cluster, blocks("operations/upgrade.md", "This daemon"))
+    follow(cluster, blocks("operations/upgrade.md", "Upgrade patroni_clone"))
     assert servers(cluster) == before
     assert "Maintenance mode" not in cluster["db1"].run("patronictl list")
     told = {name: machine.journal().count("so the daemon adopts it") for name, machine in cluster.items()}
@@ -237,3 +237,12 @@ def test_a_store_that_has_lost_its_data(cluster: Mapping[str, Machine]) -> None:
     assert identifier[1] in until_whole(machine)
     assert "member_slots_ttl: 1234" in machine.run("patronictl show-config")
     assert not any("Traceback" in machine.journal() for machine in cluster.values())
+
+
+def test_an_installation_with_pip_is_removed(cluster: Mapping[str, Machine]) -> None:
+    """This must be the last test, because it removes a member."""
+    machine = cluster["db3"]
+    [(_, remove)] = shell_blocks("service.md", "Remove an installation with pip")
+    machine.run(remove)
+    assert machine.run("find /opt /usr/local /etc/systemd -name '*patroni*'") == ""
+    machine.run("cd /var/lib/postgresql/batman/data; test -e PG_VERSION; test ! -e postmaster.pid")

@@ -1,0 +1,50 @@
+"""Each command in the manual is run by a test, or is listed with the reason why not.
+
+cluster/test_quoted_commands.py runs the `patronictl` commands and the queries, and acceptance/systemd/test_manual.py
+runs the common shell commands. This module accounts for the rest.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.book import TOP, sections_with_shell_blocks, unusual_commands
+
+RUNBOOKS = "run by acceptance/systemd/test_runbooks.py"
+COMMANDS = {
+    "journalctl ": RUNBOOKS,
+    "CREATE ROLE replicator ": RUNBOOKS,
+    "ALTER ROLE replicator ": RUNBOOKS,
+    "ALTER SUBSCRIPTION name ": RUNBOOKS,
+    "DROP SUBSCRIPTION name": RUNBOOKS,
+    "/opt/patroni-clone/bin/patronictl switchover": "run without the directory by cluster/test_quoted_commands.py",
+    "buildah build ": "needs a registry; acceptance/pods/build-image builds the same file on a local base image",
+    "PATRONI_TEST_VERSION=": "runs tests",
+    "TMPDIR=/var/tmp python -m tools.": "is a benchmark",
+    "scripts/": "runs tests or benchmarks",
+    "python3 -m venv /opt/patroni && ": "installs Patroni for a comparison that is run by hand",
+}
+"""The beginning of each command, and the test that runs it or the reason why none does."""
+
+WHOLE_PAGES = {
+    "manual-setup.md": "acceptance/systemd/test_manual.py",
+    "kubernetes.md": "acceptance/pods/test_pods.py",
+}
+"""The tests that run all blocks of a page. Any other block needs a test that names its page and its heading."""
+
+
+@pytest.mark.parametrize("command", unusual_commands())
+def test_a_command_is_accounted_for(command: str) -> None:
+    assert command.startswith(tuple(COMMANDS)), "Run this command in a test, and add it to COMMANDS."
+
+
+def test_each_shell_block_has_a_test() -> None:
+    sources = [path.read_text(encoding="utf-8") for path in (TOP / "tests").rglob("test_*.py")]
+    sections = [(page, heading) for page, heading in sections_with_shell_blocks() if page not in WHOLE_PAGES]
+    assert len(sections) > 20
+    untested = [
+        (page, heading) for page, heading in sections if not any(page in s and f'"{heading}"' in s for s in sources)
+    ]
+    assert untested == []
+    for page, test in WHOLE_PAGES.items():
+        assert page in (TOP / "tests" / test).read_text(encoding="utf-8")
