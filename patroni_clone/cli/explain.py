@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import click
 
 from ..domain.cluster import Cluster, Member
-from .session import ApiError, Session, Store, StoreUnreachable
+from .session import ApiError, Session, Store, StoreUnreachable, with_group
 from .wrapping import wrapped
 
 
@@ -29,9 +29,11 @@ def show(session: Session, name: str | None, group: int | None, member: str | No
         own = _own_member(session)
         if own is None or name not in (None, session.scope) or member not in (None, own.name):
             raise
+        if group not in (None, session.citus_group):
+            raise
         click.echo(f"{error.message}\nAsking {own.name} for its last view of the cluster.", err=True)
         document = _first_explanation(session, [own], {})
-    click.echo(json.dumps(document, indent=2) if output == "json" else wrapped(document["text"]))
+    click.echo(json.dumps(document, indent=2) if output == "json" else wrapped(with_group(document["text"], group)))
 
 
 def _add_dcs_majority(session: Session, cluster: Cluster, document: dict[str, Any]) -> None:

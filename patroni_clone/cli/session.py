@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -126,7 +127,11 @@ class Session:
         return known
 
     def own_store(self, name: str | None, group: int | None) -> Store:
-        """Like `store`, but default to the configured Citus group, because the other groups are separate clusters."""
+        """Like `store`, but default to the configured Citus group, because the other groups are separate clusters.
+
+        A user at a terminal is told which group that is. Scripts expect only Patroni's output."""
+        if group is None and self.citus_group is not None and not self._stores and sys.stderr.isatty():
+            click.echo(f"This command covers only Citus group {self.citus_group}. Use --group for another.", err=True)
         return self.store(name, self.citus_group if group is None else group)
 
     def _connect(self, name: str, group: int | None) -> Dcs:

@@ -49,13 +49,13 @@ def run(session: Session, name: str | None, group: int | None, output: str) -> i
 def collect(session: Session, name: str | None, group: int | None) -> Evidence:
     """Read the DCS and ask the members. Raises ClickException if neither the DCS nor any member responds."""
     scope = name or session.scope or ""
-    group = session.citus_group if group is None else group
+    given, group = group, session.citus_group if group is None else group
     own = (scope, group) == (session.scope, session.citus_group)
     addresses = remembered_addresses(session.config) if own else {}
     evidence = Evidence(scope, _OBSERVER, Cluster(), datetime.now(UTC), addresses=addresses, group=group)
     failure = None
     try:
-        cluster = session.store(name, group).read()
+        cluster = session.own_store(name, given).read()
         findings = tuple(configuration(cluster)) if cluster.initialized else ()
         evidence = replace(evidence, cluster=cluster, findings=findings)
     except click.ClickException as error:

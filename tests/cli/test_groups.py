@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from datetime import datetime
 
+import pexpect
 import pytest
 
 from patroni_clone.cli.session import with_group
+from patroni_clone.dcs import factory
+from patroni_clone.domain.timing import Timing
 from tests.support.batman import Cluster3
 from tests.support.patronictl import MemberApi, run
+from tests.support.ports import free_ports
 
 GROUPS = {0: ("c2", "c1"), 2: ("a1", "a2"), 10: ("b1", "b2")}
 """The members of each group, the leader first."""
@@ -101,6 +106,30 @@ def test_a_wrong_or_missing_group_is_explained(citus: Cluster3, caplog: pytest.L
     citus.config.write_text(text.partition("citus: {")[0])
     citus.run("list")
     assert f"/{citus.name}/ has no members. The Citus groups" in caplog.text
+
+
+def test_a_terminal_shows_which_group_is_covered(citus: Cluster3) -> None:
+    notice = "This command covers only Citus group 2."
+    assert notice not in run(citus.config, "failover-time").output
+    child = pexpect.spawn(sys.executable, ["-m", "patroni_clone.ctl", "-c", str(citus.config), "failover-time"])
+    with closing(child):
+        child.expect_exact(notice, timeout=120)
+
+
+def test_explain_without_the_dcs_does_not_ask_a_member_of_another_group(
+    citus: Cluster3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(factory, "Timing", lambda: Timing(3, 1, 1))
+    [port] = free_ports(1)
+    address = citus.apis["a1"].url.split("/")[2]
+    text = citus.config.read_text().replace(citus.store.server.address, f"127.0.0.1:{port}")
+    citus.config.write_text(
+        text.replace("restapi:\n", f"restapi:\n  listen: {address}\n  connect_address: {address}\n")
+    )
+    citus.run("explain", "--group", "0", code=1)
+    assert not citus.asked("a1")
+    run(citus.config, "explain", "--group", "2")
+    assert receivers(citus, "GET /explain") == ["a1"]
 
 
 def test_advice_names_the_group() -> None:

@@ -63,6 +63,7 @@ def test_tokens_are_renewed_when_they_expire(guarded: EtcdCluster, connect: Any)
     time.sleep(3.5)  # longer than a token lives
     assert dcs.update_leader(None)
     assert other.get_cluster().leader_name == "n1"
+    assert other.read_group(None).leader_name == "n1"  # The connection for Citus groups logs in by itself.
     assert other.set_config_value({"ttl": 31})
     changes.wait("config", "changed")
 
