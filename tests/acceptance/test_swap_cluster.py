@@ -152,6 +152,9 @@ def test_the_command_is_killed(clusters: Pair, step: int, direction: str) -> Non
     new, old, _ = by_role(clusters)
     killed = new.attempt(*swap(old, "--force"), program=("-c", KILLED_AT, str(step)))
     assert killed.returncode == -signal.SIGKILL, killed.stdout
+    if not is_primary_cluster(new) and not is_primary_cluster(old):
+        for one in (new, old):
+            one.wait(lambda one=one: "swap-cluster" in one.attempt("explain").stdout, 60, "the swap in explain")
     target, other = (new, old) if direction == "forward" else (old, new)
     if is_primary_cluster(other):
         until_following(target, other)  # Otherwise the checks would refuse to begin a new swap.

@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from patroni_clone import RELEASE
 from tests.support.cluster import TestCluster, running_cluster
 from tests.support.released import released_tree, run_from
 
@@ -68,6 +69,10 @@ def test_a_member_of_fd71c4f_and_a_new_one_are_each_promoted_and_lose_no_row() -
             cluster.until_written(writer)
         assert writer.missing(first.pg_port) == []
         cluster.until_replayed(writer, second)
+        versions = cluster.ctl("version", cluster.scope, "--release").splitlines()
+        for member, release in ((released, "1.0.0"), (new, RELEASE)):
+            [line] = [line for line in versions if line.startswith(f"{member.name}: ")]
+            assert line.endswith(f"(patroni_clone {release})")
 
 
 def test_a_new_member_joins_a_cluster_whose_name_and_password_yaml_reads_otherwise() -> None:
