@@ -170,7 +170,7 @@ def test_list_and_doctor_report_what_kubernetes_knows(store: KubernetesStore) ->
 
     code, output = patronictl(namespace, namespace.kubeconfig("member"), "list")
     assert (code, "n2: Its pod is not ready" in output) == (0, True), output
-    code, output = patronictl(namespace, store.server.kubeconfig, "doctor")
+    code, output = patronictl(namespace, store.server.kubeconfig, "doctor", "-v")
     expected = ["n2: the pod has the leader's role label", "n2: the pod is not ready", "killed 5 s after", "same node"]
     expected += ["also contains a leader lock", "annotations of batman-config", "failsafe mode is off", "trial write"]
     expected += ["has a selector", "port names of the Service batman: 'pg'"] if namespace.use_endpoints else []
