@@ -40,7 +40,7 @@ from .cli.options import (
     text_option,
 )
 from .cli.program import Commands, LazyCommands, print_version, start_logging
-from .features.upgrade.cli import declaration as upgrade_declaration
+from .cli.upgrade_options import upgrade_options
 from .system import console
 
 if TYPE_CHECKING:
@@ -353,7 +353,7 @@ def restart(
 @ctl.command("upgrade", help="Upgrade PostgreSQL to a new minor or major version.")
 @argument_default_cluster
 @option_group
-@upgrade_declaration.options
+@upgrade_options
 @option_force
 @option_text_or_json
 @pass_session

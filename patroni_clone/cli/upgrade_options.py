@@ -1,12 +1,12 @@
-"""The options of `patronictl upgrade`. Every command loads this module, so it must import little."""
+"""The options of `patronictl upgrade`. They are not in its folder, because `ctl.py` imports no feature at startup."""
 
 from __future__ import annotations
 
 import click
 
-from ....cli.options import combined, flag, text_option
+from .options import combined, flag, text_option
 
-options = combined(
+upgrade_options = combined(
     text_option(
         "--to",
         metavar="VERSION",
