@@ -1,37 +1,37 @@
 # Member 0 of the sample cluster "batman": three members on one machine.
-# Start each in a terminal of its own (not as root, PostgreSQL refuses that):
+# Start each member in its own terminal (not as root, because PostgreSQL refuses to run as root):
 #   patroni postgres0.yml        patroni postgres1.yml        patroni postgres2.yml
-# and look at them with:
+# Then list the members with:
 #   patronictl -c postgres0.yml list
-# It needs a store. Either start an etcd:
+# The cluster needs a DCS. Either start etcd:
 #   etcd --data-dir data/etcd
-# or use the embedded raft store: see the section `raft` below.
+# or use the embedded raft DCS (see the section `raft` below).
 #
-# `patroni --validate-config` complains about the two loopback addresses in connect_address: other machines could not
-# reach them. On one machine that is as it should be. (It also complains while the store does not run.)
+# `patroni --validate-config` reports the two loopback addresses in connect_address, because other machines could not
+# reach them. On a single machine that is expected. (It also reports an error if the DCS is not running.)
 #
-# ALL PASSWORDS IN THIS FILE ARE SAMPLES. Choose your own, and make the file readable for its owner only.
+# ALL PASSWORDS IN THIS FILE ARE SAMPLES. Choose your own, and make the file readable only by its owner.
 
 scope: batman          # name of the cluster; the same for all members
-#namespace: /service   # prefix of all keys in the store
+#namespace: /service   # prefix of all keys in the DCS
 name: postgresql0      # name of this member; unique in the cluster
 
 restapi:
   listen: 127.0.0.1:8008            # health checks for load balancers, and commands from patronictl
-  connect_address: 127.0.0.1:8008   # how the other members reach it; on real machines this machine's address
-  authentication:                   # needed for everything that changes something; reading is free
+  connect_address: 127.0.0.1:8008   # how the other members reach it; in production, this machine's address
+  authentication:                   # required for requests that change something, not for reads
     username: admin
     password: admin-sample
-#  certfile: /etc/ssl/certs/ssl-cert-snakeoil.pem   # turns HTTPS on
+#  certfile: /etc/ssl/certs/ssl-cert-snakeoil.pem   # enables HTTPS
 #  keyfile: /etc/ssl/private/ssl-cert-snakeoil.key
-#  allowlist: [127.0.0.1, 10.0.0.0/8]               # who may call what changes something
+#  allowlist: [127.0.0.1, 10.0.0.0/8]               # clients that may send requests that change something
 
 #ctl:                  # how patronictl and this daemon call the members when the REST API uses TLS
 #  cacert: /etc/ssl/certs/ca.pem
 #  certfile: /etc/ssl/certs/client.pem
 #  keyfile: /etc/ssl/private/client.key
 
-# The store. Exactly one section is used.
+# The DCS. Exactly one such section is used.
 etcd3:
   hosts: 127.0.0.1:2379   # all members of the etcd cluster: a list, or separated by commas
 #  username: patroni
@@ -39,26 +39,26 @@ etcd3:
 #  protocol: https
 #  cacert: /etc/ssl/certs/ca.pem
 
-# Without etcd: every member holds a part of the store itself. Three members are the minimum for losing one.
+# With raft, the daemons themselves form the DCS. It takes at least three members to survive the loss of one.
 #raft:
 #  data_dir: data/raft0
 #  self_addr: 127.0.0.1:2222
 #  partner_addrs: [127.0.0.1:2223, 127.0.0.1:2224]
 #  password: raft-sample
 
-# Used once, by the member that creates the cluster. Without this section a member only joins.
+# Used once, by the member that creates the cluster. A member without this section can only join.
 bootstrap:
-  # Becomes the dynamic configuration, shared by all members. Later edits here do nothing:
-  # change the running cluster with `patronictl edit-config`.
+  # The initial dynamic configuration, shared by all members. Later edits here have no effect.
+  # Change the running cluster with `patronictl edit-config`.
   dcs:
-    ttl: 30             # seconds the leader lock lives without renewal; loop_wait + 2 * retry_timeout <= ttl
-    loop_wait: 10       # seconds between two looks at everything
-    retry_timeout: 10   # seconds the store may be away before a primary demotes itself
-    maximum_lag_on_failover: 1048576   # bytes a replica may be behind and still take over
-    #synchronous_mode: true            # no acknowledged transaction is lost in a failover
+    ttl: 30             # seconds until the leader lock expires unless renewed; loop_wait + 2 * retry_timeout <= ttl
+    loop_wait: 10       # seconds between two cycles of the daemon
+    retry_timeout: 10   # seconds that one DCS operation may take, including retries
+    maximum_lag_on_failover: 1048576   # bytes by which a standby may lag and still be promoted
+    #synchronous_mode: true            # commits wait for a standby, as long as one is available
     postgresql:
-      use_pg_rewind: true    # a former primary that diverged is rewound instead of copied anew
-      use_slots: true        # the leader keeps WAL for the other members
+      use_pg_rewind: true    # rewind a diverged former primary instead of cloning it again
+      use_slots: true        # replication slots retain WAL for the other members
       parameters:
         wal_level: replica
         hot_standby: "on"
@@ -67,7 +67,7 @@ bootstrap:
         max_wal_senders: 10
         max_replication_slots: 10
         wal_log_hints: "on"  # needed by pg_rewind, unless data checksums are on
-  initdb:                    # options of initdb
+  initdb:                    # initdb options
     - encoding: UTF8
     - data-checksums
 
@@ -75,7 +75,7 @@ postgresql:
   listen: 127.0.0.1:5432
   connect_address: 127.0.0.1:5432   # how clients and the other members reach it
   data_dir: data/postgresql0
-  #bin_dir: /usr/lib/postgresql/15/bin   # where pg_ctl and the others are; without it: PATH, /usr/lib/postgresql, /usr/pgsql-*
+  #bin_dir: /usr/lib/postgresql/15/bin   # PostgreSQL's programs; by default PATH, /usr/lib/postgresql, /usr/pgsql-*
   pgpass: /tmp/pgpass0                  # written by the daemon, for the connection to the leader
   authentication:
     superuser:
@@ -84,32 +84,32 @@ postgresql:
     replication:
       username: replicator
       password: replicator-sample
-    rewind:                  # role of pg_rewind
+    rewind:                  # role for pg_rewind
       username: rewind_user
       password: rewind-sample
-  # The whole pg_hba.conf. Every member must be allowed to replicate from every other one: any of them may lead.
+  # The whole pg_hba.conf. Every member must be allowed to replicate from every other, because any may be the primary.
   pg_hba:
     - local all all scram-sha-256
     - host replication replicator 127.0.0.1/32 scram-sha-256
     - host all all 127.0.0.1/32 scram-sha-256
-    # on real machines, for example:
+    # In production, for example:
     #- host replication replicator 10.0.0.0/24 scram-sha-256
     #- host all all 10.0.0.0/24 scram-sha-256
-  # Parameters of this member alone. What all members must agree on (max_connections, wal_level, ...) has no effect
-  # here: it belongs to the dynamic configuration.
+  # Parameters for this member only. Those that all members must share (max_connections, wal_level, ...) have no effect
+  # here, because they belong in the dynamic configuration.
   parameters:
     unix_socket_directories: ".."   # relative to data_dir
   #callbacks:
   #  on_role_change: /usr/local/bin/move_address.sh
 
 #watchdog:
-#  mode: automatic       # off, automatic (used where the device is there), required
+#  mode: automatic       # off, automatic (used if the device is available), or required
 #  device: /dev/watchdog
-#  safety_margin: 5      # the machine is reset so many seconds before the lock would expire
+#  safety_margin: 5      # the machine is reset this many seconds before the leader lock would expire
 
 tags:
-  #failover_priority: 1   # the highest is preferred among equally good candidates; 0: never leader
-  noloadbalance: false     # true: health checks of replicas answer 503
-  clonefrom: false         # true: preferred as the source of copies
+  #failover_priority: 1   # among equally good candidates, the highest wins; 0: never promoted
+  noloadbalance: false     # true: GET /replica returns 503
+  clonefrom: false         # true: preferred as the source of base backups
   nosync: false            # true: never a synchronous standby
-  nostream: false          # true: replays from the archive only
+  nostream: false          # true: replays WAL only from the archive

@@ -170,7 +170,7 @@ class RestApi:
             server.replace_listener(bind(numeric))
             self._bound_host = numeric.host
         except RestConfigError as error:
-            logger.error("The REST API stays at '%s': %s", old.address, error)
+            logger.error("The REST API keeps listening on '%s': %s", old.address, error)
             settings = dataclasses.replace(settings, host=old.host, port=old.port)
             if released:
                 settings = self._bind_again(server, settings)
@@ -259,7 +259,7 @@ class RestApi:
         except Reply as reply:
             return reply.response
         except DcsError as error:
-            logger.warning("%s %s: the store is unavailable: %s", request.method, request.path, error)
+            logger.warning("%s %s: the DCS is unavailable: %s", request.method, request.path, error)
             return error_page(503, f"the distributed configuration store is not available: {error}")
 
 

@@ -1,4 +1,4 @@
-# Alert rules for the metrics of the members' REST API. Copy to the place that rule_files names (scrape.yml), and check:
+# Alert rules for the metrics of the members' REST API. Copy this file to the path in rule_files (scrape.yml), and run:
 #   promtool check rules alerts.yml
 groups:
   - name: patroni
@@ -8,11 +8,11 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The daemon on {{ $labels.instance }} does not answer"
-          description: "Nobody supervises PostgreSQL there. Look at `systemctl status patroni` and its log."
+          summary: "The daemon on {{ $labels.instance }} does not respond"
+          description: "PostgreSQL on that machine is not supervised. Check `systemctl status patroni` and its log."
 
       - alert: PatroniNoLeader
-        # also if no daemon answers any more: a cluster that was there within a day should have a leader
+        # This also fires if no daemon responds, for any cluster that existed within the last day.
         expr: >
           count by (scope) (max_over_time(patroni_version[1d]))
           unless on (scope)
@@ -21,7 +21,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.scope }} has no leader"
-          description: "It takes no writes. `patronictl explain` tells for each member why it does not take over."
+          description: "It accepts no writes. `patronictl explain` shows why each member is not promoted."
 
       - alert: PatroniTwoPrimaries
         expr: sum by (scope) (patroni_primary) > 1
@@ -29,10 +29,10 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.scope }} has two primaries"
-          description: "Expected only in maintenance mode. Stop writing, and find out with `patronictl list` which one holds the lock."
+          description: "This is split brain, which is expected only in maintenance mode. Stop all writes, and use `patronictl list` to see which member holds the leader lock."
 
       - alert: PatroniPostgresDown
-        # unless a backup is being restored (2) or a replica copied (4), which may take hours
+        # Restoring a backup (2) and cloning a standby (4) are excluded, because they may take hours.
         expr: >
           patroni_postgres_running == 0
           unless on (scope, name, instance) (patroni_postgres_state == 2 or patroni_postgres_state == 4)
@@ -40,62 +40,62 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "PostgreSQL of {{ $labels.name }} ({{ $labels.scope }}) is not running"
-          description: "The daemon runs, its server does not. Its log tells what it waits for; `patronictl doctor` what to do."
+          description: "The daemon is running, but its server is not. The daemon's log shows what it is waiting for, and `patronictl doctor` gives the remedy."
 
       - alert: PatroniUnable
         expr: patroni_able == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "PostgreSQL of {{ $labels.name }} ({{ $labels.scope }}) cannot serve"
-          description: "Its disk is full, broken or hangs, or the server crashes again and again. `patronictl explain` tells who takes over."
+          summary: "PostgreSQL of {{ $labels.name }} ({{ $labels.scope }}) is unhealthy"
+          description: "Its disk is full, broken or hung, or the server crashes repeatedly. `patronictl explain` shows which member would be promoted."
 
       - alert: PatroniDiskFills
         expr: predict_linear(patroni_free_bytes[6h], 86400) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.name }} ({{ $labels.scope }}, {{ $labels.where }}) is full within a day"
+          summary: "The disk of {{ $labels.name }} ({{ $labels.scope }}, {{ $labels.where }}) will be full within a day"
           description: "`patronictl doctor` lists slots and archives that retain WAL."
 
       - alert: PatroniGaveWay
         expr: increase(patroni_gave_way_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) handed over because it could not write: {{ $labels.why }}"
-          description: "Repair it before the new leader has the same trouble."
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) stepped down because it could not write: {{ $labels.why }}"
+          description: "Fix the cause before the new primary has the same problem."
 
       - alert: PatroniStoreAway
         expr: time() - patroni_dcs_last_seen > 60
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) does not reach the store"
-          description: "A primary without the store becomes read-only, unless failsafe mode holds it up."
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot reach the DCS"
+          description: "A primary that cannot reach the DCS becomes read-only, unless failsafe mode keeps it running."
 
       - alert: PatroniFailsafe
         expr: patroni_failsafe_mode_is_active == 1
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.scope }} runs in failsafe mode"
-          description: "The store is away. If one more member is lost, the primary stops taking writes."
+          description: "The DCS is unreachable. If any member fails now, the primary stops accepting writes."
 
       - alert: PatroniUnlocked
-        # a member that does not reach the store says so, too
+        # A member that cannot reach the DCS also reports this.
         expr: min by (scope) (patroni_cluster_unlocked) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Nobody holds the leader lock of {{ $labels.scope }}"
-          description: "No member takes over. `patronictl explain` tells why."
+          summary: "No member holds the leader lock of {{ $labels.scope }}"
+          description: "No member is being promoted. `patronictl explain` shows why."
 
       - alert: PatroniReplicaNotStreaming
         expr: patroni_replica == 1 and on (scope, name, instance) patroni_postgres_streaming == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) does not stream"
-          description: "It falls behind. Often pg_hba.conf of the leader lacks a replication line, or a password is wrong."
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) is not streaming"
+          description: "The standby is falling behind. Common causes are a missing replication line in the primary's pg_hba.conf, and a wrong password."
 
       - alert: PatroniReplicaLags
         expr: >
@@ -107,7 +107,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) is {{ $value | humanize1024 }}B behind"
-          description: "Beyond maximum_lag_on_failover it cannot take over."
+          description: "A standby that lags by more than maximum_lag_on_failover cannot be promoted."
 
       - alert: PatroniReplayPaused
         expr: patroni_xlog_paused == 1
@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replay is paused on {{ $labels.name }} ({{ $labels.scope }})"
-          description: "Ask who paused it, and why, before you resume it: on a delayed replica, resuming replays the mistake whose rows somebody may be saving."
+          description: "Ask who paused it, and why, before you resume it. On a delayed replica, an operator may be recovering rows, and resuming would replay the mistake that destroyed them."
 
       - alert: PatroniTimelinesDiffer
         expr: max by (scope) (patroni_postgres_timeline) != min by (scope) (patroni_postgres_timeline > 0)
@@ -123,23 +123,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Members of {{ $labels.scope }} are on different timelines"
-          description: "`patronictl explain {{ $labels.scope }}` shows which member did not follow the last change of the leader, and why. A delayed replica is healthy: it stays on the old timeline for as long as its delay. Do not reinitialize it."
+          description: "`patronictl explain {{ $labels.scope }}` shows which member did not follow the last change of the leader, and why. A delayed replica is healthy, but stays on the old timeline for as long as its delay. Do not reinitialize it."
 
       - alert: PatroniPendingRestart
         expr: patroni_pending_restart == 1
         for: 1d
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) waits for a restart"
-          description: "A changed parameter is not in effect: `patronictl restart {{ $labels.scope }} {{ $labels.name }}`."
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) needs a restart"
+          description: "A changed parameter is not in effect yet. Run `patronictl restart {{ $labels.scope }} {{ $labels.name }}`."
 
       - alert: PatroniPostgresOutdated
         expr: patroni_postgres_server_version > 0 and patroni_postgres_installed_version > 0 and patroni_postgres_server_version != patroni_postgres_installed_version
         for: 7d
         labels: {severity: info}
         annotations:
-          summary: "PostgreSQL on {{ $labels.name }} ({{ $labels.scope }}) runs another version than is installed"
-          description: "Restart the members one after the other with `patronictl upgrade {{ $labels.scope }}`."
+          summary: "PostgreSQL on {{ $labels.name }} ({{ $labels.scope }}) is not running the installed version"
+          description: "Restart the members one at a time with `patronictl upgrade {{ $labels.scope }}`."
 
       - alert: PatroniPaused
         expr: max by (scope) (patroni_is_paused) == 1
@@ -147,7 +147,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Cluster {{ $labels.scope }} is in maintenance mode"
-          description: "There is no failover. End it with `patronictl resume`."
+          description: "Automatic failover is disabled. End maintenance mode with `patronictl resume`."
 
       - alert: PatroniVersionsDiffer
         expr: >

@@ -1,4 +1,4 @@
-# A part of prometheus.yml: the REST API of each member serves /metrics.
+# An excerpt of prometheus.yml. The REST API of each member serves /metrics.
 scrape_configs:
   - job_name: patroni
     scrape_interval: 15s

@@ -1,33 +1,34 @@
-# One member of a cluster whose store is Consul. Copy it to /etc/patroni/patroni.yml on every machine, for its
-# owner only (chown postgres: ... && chmod 600 ...), and change what is marked with <--.
-# Check it:  patroni --validate-config /etc/patroni/patroni.yml
+# One member of a cluster whose DCS is Consul.
+# Copy this file to /etc/patroni/patroni.yml on every machine, make it readable only by its owner
+# (chown postgres: ... && chmod 600 ...), and change the values that are marked with <--.
+# Check it with: patroni --validate-config /etc/patroni/patroni.yml
 
 scope: batman                  # <-- name of the cluster, the same on all machines
 name: db1                      # <-- name of this member, unique in the cluster
 
 log:
-  dir: /var/log/patroni        # without it: the journal of systemd
+  dir: /var/log/patroni        # by default, the systemd journal
 
 restapi:
   listen: 10.0.0.1:8008             # <-- this machine's address
   connect_address: 10.0.0.1:8008    # <--
   authentication:
     username: patroni
-    password_file: /etc/patroni/secrets/restapi   # first line of the file; read again at each reload
+    password_file: /etc/patroni/secrets/restapi   # its first line is the password; re-read at each reload
 
 consul:
   host: 127.0.0.1:8500         # the agent on this machine
   #token_file: /etc/patroni/secrets/consul
   register_service: true       # batman.service.consul, with a tag for the role
 
-# Used once, by the member that creates the cluster. Afterwards: patronictl edit-config
+# Used once, by the member that creates the cluster. Afterwards, use patronictl edit-config
 bootstrap:
   dcs:
     ttl: 30
     loop_wait: 10
     retry_timeout: 10
     maximum_lag_on_failover: 1048576
-    #synchronous_mode: quorum  # commits wait for a standby; no acknowledged transaction is lost in a failover
+    #synchronous_mode: quorum  # commits wait for a standby, as long as one is available
     postgresql:
       use_pg_rewind: true
       parameters:
@@ -56,7 +57,7 @@ postgresql:
   pg_hba:                           # every member must let every other one replicate
     - local all all scram-sha-256
     - host replication replicator 10.0.0.0/24 scram-sha-256    # <-- the network of the members
-    - host all all 10.0.0.0/24 scram-sha-256                   # <-- and of the clients
+    - host all all 10.0.0.0/24 scram-sha-256                   # <-- the network of the clients
 
 watchdog:
   mode: automatic

@@ -1,19 +1,20 @@
-# One member of a cluster whose store is etcd (its version 3 API). Copy it to /etc/patroni/patroni.yml on every machine, for its
-# owner only (chown postgres: ... && chmod 600 ...), and change what is marked with <--.
-# Check it:  patroni --validate-config /etc/patroni/patroni.yml
+# One member of a cluster whose DCS is etcd (v3 API).
+# Copy this file to /etc/patroni/patroni.yml on every machine, make it readable only by its owner
+# (chown postgres: ... && chmod 600 ...), and change the values that are marked with <--.
+# Check it with: patroni --validate-config /etc/patroni/patroni.yml
 
 scope: batman                  # <-- name of the cluster, the same on all machines
 name: db1                      # <-- name of this member, unique in the cluster
 
 log:
-  dir: /var/log/patroni        # without it: the journal of systemd
+  dir: /var/log/patroni        # by default, the systemd journal
 
 restapi:
   listen: 10.0.0.1:8008             # <-- this machine's address
   connect_address: 10.0.0.1:8008    # <--
   authentication:
     username: patroni
-    password_file: /etc/patroni/secrets/restapi   # first line of the file; read again at each reload
+    password_file: /etc/patroni/secrets/restapi   # its first line is the password; re-read at each reload
 
 etcd3:
   hosts: [10.0.0.11:2379, 10.0.0.12:2379, 10.0.0.13:2379]   # <-- all members of the etcd cluster
@@ -24,14 +25,14 @@ etcd3:
   #username: patroni
   #password_file: /etc/patroni/secrets/etcd
 
-# Used once, by the member that creates the cluster. Afterwards: patronictl edit-config
+# Used once, by the member that creates the cluster. Afterwards, use patronictl edit-config
 bootstrap:
   dcs:
     ttl: 30
     loop_wait: 10
     retry_timeout: 10
     maximum_lag_on_failover: 1048576
-    #synchronous_mode: quorum  # commits wait for a standby; no acknowledged transaction is lost in a failover
+    #synchronous_mode: quorum  # commits wait for a standby, as long as one is available
     postgresql:
       use_pg_rewind: true
       parameters:
@@ -60,7 +61,7 @@ postgresql:
   pg_hba:                           # every member must let every other one replicate
     - local all all scram-sha-256
     - host replication replicator 10.0.0.0/24 scram-sha-256    # <-- the network of the members
-    - host all all 10.0.0.0/24 scram-sha-256                   # <-- and of the clients
+    - host all all 10.0.0.0/24 scram-sha-256                   # <-- the network of the clients
 
 watchdog:
   mode: automatic

@@ -112,7 +112,7 @@ class Config:
         read = source.read()
         local, messages = prepare_local(read)
         if path and not os.path.exists(path):
-            messages.append(f"The configuration file {path} does not exist: using the environment alone")
+            messages.append(f"The configuration file {path} does not exist, so only the environment is used")
         config = cls(source, local)
         config._where, config._retyped = read.where(), tuple(read.file.retyped.values())
         config._remarks = (*messages, *file_warnings(read.file))
@@ -232,7 +232,9 @@ class Config:
             wrong += [retyped_message(found) for found in self._retyped if not found.path.startswith("tags.")]
         if new_cluster and wrong:
             reasons = "\n".join(wrong)
-            raise ConfigError(f"{reasons}\nNo cluster is created with this. Correct it in {self._source}.")
+            raise ConfigError(
+                f"{reasons}\nNo cluster is created with this configuration. Correct it in {self._source}."
+            )
         self._warn_once([self._bootstrap_message(finding) for finding in result.problems])
         self._logged.update(finding.text for finding in result.problems)
         return "bootstrap.dcs" if self._use_dynamic(without_unstorable(result.data)) else "defaults"
@@ -269,8 +271,8 @@ class Config:
             return False
         if not same_values(_initial_dynamic(local), _initial_dynamic(self.local)):
             logger.warning(
-                "bootstrap.dcs changed, but it is used only when a new cluster is made. "
-                "Change the running cluster with: patronictl edit-config"
+                "bootstrap.dcs changed, but it is used only when a new cluster is created. Change the running "
+                "cluster with: patronictl edit-config"
             )
         found = [(path, change) for path, change in changes(self.local, local) if not path.startswith("bootstrap.")]
         _log_changes("Configuration changed: %s: %s%s", found)
@@ -327,7 +329,7 @@ class Config:
             logger.error("Exception when loading file: %s: %s. It is ignored.", self._cache_path(), error)
             return False
         if not isinstance(data, dict):
-            logger.error("Exception when loading file: %s: it is no JSON object. It is ignored.", self._cache_path())
+            logger.error("Exception when loading file: %s: it is not a JSON object. It is ignored.", self._cache_path())
             return False
         used = self._use_dynamic(data)
         self._cached = self.dynamic
@@ -409,7 +411,7 @@ class Config:
             before, after = schema.lookup(self.local, path), schema.lookup(new, path)
             self._set_unapplied(path, "")
             if not same_values(before or "", after or ""):
-                logger.warning("%s changed, but that takes effect only with a restart of this daemon", path)
+                logger.warning("%s changed, but the change takes effect only when the daemon is restarted", path)
                 self._set_unapplied(path, f"The change of {path} takes effect only when the daemon is restarted")
                 parts = path.split(".")
                 new = schema.without(new, parts) if before is None else schema.with_value(new, parts, before)

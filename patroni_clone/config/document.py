@@ -23,7 +23,7 @@ _REPEATABLE = 100_000
 """The maximum number of values that aliases may repeat. With nested aliases, a 1 kB file can expand to billions."""
 _EXPANDED_CHARACTERS = 2 * MAX_BYTES
 _SAFE_DEPTH = 500
-_TOO_DEEP = f"sections stand more than {MAX_DEPTH} deep in each other"
+_TOO_DEEP = f"sections are nested more than {MAX_DEPTH} levels deep"
 _INTEGER = re.compile("0|[1-9][0-9]*")
 _BLANK = re.compile("^[^:]*:[\u00a0\u2000-\u200b\u202f\u3000]")
 _BREAKS = re.compile("[\x85\u2028\u2029]")
@@ -149,7 +149,7 @@ def parse_document(text: str | bytes, source: str, *, shared: bool = False) -> D
         ) from None
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         at = getattr(error, "position", None)
-        place = f": line {text.count(chr(10), 0, at) + 1} holds a control character" if isinstance(at, int) else ""
+        place = f": line {text.count(chr(10), 0, at) + 1} contains a control character" if isinstance(at, int) else ""
         raise ConfigError(
             f"invalid config file {source}: it is not valid YAML ({type(error).__name__}){place}. "
             "Is it a text file in UTF-8?"
@@ -281,7 +281,9 @@ class _Reader:
         again = id(node) in self._seen
         if again:
             if self._seen[id(node)]:
-                raise yaml.MarkedYAMLError(problem="an alias repeats what contains it", problem_mark=node.start_mark)
+                raise yaml.MarkedYAMLError(
+                    problem="an alias refers to a value that contains it", problem_mark=node.start_mark
+                )
             self._count(node, repeated=len(node.value))
         if depth > MAX_DEPTH:
             raise yaml.MarkedYAMLError(problem=_TOO_DEEP, problem_mark=node.start_mark)
@@ -321,8 +323,8 @@ class _Reader:
         self._characters -= characters
         if self._repeatable < 0 or self._characters < 0:
             problem = (
-                f"aliases repeat more than {_REPEATABLE} values or {_EXPANDED_CHARACTERS >> 20} MB of text. "
-                "Use fewer aliases inside of each other"
+                f"aliases repeat more than {_REPEATABLE} values or {_EXPANDED_CHARACTERS >> 20} MB of text. Use fewer "
+                "nested aliases"
             )
             raise yaml.MarkedYAMLError(problem=problem, problem_mark=node.start_mark)
 
@@ -417,14 +419,14 @@ def _describe_syntax_error(error: yaml.MarkedYAMLError, text: str) -> str:
     blank = next((n for n in (line, above) if n is not None and n < len(lines) and _BLANK.search(lines[n])), None)
     if blank is not None:
         line, column = blank, lines[blank].index(":") + 1
-        problem, hint = "a no-break space follows the colon", " Type an ordinary blank."
+        problem, hint = "a no-break space follows the colon", " Type an ordinary space."
     elif here.startswith("```"):
-        problem, hint = "this belongs to a web page", " Remove the lines that begin with ```."
+        problem, hint = "this is a Markdown code fence", " Remove the lines that begin with ```."
     elif re.match(r" *\t", here):
-        hint = " Indent with blanks, not with tabs."
+        hint = " Indent with spaces, not with tabs."
     elif problem.startswith("mapping values"):
         if re.search(r":\s", here[:column]) or above is None:
-            hint = " Put the value in quotes: it holds a colon and a blank."
+            hint = " Put the value in quotes, because it contains a colon followed by a space."
         elif ":" not in lines[above]:
             line, column = above, len(lines[above]) - len(lines[above].lstrip())
             problem, hint = "there is no colon after the name", " Write: name: value."
@@ -433,17 +435,17 @@ def _describe_syntax_error(error: yaml.MarkedYAMLError, text: str) -> str:
         problem, hint = "there is no colon after the name", " Write: name: value."
     elif "quoted scalar" in (error.context or "") and error.context_mark:
         line, column = _line_and_column(text, error.context_mark)
-        problem, hint = "a quote begins here and does not end", " Close it."
+        problem, hint = "a quote begins here and is not closed", " Close it."
     else:
         value = re.match(r"[^:#]*:\s+([%@`*!>|&])", here) or re.match(r"\s*-\s+([%@`*!>|&])", here)
         if value and value[1] in _SPECIAL:
-            hint = f" Put the value in quotes: it begins with {value[1]}"
+            hint = f" Put the value in quotes, because it begins with {value[1]}"
     return f": line {line + 1}, column {column + 1}: {problem}.{hint}"
 
 
 def duplicate_messages(document: Document) -> list[str]:
     """Return a message for each key that a file sets twice."""
     return [
-        f"{path} is set twice in {first.file}: only line {last.line} counts, not line {first.line}"
+        f"{path} is set twice in {first.file}. Line {last.line} is used, and line {first.line} is ignored"
         for path, first, last in document.duplicates
     ]

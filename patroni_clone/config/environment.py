@@ -104,7 +104,7 @@ def read(variables: Mapping[str, str]) -> Variables:
             continue
         if path[:2] == ("bootstrap", "users") and (meant := _login_variable(name)):
             variable = f"{PREFIX}{name}"
-            result.doubts[variable] = f"it makes a role {path[2]} in a new cluster. Did you mean {PREFIX}{meant}?"
+            result.doubts[variable] = f"it creates the role {path[2]} in a new cluster. Did you mean {PREFIX}{meant}?"
         _set_value(result.data, path, value)
         result.origins[".".join(path)] = f"{PREFIX}{name}"
     return result
@@ -130,8 +130,8 @@ def remedy(variable: str) -> str:
         return ""
     key = others[found]
     if key.scope == "dynamic":
-        return f"all members share {key.path}: change it with patronictl edit-config"
-    return f"no variable sets {key.path}: write it into the configuration file"
+        return f"all members share {key.path}, so change it with patronictl edit-config"
+    return f"no variable sets {key.path}, so write it in the configuration file"
 
 
 def _target(name: str) -> tuple[tuple[str, ...], Key | None]:

@@ -69,7 +69,7 @@ def _sections(data: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[
 
 def _read_secret(path: str, source: str, value: object, warnings: list[str], deadline: Deadline) -> str:
     if not isinstance(value, str):
-        raise ConfigError(f"{path} is a {type(value).__name__}, but must be a text.")
+        raise ConfigError(f"{path} is a {type(value).__name__}, but must be a string.")
     if source == "file":
         return _read_file(path, value, warnings)
     return _run_command(path, value, deadline)
@@ -80,11 +80,11 @@ def _first_line(path: str, content: bytes) -> str:
     try:
         line = content.decode(encoding).partition("\n")[0].rstrip("\r")
     except UnicodeDecodeError:
-        raise ConfigError(f"{path}: its content is not text in UTF-8.") from None
+        raise ConfigError(f"{path}: its content is not valid UTF-8.") from None
     if not line:
         raise ConfigError(f"{path}: its first line is empty.")
     if "\0" in line:  # UTF-16 without a byte-order mark
-        raise ConfigError(f"{path}: its content is not text in UTF-8.")
+        raise ConfigError(f"{path}: its content is not valid UTF-8.")
     return line
 
 
@@ -98,7 +98,7 @@ def _read_file(path: str, file: str, warnings: list[str]) -> str:
     except (OSError, ValueError) as error:
         raise ConfigError(f"{path}: cannot read {file}: {getattr(error, 'strerror', None) or error}.") from None
     if stat.S_ISREG(mode) and mode & stat.S_IROTH:
-        warnings.append(f"{path}: everybody may read {file}. Protect it: chmod o-rwx {file}")
+        warnings.append(f"{path}: {file} is world-readable. Protect it with: chmod o-rwx {file}")
     return _first_line(path, content)
 
 
@@ -122,7 +122,7 @@ def _run_command(path: str, command: str, deadline: Deadline) -> str:
         os.killpg(process.pid, signal.SIGKILL)  # This also kills the command's children.
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.communicate(timeout=1)
-        raise ConfigError(f"{path}: the command did not end within {COMMAND_SECONDS:g} seconds.") from None
+        raise ConfigError(f"{path}: the command did not finish within {COMMAND_SECONDS:g} seconds.") from None
     if process.returncode:
-        raise ConfigError(f"{path}: the command ended with {process.returncode}. Run it by hand to see why.")
+        raise ConfigError(f"{path}: the command exited with code {process.returncode}. Run it manually to see why.")
     return _first_line(path, output[:_MAX_BYTES])

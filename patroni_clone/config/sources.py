@@ -198,6 +198,6 @@ class Source:
             return f"Config is empty. The file {self.path} does not exist. Check the path."
         if self.path:
             return (
-                f"Config is empty. There is nothing in {self.path}. The sample postgres0.yml shows what belongs there."
+                f"Config is empty. {self.path} contains no settings. The sample postgres0.yml shows what belongs there."
             )
         return "Config is empty. Name a configuration file as argument, or set PATRONI_* variables."

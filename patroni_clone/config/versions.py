@@ -122,11 +122,12 @@ def present(section: Mapping[str, Any]) -> str:
         ours = [version for version, place in places.items() if os.path.exists(os.path.join(place, CACHE))]
         if len(ours) == 1 and all(_is_unused(place) for version, place in places.items() if version not in ours):
             others = " and ".join(place for version, place in places.items() if version not in ours)
-            logger.warning("%s is used. %s has an empty cluster: remove it", places[ours[0]], others)
+            logger.warning("%s is used. %s contains an empty database cluster, so remove it", places[ours[0]], others)
             return ours[0]
         shown = " and ".join(places.values())
         raise ConfigError(
-            f"postgresql.data_dir: {shown} both hold a cluster. Move away the one that is not used any more"
+            f"postgresql.data_dir: {shown} both contain a database cluster. Move the one that is no longer used "
+            "elsewhere"
         )
     return found[0] if found else ""
 

@@ -20,7 +20,7 @@ _NOT_ADVERTISED = ("127.0.0.1", "0.0.0.0", "*", "::1", "localhost")
 _ADVERTISED = ("restapi.connect_address", "postgresql.connect_address", "postgresql.proxy_address", "raft.self_addr")
 _WITH_PORT = ("restapi.listen", "restapi.connect_address", "raft.self_addr", "raft.bind_addr")
 _REQUIRED_ROLES = ("replication", "superuser")
-_STORE_HINT = "name the store where the members meet, for example etcd3: {hosts: [10.0.0.1:2379, 10.0.0.2:2379]}"
+_STORE_HINT = "configure a DCS, for example etcd3: {hosts: [10.0.0.1:2379, 10.0.0.2:2379]}"
 _CONTAINERS: Mapping[str, Any] = {"mapping": Mapping, "list": list, "options": (list, Mapping)}
 FIXME = "#FIXME"
 """The placeholder in a generated configuration for a value that only the user knows."""
@@ -61,8 +61,8 @@ def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
     served = any(local.get(store) is not None for store in schema.STORES)
     foreign = [store for store in schema.FOREIGN_SECTIONS if local.get(store) is not None]
     for store in foreign:
-        hint = "without effect" if served else f"the daemon would end. Use one of {', '.join(schema.STORES)}"
-        yield report("warning" if served else "error", store, local[store], "is no store of this program", hint)
+        hint = "it has no effect" if served else f"the daemon would exit. Use one of {', '.join(schema.STORES)}"
+        yield report("warning" if served else "error", store, local[store], "is not a supported DCS", hint)
     if schema.lookup(local, "citus.group") is not None:
         hint = "a Citus cluster stays with Patroni. Else all members of one scope are one cluster"
         yield warning("citus.group", local["citus"]["group"], "is not used by the daemon", hint)
@@ -73,7 +73,7 @@ def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
 def _fixme_placeholders(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path, _, value in schema.walk(local, schema.LOCAL):
         if value == FIXME:
-            yield error(path, None, f"is still {FIXME}: fill it in")
+            yield error(path, None, f"is still {FIXME}; fill it in")
 
 
 def _values(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -93,14 +93,14 @@ def _yaml_types(data: Mapping[str, Any], table: Mapping[str, schema.Key], prefix
             continue
         if key.kind == "boolean" and not isinstance(value, bool):
             meant = "true" if parse_bool(value) else "false"
-            yield report(level, prefix + path, value, "is not a boolean", f"it is read as {meant}: write {meant}")
+            yield report(level, prefix + path, value, "is not a boolean", f"it is read as {meant}, so write {meant}")
         elif key.kind == "text" and not key.choices and not isinstance(value, str):
             yield report(level, prefix + path, value, "is not a string", "put it in quotes")
         elif left_empty(value) and not isinstance(value, _CONTAINERS.get(key.kind, object)):
             what = "dictionary" if key.kind == "mapping" else "list"
             yield warning(prefix + path, value, f"is not a {what}", "it is read as empty")
         elif key.kind == "names" and isinstance(value, Mapping):
-            hint = f"only its names count: options belong below postgresql.{next(iter(value), '')}"
+            hint = f"only its names are used; options belong under postgresql.{next(iter(value), '')}"
             yield warning(prefix + path, value, "is not a list", hint)
         elif value == [] != key.default and key.kind in ("list", "hosts", "names"):
             yield report(level, prefix + path, value, "is an empty list")
@@ -114,7 +114,9 @@ def _names(local: Mapping[str, Any]) -> Iterator[Finding]:
         if isinstance(value, str) and not value.strip():
             yield error(path, value, "is an empty string")
         elif isinstance(value, str) and "/" in value and path != "postgresql.data_dir":
-            yield error(path, value, WRONG_VALUE, "it is a part of paths in the store: no slash")
+            yield error(
+                path, value, WRONG_VALUE, "it is part of the key paths in the DCS, so it must not contain a slash"
+            )
     if "site" in local and (local["site"] is None or not str(local["site"]).strip()):
         yield error("site", None, "didn't pass validation: Site value can't be empty", "name it, or remove the key")
     if local.get("name") == _PLACEHOLDER_NAME:
@@ -142,7 +144,7 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
     given = [name for name in KNOWN if isinstance(local.get(name), Mapping)]
     for name in given[1:]:
         reason = "takes precedence" if name == "kubernetes" else "comes first in the alphabet"
-        yield warning(name, local[name], f"is not used: {given[0]} {reason}", "name one store")
+        yield warning(name, local[name], f"is not used: {given[0]} {reason}", "configure only one DCS")
 
 
 def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -151,7 +153,9 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
         if host is not None and not is_advertisable(host):
             forbidden = ", ".join(f'"{name}"' for name in _NOT_ADVERTISED)
             text = f"didn't pass validation: must not contain {forbidden}"
-            yield error(path, schema.lookup(local, path), text, "the address by which the other members reach this one")
+            yield error(
+                path, schema.lookup(local, path), text, "use the address at which the other members reach this member"
+            )
     for path in ("restapi.listen", "postgresql.listen"):
         value = schema.lookup(local, path)
         hosts = (_host(value) or "").split(",")
@@ -160,8 +164,10 @@ def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
         advertised = schema.lookup(local, path.replace("listen", "connect_address"))
         no_tcp = path == "postgresql.listen" and hosts == [""]
         if value and (no_tcp or all(map(_is_loopback, hosts))) and is_advertisable(_host(advertised) or "*"):
-            text = f"is open to this machine only, but others are told to use {advertised}"
-            yield warning(path, value, text, "add the address, unless something here passes connections on")
+            text = f"listens only on this machine, but the other members are told to connect to {advertised}"
+            yield warning(
+                path, value, text, "add that address, unless a proxy on this machine forwards the connections"
+            )
     for path in _WITH_PORT:
         value = schema.lookup(local, path)
         if isinstance(value, str) and _host(value) is not None and _host(value, port=None) is None:

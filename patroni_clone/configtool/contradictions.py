@@ -29,7 +29,7 @@ def _secrets(local: Mapping[str, Any]) -> Iterator[Finding]:
             others = [f"{base}{end}" for end in ("", "_file", "_command")]
             given = [name for name in others if name != path and schema.lookup(local, name) is not None]
             if given and path > max(given):
-                yield error(path, None, f"contradicts {', '.join(given)}: a secret comes from one place")
+                yield error(path, None, f"conflicts with {', '.join(given)}, because a secret can have only one source")
 
 
 def _tls(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -40,7 +40,7 @@ def _tls(local: Mapping[str, Any]) -> Iterator[Finding]:
     ):
         value = schema.lookup(local, f"{section}.{key}")
         if value and not schema.lookup(local, f"{section}.{certificate}"):
-            yield error(f"{section}.{key}", value, f"is of no use without {section}.{certificate}")
+            yield error(f"{section}.{key}", value, f"has no effect without {section}.{certificate}")
     if schema.lookup(local, "ctl.insecure") is True and schema.lookup(local, "ctl.cacert"):
         yield warning("ctl.cacert", schema.lookup(local, "ctl.cacert"), "is not used while ctl.insecure is true")
 
@@ -53,7 +53,9 @@ def _restapi(local: Mapping[str, Any]) -> Iterator[Finding]:
             names["password"] = next((v for k, v in login.items() if str(k).startswith("password") and v), None)
             missing = [name for name, value in names.items() if not value]
             if len(missing) == 1:
-                hint = "without it the REST API asks for no login" if section == "restapi" else "both are needed"
+                hint = (
+                    "without it, the REST API requires no authentication" if section == "restapi" else "both are needed"
+                )
                 yield error(f"{section}.authentication.{missing[0]}", None, "is not defined.", hint)
     verify = str(schema.lookup(local, "restapi.verify_client") or "none").lower()
     for needed in ("certfile", "cafile"):
@@ -61,12 +63,12 @@ def _restapi(local: Mapping[str, Any]) -> Iterator[Finding]:
             hint = f"restapi.verify_client: {verify} has no effect without it"
             yield error(f"restapi.{needed}", None, "is not defined.", hint)
     if isinstance(local.get("restapi"), Mapping) and _is_unprotected(local["restapi"]):
-        text = "is not set: every client that reaches the REST API can reconfigure the cluster"
+        text = "is not set, so every client that reaches the REST API can reconfigure the cluster"
         yield warning("restapi.authentication", None, text, "set username and password, the same on all members")
     allowed = schema.lookup(local, "restapi.allowlist")
     for number, entry in enumerate(allowed if isinstance(allowed, list) else ()):
         if isinstance(entry, str) and entry.replace(".", "").replace("/", "").isdigit() and not _is_network(entry):
-            yield error(f"restapi.allowlist.{number}", entry, "is no address and no network")
+            yield error(f"restapi.allowlist.{number}", entry, "is neither an address nor a network")
 
 
 def _is_unprotected(restapi: Mapping[str, Any]) -> bool:
@@ -94,7 +96,7 @@ def _ports(local: Mapping[str, Any]) -> Iterator[Finding]:
         except ValueError:
             continue
         if port in taken:
-            yield error(path, value, f"contradicts {taken[port]}: both listen on port {port}")
+            yield error(path, value, f"conflicts with {taken[port]}, because both listen on port {port}")
         elif port is not None:
             taken[port] = path
 
@@ -109,7 +111,9 @@ def _log(local: Mapping[str, Any]) -> Iterator[Finding]:
     elif isinstance(form, list) and kind == "plain":
         yield error("log.format", form, "is not a string", "a list of fields needs log.type: json")
     if schema.lookup(local, "log.static_fields") and kind == "plain":
-        yield warning("log.static_fields", schema.lookup(local, "log.static_fields"), "has no effect on plain lines")
+        yield warning(
+            "log.static_fields", schema.lookup(local, "log.static_fields"), "has no effect with log.type: plain"
+        )
 
 
 def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
@@ -123,7 +127,7 @@ def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
     for number, name in enumerate(_option_names(options)):
         if name in INITDB_REFUSED:
             path = f"bootstrap.initdb.{number if isinstance(options, list) else name}"
-            yield error(path, name, "is not allowed: the daemon sets it")
+            yield error(path, name, "is not allowed, because the daemon sets it")
     users = section.get("users")
     for user, given in users.items() if isinstance(users, Mapping) else ():
         attributes = given.get("options") if isinstance(given, Mapping) else None
@@ -145,7 +149,7 @@ def _sockets(local: Mapping[str, Any]) -> Iterator[Finding]:
     value = schema.lookup(local, path)
     rewinds = [schema.lookup(local, where + "postgresql.use_pg_rewind") for where in ("", "bootstrap.dcs.")]
     if sockets_inside(str(value or "")) and any(parse_bool(flag) for flag in rewinds):
-        yield warning(path, value, "is inside the data directory: pg_rewind fails. Use an absolute path outside of it")
+        yield warning(path, value, "is inside the data directory, so pg_rewind fails. Use an absolute path outside it")
 
 
 _FILES = ("cacert", "cert", "key")

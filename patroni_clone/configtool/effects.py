@@ -41,22 +41,27 @@ def _hba(local: Mapping[str, Any]) -> Iterator[Finding]:
                 continue
             if not isinstance(line, str) or words[0] not in _HBA_TYPES:
                 hint = f"the first word is one of {', '.join(_HBA_TYPES)}"
-                yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", hint)
+                yield error(f"{path}.{number}", line, "is not a valid pg_hba.conf line", hint)
             elif len(words) < (4 if words[0] == "local" else 5):
-                yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", "columns are missing")
+                yield error(f"{path}.{number}", line, "is not a valid pg_hba.conf line", "columns are missing")
             elif words[0] != "local" and (hint := _address_error(line)):
-                yield error(f"{path}.{number}", line, "is no line of pg_hba.conf", hint)
+                yield error(f"{path}.{number}", line, "is not a valid pg_hba.conf line", hint)
         user = schema.lookup(local, "postgresql.authentication.replication.username") or "replicator"
         if path == "postgresql.pg_hba" and not any(_admits_replication(str(line)) for line in lines):
             hint = f"for example: host replication {user} 10.0.0.0/24 scram-sha-256"
-            yield warning(path, lines, "lets nobody replicate: the other members cannot follow", hint)
+            yield warning(path, lines, "allows no replication connections", hint)
         elif path == "postgresql.pg_hba" and not any(_admits_replication(str(line), str(user)) for line in lines):
             hint = f"for example: host replication {user} 10.0.0.0/24 scram-sha-256"
-            text = f"does not let {user} replicate, the user of postgresql.authentication.replication"
-            yield warning(path, lines, f"{text}: the other members cannot follow", hint)
+            text = (
+                f"does not allow replication connections for {user}, the user of postgresql.authentication.replication"
+            )
+            yield warning(path, lines, f"{text}, so the other members cannot follow this one", hint)
         elif path == "postgresql.pg_hba" and not _admits_daemon(lines, local, str(user), replication=True):
             hint = f"for example: host replication {user} 127.0.0.1/32 scram-sha-256"
-            text = "does not let this member's own daemon in for replication, by which it asks for the timeline"
+            text = (
+                "does not allow a replication connection from this member's own daemon, which uses it to read the "
+                "timeline"
+            )
             yield warning(path, lines, text, hint)
 
 
@@ -73,12 +78,12 @@ def _address_error(line: str) -> str:
         try:
             ipaddress.ip_network(address, strict=False)
         except ValueError:
-            return f"{address} is no network: write, for example, 10.0.0.0/24"
+            return f"{address} is not a network; write, for example, 10.0.0.0/24"
         return ""
     try:
         ipaddress.ip_address(after)
     except ValueError:
-        return f"the mask is missing: write {address}/{128 if ':' in address else 32}"
+        return f"the mask is missing; write {address}/{128 if ':' in address else 32}"
     return ""
 
 
@@ -109,7 +114,7 @@ def _lockout(local: Mapping[str, Any]) -> Iterator[Finding]:
         address = next(iter(_own_addresses(local)), None)
         by_socket = is_true(schema.lookup(local, "postgresql.use_unix_socket"))
         rule = f"local all {user}" if by_socket or not address else f"host all {user} {ipaddress.ip_network(address)}"
-        text = "locks the daemon out: a running server keeps its previous rules, and a new cluster cannot be created"
+        text = "locks the daemon out, so a running server keeps its previous rules, and a new cluster cannot be created"
         yield warning(path, lines, text, f"add, for example: {rule} scram-sha-256")
 
 

@@ -19,8 +19,8 @@ from ..config.validation import validate_dynamic
 from ..domain.timing import MINIMA, Timing
 from .stored import from_store
 
-_SHARED = "a setting of the whole cluster: patronictl edit-config"
-_OWN = "belongs to each member's own file"
+_SHARED = "a cluster-wide setting; use patronictl edit-config"
+_OWN = "belongs in each member's configuration file"
 
 
 class Candidate(Struct, frozen=True):
@@ -77,7 +77,7 @@ def find_dynamic(read: Local) -> tuple[Dynamic, list[str]]:
     data, problem = from_store(local)
     if data:
         return Dynamic(data, "dynamic, store"), []
-    notes = [problem or "The store has no dynamic configuration yet."]
+    notes = [problem or "The DCS has no dynamic configuration yet."]
     cache = os.path.join(str(schema.lookup(local, "postgresql.data_dir") or ""), CACHE)
     try:
         with open(cache, encoding="utf-8") as file:
@@ -85,9 +85,9 @@ def find_dynamic(read: Local) -> tuple[Dynamic, list[str]]:
     except (OSError, ValueError):
         kept = None
     if isinstance(kept, dict) and kept:
-        return Dynamic(kept, f"dynamic, {cache}"), [*notes, f"Used in its place: the copy in {cache}"]
+        return Dynamic(kept, f"dynamic, {cache}"), [*notes, f"Using the local copy in {cache} instead"]
     first = schema.lookup(local, "bootstrap.dcs")
-    notes.append("Used in its place: bootstrap.dcs, as a new cluster would")
+    notes.append("Using bootstrap.dcs instead, as a new cluster would")
     return Dynamic(first if isinstance(first, Mapping) else {}, "dynamic, bootstrap.dcs"), notes
 
 

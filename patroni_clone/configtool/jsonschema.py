@@ -41,7 +41,7 @@ def json_schema() -> dict[str, Any]:
     for key in schema.LOCAL.values():
         _insert(root, key.path.split("."), key)
     for name in schema.FOREIGN_SECTIONS:
-        root["properties"][name] = {"description": "A store that is not served here; left alone."}
+        root["properties"][name] = {"description": "An unsupported DCS. The section is ignored."}
     dynamic = root["properties"]["bootstrap"]["properties"]["dcs"]
     for key in (*schema.DYNAMIC.values(), *server.CONTROLLED):
         _insert(dynamic, key.path.split("."), key)

@@ -68,9 +68,9 @@ def _permissions(local: Mapping[str, Any], files: Sequence[str]) -> Iterator[Fin
         except OSError:
             continue  # PATRONI_CONFIGURATION is not a file.
         if mode & stat.S_IWOTH:
-            yield error(file, None, "may be written by everybody", f"chmod o-w {file}")
+            yield error(file, None, "is world-writable", f"chmod o-w {file}")
         if secret and mode & stat.S_IROTH:
-            yield warning(file, None, "holds passwords and may be read by everybody", f"chmod 600 {file}")
+            yield warning(file, None, "contains passwords and is world-readable", f"chmod 600 {file}")
 
 
 def _created_directories(local: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
@@ -105,7 +105,7 @@ def _directories(local: Mapping[str, Any]) -> Iterator[Finding]:
         if not os.path.isdir(log_dir):
             yield error("log.dir", log_dir, "is not a directory")
         elif not os.access(log_dir, os.W_OK | os.X_OK):
-            yield error("log.dir", log_dir, "is not writable for this user")
+            yield error("log.dir", log_dir, "is not writable by this user")
     yield from _decision_log(local)
     if str(schema.lookup(local, "log.type") or "").lower() == "json" and not importlib.util.find_spec(
         "pythonjsonlogger"
@@ -129,7 +129,7 @@ def _decision_log(local: Mapping[str, Any]) -> Iterator[Finding]:
     given, text = schema.lookup(local, "journal_dir"), "decisions are not recorded"
     if given:
         if not (os.path.isdir(str(given)) and os.access(str(given), os.W_OK | os.X_OK)):
-            yield error("journal_dir", given, f"is no directory that this user can write to: {text}")
+            yield error("journal_dir", given, f"is not a directory that this user can write to: {text}")
         return
     above = os.path.dirname(os.path.abspath(str(schema.lookup(local, "postgresql.data_dir") or "")))
     if not schema.lookup(local, "log.dir") and os.path.isdir(above) and not os.access(above, os.W_OK | os.X_OK):
@@ -213,8 +213,8 @@ def _bind(host: str, port: int, look_up: Callable[..., list[Any]]) -> str | None
         if problem.errno == errno.EADDRINUSE:
             return f"Port {port} is already in use."
         if problem.errno == errno.EADDRNOTAVAIL:
-            return f"{host} is no address of this machine"
-        return f"{join_host_port(host, port)} cannot be listened on: {problem.strerror}"
+            return f"{host} is not an address of this machine"
+        return f"cannot listen on {join_host_port(host, port)}: {problem.strerror}"
     return None
 
 
@@ -237,7 +237,7 @@ def _stores(local: Mapping[str, Any]) -> Iterator[Finding]:
             shown = join_host_port(*address)
             unreachable.append(error(path, text, f"{_FAILED} {shown} is not reachable"))
     if len(unreachable) < len(addresses):
-        unreachable = [warning(f.path, f.value, f.message, "others answer") for f in unreachable]
+        unreachable = [warning(f.path, f.value, f.message, "other servers are reachable") for f in unreachable]
     yield from unreachable
 
 
@@ -292,9 +292,9 @@ def _commands(local: Mapping[str, Any]) -> Iterator[Finding]:
         if program and program != DEBIANS_COPY and shutil.which(program) is None:
             hint = "correct the path, or make it executable"
             if program == _CREATECLUSTER:
-                hint = "it is in Debian's package of Patroni. To create a cluster, remove bootstrap.method"
+                hint = "it is part of Debian's Patroni package. To create a cluster, remove bootstrap.method"
             if program.rpartition("/")[2] in _PATRONI_PROGRAMS:
-                hint = "it is a program of Patroni: keep Patroni installed for it, and name its whole path"
+                hint = "it is one of Patroni's programs, so keep Patroni installed and give the full path"
             yield warning(path, command, f"cannot be run: there is no program {program}", hint)
 
 
@@ -325,9 +325,9 @@ def _finding_for(section: str, correction: Correction) -> Finding:
     if correction.used is not None:
         return warning(path, value, "is out of range", f"{correction.used} would be used: {correction.why}")
     if correction.why:
-        return error(path, value, "is no value of this parameter", correction.why)
+        return error(path, value, "is not a valid value for this parameter", correction.why)
     hint = f"did you mean {correction.similar}?" if correction.similar else "check its name, and the server's version"
-    return error(path, value, "is no parameter of this server", hint)
+    return error(path, value, "is not a parameter of this server", hint)
 
 
 def _bin_dir(local: Mapping[str, Any]) -> str:
@@ -348,7 +348,7 @@ def _data_dir(local: Mapping[str, Any]) -> Iterator[Finding]:
     try:
         # `Path.exists` is avoided, because it hides every error since Python 3.14.
         if os.path.ismount(directory):
-            hint = "use a directory in it: these data cannot be moved aside for a new copy"
+            hint = "use a subdirectory, because a mount point cannot be renamed before a new base backup"
             yield warning(path, value, "is a mount point", hint)
         if not stat.S_ISDIR(directory.stat().st_mode):
             yield error(path, value, "is not a directory")
@@ -357,9 +357,9 @@ def _data_dir(local: Mapping[str, Any]) -> Iterator[Finding]:
     except (FileNotFoundError, NotADirectoryError):
         return
     except PermissionError:
-        yield warning(path, value, "cannot be looked into by this user", "run the check as the daemon's user")
+        yield warning(path, value, "cannot be read by this user", "run the check as the daemon's user")
     except OSError as problem:
-        yield error(path, value, "cannot be looked into", str(problem.strerror))
+        yield error(path, value, "cannot be read", str(problem.strerror))
 
 
 def _existing_cluster(local: Mapping[str, Any], path: str, value: str, directory: Path) -> Iterator[Finding]:

@@ -56,7 +56,7 @@ def generate_from(dsn: str | None, path: str | None, environ: MutableMapping[str
     try:
         config = patched(_read_configuration(dsn), variables)
     except (Refused, psycopg2.Error, OSError) as error:
-        prefix = "The server cannot be asked: " if isinstance(error, psycopg2.Error) else ""
+        prefix = "The server cannot be queried: " if isinstance(error, psycopg2.Error) else ""
         print(f"{prefix}{str(error).strip()}", file=sys.stderr)
         return 1
     return sample.write(config, path)

@@ -32,7 +32,7 @@ _BOOTSTRAP_COMMENT = """\
 # Used once, by the member that creates the cluster. A member without this section only joins.
 """
 _STORE_COMMENT = f"""
-# FIXME: the store where the members meet, the same for all: {" or ".join(schema.STORES)}.
+# FIXME: choose the DCS, which must be the same for all members: {" or ".join(schema.STORES)}.
 #etcd3:
 #  hosts:
 #  - 10.0.0.1:2379
@@ -40,8 +40,8 @@ _STORE_COMMENT = f"""
 #  - 10.0.0.3:2379
 """
 _DCS_COMMENT = """\
-  # The first dynamic configuration, shared by all members. Later edits here do nothing:
-  # change the running cluster with `patronictl edit-config`.
+  # The initial dynamic configuration, shared by all members. Later edits here have no effect.
+  # Change the running cluster with `patronictl edit-config`.
 """
 
 

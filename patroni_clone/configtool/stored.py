@@ -14,17 +14,17 @@ from ..domain.timing import Timing
 def from_store(local: Mapping[str, Any]) -> tuple[Mapping[str, Any] | None, str]:
     """Return the dynamic configuration, or None if there is none, and a message if the DCS could not be read."""
     if not local.get("scope"):
-        return None, "The store was not asked: scope is not defined."
+        return None, "The DCS was not queried: scope is not defined."
     try:
         config = resolved(local, leave=("postgresql", "bootstrap", "restapi", "ctl"))[0]
         dcs = create_dcs(config, Timing(20, 1, 3), ctl=True)
     except (DcsConfigError, ConfigError) as error:
-        return None, f"The store was not asked: {str(error).splitlines()[0]}"
+        return None, f"The DCS was not queried: {str(error).splitlines()[0]}"
     try:
         dcs.start(lambda key, kind: None)
         stored = dcs.get_cluster().config
     except (DcsError, DcsConfigError) as error:
-        return None, f"The store did not answer: {error}"
+        return None, f"The DCS did not respond: {error}"
     finally:
         dcs.close()
     return (stored.data if stored is not None and stored.valid else None), ""

@@ -174,7 +174,7 @@ class Backend(ABC):
     def _check_names(self) -> None:
         """Raise DcsConfigError if the namespace, the scope or the member's name cannot be part of a key."""
         if "/" in self.name:
-            raise DcsConfigError(f"name: {self.name!r} has a slash: no other member would find its key")
+            raise DcsConfigError(f"name: {self.name!r} contains a slash, so no other member would find its member key")
         for part in (*self.base.strip("/").split("/"), self.name):
             reason = self._why_invalid(part)
             if reason is not None:
@@ -190,4 +190,4 @@ class Backend(ABC):
             try:
                 self._on_change(key, kind)
             except Exception:
-                logger.exception("A change of %s could not be delivered", key)
+                logger.exception("A change of %s could not be reported to the HA loop", key)

@@ -380,7 +380,9 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
         """Return the value, or raise TooLarge if the DCS would not accept it."""
         size = len(value.encode())
         if size > self.largest_value:
-            raise TooLarge(f"{self.base}{key} would have {size} bytes, the store takes {self.largest_value}")
+            raise TooLarge(
+                f"{self.base}{key} would have {size} bytes, but the DCS accepts at most {self.largest_value}"
+            )
         return value
 
     def _best_effort(self, what: str, operation: Callable[[], bool], *, always: bool = False) -> bool:

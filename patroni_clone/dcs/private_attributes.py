@@ -21,8 +21,8 @@ def require_attributes(extra: str, library: str, attributes: Attributes) -> None
     missing = [f"{cls.__name__}.{name}" for cls, names in attributes.items() for name in names if not _has(cls, name)]
     if missing:
         raise DcsConfigError(
-            f"{extra}: this version of {library} is not supported, it has no {', '.join(missing)}. "
-            f"Install a supported version with: pip install 'patroni-clone[{extra}]'"
+            f"{extra}: this version of {library} is not supported, because it has no {', '.join(missing)}. Install a "
+            f"supported version with: pip install 'patroni-clone[{extra}]'"
         )
 
 

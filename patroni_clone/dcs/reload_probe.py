@@ -66,7 +66,7 @@ class ReloadProbe:
                 reason = str(error) or repr(error)
                 if reason != last_reason and self._wanted is attempt:
                     last_reason = reason
-                    text = "The new settings of %s do not work, the former ones stay in use: %s"
+                    text = "The new settings of %s do not work, so the previous ones stay in use: %s"
                     unexpected = not isinstance(error, (DcsError, DcsConfigError))
                     logger.error(text, self._store, last_reason, exc_info=unexpected)
             finally:

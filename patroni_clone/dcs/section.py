@@ -26,7 +26,7 @@ def _refuse(key: Key, value: object) -> None:
     if len(key.choices) == 2:
         raise DcsConfigError(f"{key.path}: {value!r} is neither {' nor '.join(key.choices)}")
     if key.choices:
-        raise DcsConfigError(f"{key.path}: {value!r} is none of {', '.join(key.choices)}")
+        raise DcsConfigError(f"{key.path}: {value!r} is not one of {', '.join(key.choices)}")
     if key.kind in _PROBLEMS:
         raise DcsConfigError(f"{key.path}: {value!r} {_PROBLEMS[key.kind]}")
     raise DcsConfigError(f"{key.path}: expected {key.expected}")  # The value may be secret.

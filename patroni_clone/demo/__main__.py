@@ -32,14 +32,16 @@ def _on_signal(number: int, _: FrameType | None) -> None:
 def _arguments() -> argparse.Namespace:
     parser = Parser(
         prog="patroni_demo",
-        description="Three members on this machine, embedded raft: the leader is killed, another one takes over, the "
-        "dead one comes back. Then the cluster runs on until Ctrl-C.",
+        description="Run three members on this machine with embedded raft. The demo kills the primary, shows the "
+        "failover, and lets the former primary rejoin. The cluster then keeps running until Ctrl-C.",
     )
-    parser.add_argument("--exit", action="store_true", help="end after the last act instead of waiting for Ctrl-C")
+    parser.add_argument("--exit", action="store_true", help="exit after the last step instead of waiting for Ctrl-C")
     parser.add_argument(
-        "--dir", metavar="DIR", help="an empty or new directory for everything (default: a temporary one)"
+        "--dir", metavar="DIR", help="an empty or new directory for all files (default: a temporary one)"
     )
-    parser.add_argument("--bin-dir", metavar="DIR", help="PostgreSQL's programs (default: the newest that is found)")
+    parser.add_argument(
+        "--bin-dir", metavar="DIR", help="directory of PostgreSQL's programs (default: the newest installed version)"
+    )
     return parser.parse_args()
 
 
@@ -56,9 +58,9 @@ def main() -> int:
 def _main() -> int:
     arguments = _arguments()
     if os.geteuid() == 0:
-        return _fail("PostgreSQL refuses to run as root. Run this as another account, or run scripts/demo.")
+        return _fail("PostgreSQL refuses to run as root. Run this as another OS user, or run scripts/demo.")
     if not importlib.util.find_spec("pysyncobj"):
-        return _fail("the raft store's library is missing. Install it: pip install 'patroni-clone[raft]'")
+        return _fail("the raft library is missing. Install it: pip install 'patroni-clone[raft]'")
     try:
         bin_dir = programs.find_bin_dir(arguments.bin_dir)
         directory = _directory(arguments.dir)
@@ -94,7 +96,7 @@ def _play(story: Story, *, wait: bool, keep: bool) -> int:
         story.play()
         story.what_next(runs_on=wait)
         if wait:
-            tell("Ctrl-C ends it.")
+            tell("Press Ctrl-C to stop.")
             while True:
                 signal.pause()
     except Ended:
@@ -106,7 +108,9 @@ def _play(story: Story, *, wait: bool, keep: bool) -> int:
         # From here on, a signal must not interrupt the shutdown, or servers would be left running.
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)
-        _try_print("Stopping all daemons and servers. This takes up to 30 s: the last leader waits for a successor ...")
+        _try_print(
+            "Stopping all daemons and servers. This takes up to 30 s, because the last leader waits for a successor ..."
+        )
         story.end()
         if keep or code:
             _try_print(f"All files are kept in {story.directory}")

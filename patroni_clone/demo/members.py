@@ -37,7 +37,7 @@ def wait_until(condition: Callable[[], T | None], seconds: float, what: str, *, 
         if value:
             return value
         if passed > seconds:
-            raise NotInTime(f"not within {seconds:g} s: {what}")
+            raise NotInTime(f"timed out after {seconds:g} s while waiting for {what}")
         time.sleep(max(interval, min(0.5, passed / 10)))
 
 
@@ -193,7 +193,7 @@ def end_all(members: Sequence[Member], seconds: float = 30.0) -> None:
     for member in left:
         member.kill_postmaster(signal.SIGCONT)
         try:
-            wait_until(lambda member=member: not member.postmaster(), 5, "the end of a server")  # type: ignore[misc]
+            wait_until(lambda member=member: not member.postmaster(), 5, "a server to stop")  # type: ignore[misc]
         except NotInTime:
             member.kill_postmaster()
 

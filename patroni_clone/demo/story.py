@@ -118,18 +118,18 @@ class Story:
 
     def begin(self) -> None:
         tell(f"Three members of a cluster in {self.directory}")
-        tell(f"  {programs.postgres_version(self.bin_dir)} from {self.bin_dir}; the store is raft, inside the daemons")
+        tell(f"  {programs.postgres_version(self.bin_dir)} from {self.bin_dir}; the DCS is raft, inside the daemons")
         tell(f"  ttl {TTL} s, loop_wait {LOOP_WAIT} s, retry_timeout {RETRY_TIMEOUT} s, to make the wait shorter")
-        tell("  (the defaults are 30, 10 and 10: a takeover after a sudden death takes about ttl)")
+        tell("  (the defaults are 30, 10 and 10; a failover after a machine failure takes about ttl)")
         tell()
 
     def bootstrap(self) -> Member:
-        tell("1. Bootstrap: one member creates the database, the others copy it and stream")
+        tell("1. Bootstrap: one member creates the database, and the others clone it and stream")
         began = time.monotonic()
         for member in self.members:
             member.start()
-        leader = self._wait(lambda: current_leader(self.members), 120, "a leader that takes writes")
-        tell(f"   {leader.name} takes writes after {time.monotonic() - began:.1f} s")
+        leader = self._wait(lambda: current_leader(self.members), 120, "a primary that accepts writes")
+        tell(f"   {leader.name} accepts writes after {time.monotonic() - began:.1f} s")
         others = {m.name for m in self.members if m is not leader}
         self._wait(lambda: streaming(self.members) >= others, 120, "two streaming replicas")
         tell(f"   both replicas stream after {time.monotonic() - began:.1f} s")
@@ -145,7 +145,7 @@ class Story:
 
     def kill_leader(self, leader: Member) -> Member:
         daemon = leader.process.pid if leader.process else 0
-        tell("3. The leader's machine dies: SIGKILL for its daemon and its server")
+        tell("3. The primary's machine dies (SIGKILL for its daemon and its server)")
         tell(f"   kill -9 {daemon} {leader.postmaster() or ''}".rstrip() + f"   ({leader.name})")
         died = time.monotonic()
         leader.kill()
@@ -153,7 +153,7 @@ class Story:
         self._wait(lambda: self.writer.acknowledged_since(died + 1), 120, "an acknowledged row on the new leader")
         gap = self.writer.longest_silence(died - 1)
         lost = self.writer.missing(successor.pg_port)
-        tell(f"   {successor.name} took over: writes were refused for {gap:.1f} s")
+        tell(f"   {successor.name} was promoted. Writes failed for {gap:.1f} s")
         tell("   " + self._describe_loss(lost))
         self._print_table(lambda view: any(r.get("role") == "leader" and r["name"] == successor.name for r in view))
         return successor
@@ -161,15 +161,15 @@ class Story:
     def _describe_loss(self, lost: list[int]) -> str:
         if lost:
             raise NotInTime(f"{len(lost)} acknowledged rows are missing, which must never happen in synchronous mode")
-        return f"of {self.writer.acknowledged} acknowledged rows none is missing (synchronous_mode is on)"
+        return f"none of the {self.writer.acknowledged} acknowledged rows is missing (synchronous_mode is on)"
 
     def bring_back(self, member: Member, leader: Member) -> None:
         tell(f"4. {member.name} comes back")
         began, log_offset = time.monotonic(), member.log_size()
         member.start()
-        self._wait(lambda: member.name in streaming(self.members), 120, f"{member.name} streams again")
+        self._wait(lambda: member.name in streaming(self.members), 120, f"{member.name} to stream again")
         rewound = "running pg_rewind from" in member.log_text(log_offset)
-        how = "after pg_rewind" if rewound else "without pg_rewind, it had not diverged"
+        how = "after pg_rewind" if rewound else "without pg_rewind, because it had not diverged"
         tell(f"   it follows {leader.name} and streams after {time.monotonic() - began:.1f} s ({how})")
         self._print_table(_all_stream)
 
@@ -181,7 +181,7 @@ class Story:
         def watched() -> T | None:
             nonlocal printed_at
             if any(m.process is not None and m.process.poll() not in (None, -signal.SIGKILL) for m in self.members):
-                raise NotInTime("a daemon ended by itself, see its log")
+                raise NotInTime("a daemon exited unexpectedly; see its log")
             value = condition()
             if not value and time.monotonic() - printed_at > 5:
                 printed_at = time.monotonic()
@@ -220,16 +220,19 @@ class Story:
         url = f"postgresql://postgres@{servers}/postgres?target_session_attrs=read-write"
         psql = os.path.join(self.bin_dir, "psql")
         rest = f"http://{LOCALHOST}:{self.members[0].rest_port}"
-        runs = "The cluster runs on, and the application writes. Try:"
-        tell(runs if runs_on else "Without --exit the cluster would run on, and you could try:")
+        runs = "The cluster keeps running, and the application keeps writing. Try:"
+        tell(runs if runs_on else "Without --exit the cluster would keep running, and you could try:")
         tell(f"  {ctl} -c {config} list")
         tell(f"  {ctl} -c {config} explain")
         leader = current_leader(self.members) or self.members[0]
         if leader.process:
             patroni = programs.command("patroni", "patroni_clone")
             pid = leader.process.pid
-            tell(f"  kill -9 {pid}    # the daemon of {leader.name}, which leads now: {TTL} s later another one does")
-            tell(f"  {patroni} {shlex.quote(str(leader.config_file))}    # then brings it back")
+            tell(
+                f"  kill -9 {pid}    # kills the daemon of the primary, {leader.name}; a standby is promoted within "
+                f"about {TTL} s"
+            )
+            tell(f"  {patroni} {shlex.quote(str(leader.config_file))}    # starts that daemon again")
         tell(f"  {ctl} -c {config} doctor")
         tell(f"  {ctl} -c {config} switchover")
         tell(f"  {ctl} -c {config} edit-config")

@@ -96,7 +96,9 @@ def _whole(default: int, description: str, *, minimum: int | None = 0, **options
 
 def _timeout(description: str) -> Setting[int | None]:
     """Declare a timeout whose default is `ttl`; see `Dynamic.seconds`."""
-    return Setting(None, "integer", None, f"{description}; -1: forever. The default is `ttl`", minimum=-1, unit="s")
+    return Setting(
+        None, "integer", None, f"{description}. -1 means no limit. The default is `ttl`", minimum=-1, unit="s"
+    )
 
 
 def _switch(default: bool, description: str, **options: Any) -> Setting[bool]:
@@ -128,44 +130,57 @@ class Dynamic(Struct, frozen=True, dict=True):
     # ---------------------------------------------------------------- failover
 
     maximum_lag_on_failover = _whole(
-        1048576, "bytes of WAL that a candidate may lack; 0: it must have all that the leader last published", unit="B"
+        1048576,
+        "maximum number of bytes by which a standby may lag and still be promoted. With 0, it must have all WAL "
+        "that the leader last published",
+        unit="B",
     )
     maximum_lag_on_syncnode = _whole(
-        -1, "bytes of WAL that a synchronous standby may lack before another one replaces it; 0 or less: no limit",
+        -1, "maximum number of bytes by which a synchronous standby may lag before another standby replaces it. 0 or "
+        "less means no limit",
         minimum=None, unit="B",
     )  # fmt: skip
-    max_timelines_history = _whole(0, "timeline switches that the key `history` keeps; 0: all")
+    max_timelines_history = _whole(0, "number of timeline switches that the key `history` keeps. 0 keeps all")
     primary_start_timeout = _whole(
-        300, "time that a crashed primary gets to recover before a standby takes over; 0: a standby takes over at once",
+        300, "time that a crashed primary may take to recover before the cluster fails over. With 0, it fails over "
+        "immediately",
         unit="s", formerly=("master_start_timeout",),
     )  # fmt: skip
     primary_stop_timeout = _whole(
-        0, "time that a stop of the primary may take before the daemon kills the server; 0 or less: no limit. "
+        0, "time that a stop of the primary may take before the daemon kills the server. 0 or less means no limit. "
         "Applies only with `synchronous_mode`", minimum=None, unit="s", formerly=("master_stop_timeout",),
     )  # fmt: skip
     primary_race_backoff = _whole(
-        0, "time that a standby which still receives WAL waits before it joins the leader race; 0: none", unit="s"
+        0,
+        "time that a standby which still receives WAL waits before it joins the leader race. 0 disables the wait",
+        unit="s",
     )
     primary_return_timeout = _timeout(
-        "time that a standby which lacks commits of a cleanly stopped primary waits for a member that has them, before "
-        "`maximum_lag_on_failover` applies"
+        "time that a standby which lacks commits of a cleanly stopped primary waits for a member that has them. "
+        "Afterwards `maximum_lag_on_failover` applies"
     )
     check_timeline = _switch(
-        False, "a candidate must be on the latest timeline; not asked in the synchronous modes and in standby clusters"
+        False,
+        "promote only a standby that is on the latest timeline. Does not apply in the synchronous modes or in "
+        "standby clusters",
     )
-    failsafe_mode = _switch(False, "while the store is down, the primary continues as long as all members agree")
-    pause = _switch(False, "maintenance mode: the daemons neither start, stop, promote nor demote a server")
+    failsafe_mode = _switch(
+        False, "keep the primary running while the DCS is unreachable, as long as all members agree"
+    )
+    pause = _switch(False, "maintenance mode, in which the daemons do not start, stop, promote or demote any server")
 
     # ---------------------------------------------------------------- a leader that cannot serve
 
-    @_setting("mapping", None, "a leader that holds the lock and cannot write gives way to a member that can")
+    @_setting("mapping", None, "automatic failover from a primary that holds the leader lock but cannot write")
     def unable_primary(self) -> Mapping[str, Any]:
         value = self.data.get("unable_primary")
         return value if isinstance(value, Mapping) else {}
 
     @_setting(
-        "text", "on", "what a leader does that holds the lock and cannot write. on: it hands over to a member that "
-        "can; watch: it only reports that it would; off: nothing is probed", path="unable_primary.mode",
+        "text", "on",
+        "what a primary does if it holds the leader lock but cannot write. on: it steps down in favour of a "
+        "member that can write; watch: it only reports that it would step down; off: no health probes run",
+        path="unable_primary.mode",
         choices=("on", "watch", "off", "true", "false", "yes", "no", "1", "0"),
     )  # fmt: skip
     def unable_mode(self) -> UnableMode:
@@ -175,33 +190,36 @@ class Dynamic(Struct, frozen=True, dict=True):
         return "on" if parse_bool(value) else "off"
 
     unable_after = _whole(
-        60, "time without one success of a probe until the leader counts as unable; half of it if the failures are of "
-        "a kind that load cannot cause. Each change of leader within the last hour doubles it", minimum=10, unit="s",
+        60, "time without a successful health probe after which the primary counts as unhealthy. It is halved for "
+        "failures that load cannot cause, and doubled for each leader change in the past hour", minimum=10, unit="s",
         path="unable_primary.after",
     )  # fmt: skip
     unable_may_lose = _switch(
-        False, "after a second `unable_primary.after` a member within `maximum_lag_on_failover` takes over from a "
-        "leader that hangs, though it lacks some WAL; false: only a member that has received all of it",
+        False, "after another `unable_primary.after`, fail over from a hung primary to a standby within "
+        "`maximum_lag_on_failover`, even if that loses commits. If false, only a standby that has received all "
+        "WAL is promoted",
         path="unable_primary.may_lose",
     )  # fmt: skip
     unable_crashes = _whole(
-        4, "crashes of the server within `unable_primary.within` that make the leader unable. Each change of leader "
-        "within the last hour doubles the number", minimum=1, path="unable_primary.crashes",
+        4, "number of server crashes within `unable_primary.within` after which the primary counts as unhealthy. "
+        "Each leader change in the past hour doubles it", minimum=1, path="unable_primary.crashes",
     )  # fmt: skip
     unable_within = _whole(
-        600, "time in which crashes count", minimum=10, unit="s", path="unable_primary.within"
+        600, "period within which crashes are counted", minimum=10, unit="s", path="unable_primary.within"
     )  # fmt: skip
     unable_reserve = _switch(
-        True, "a file of two WAL segments, or of a tenth of the free space if that is less, is kept on the disks of "
-        "data and WAL, and removed when the disk is full and the server has to stop: the last checkpoint needs the "
-        "room", path="unable_primary.reserve",
+        True, "reserve disk space for the shutdown checkpoint. A file of two WAL segments (at most a tenth of the free "
+        "space) is kept on the data and WAL disks, and is removed when a full disk forces the server to stop",
+        path="unable_primary.reserve",
     )  # fmt: skip
 
     # ---------------------------------------------------------------- synchronous replication
 
     @_setting(
-        "text", "off", "commits wait for standbys, and only these may take over; quorum: any of them will do. No "
-        "effect in a standby cluster", choices=("on", "off", "true", "false", "yes", "no", "1", "0", "quorum"),
+        "text", "off",
+        "use synchronous replication, and promote only synchronous standbys. With quorum, a commit waits for any "
+        "of the standbys instead of particular ones. Has no effect in a standby cluster", choices=("on", "off", "true",
+        "false", "yes", "no", "1", "0", "quorum"),
     )  # fmt: skip
     def synchronous_mode(self) -> SyncMode:
         value = Dynamic.synchronous_mode.given(self.data)
@@ -211,22 +229,25 @@ class Dynamic(Struct, frozen=True, dict=True):
             return "quorum"
         return "on" if parse_bool(value) else "off"
 
-    synchronous_mode_strict = _switch(False, "commits wait even if no standby is connected")
+    synchronous_mode_strict = _switch(False, "make commits wait even if no standby is connected")
     synchronous_standby_timeout = _timeout(
-        "time that commits wait for a synchronous standby that has stopped answering, if no other one can replace it"
+        "time that commits wait for a synchronous standby that has stopped responding, if no other standby can "
+        "replace it"
     )
 
     @_setting(
-        "integer", 1, "standbys that a commit waits for; 0: none, and no standby takes over automatically. At least 1 "
-        "with `synchronous_mode_strict`", minimum=0,
+        "integer", 1,
+        "number of standbys that a commit waits for. With 0, commits do not wait and there is no automatic "
+        "failover. At least 1 with `synchronous_mode_strict`", minimum=0,
     )  # fmt: skip
     def synchronous_node_count(self) -> int:
         count = parse_int(Dynamic.synchronous_node_count.given(self.data)) or 0
         return max(count, 1) if self.synchronous_mode_strict else count
 
     @_setting(
-        "text", "any", "the sites that supply the synchronous standbys, as seen from the leader's `site`. `off` and "
-        "`false` mean `any`. No effect without `synchronous_mode`",
+        "text", "any",
+        "the sites that supply the synchronous standbys, relative to the leader's `site`. `off` and `false` mean "
+        "`any`. Has no effect without `synchronous_mode`",
         choices=(*_CROSS_SITE_MODES, *(m.replace("_", "-") for m in _CROSS_SITE_MODES if "_" in m), "off", "false"),
     )  # fmt: skip
     def synchronous_cross_site(self) -> CrossSiteMode:
@@ -236,21 +257,26 @@ class Dynamic(Struct, frozen=True, dict=True):
     # ---------------------------------------------------------------- slots
 
     use_slots = _switch(
-        True, "replication slots keep WAL for the members", path="postgresql.use_slots",
+        True, "use replication slots to retain WAL for the members", path="postgresql.use_slots",
         misread=False,  # as in earlier versions, where `n` and `disabled` turned them off
     )  # fmt: skip
     member_slots_ttl = _whole(
-        1800, "time that the replication slot of an unreachable member is kept; 0: it is dropped at once", unit="s"
+        1800,
+        "time that the replication slot of an unreachable member is kept. With 0, it is dropped immediately",
+        unit="s",
     )
 
     keep_former_primary_slots = _switch(
-        False, "a former primary keeps the logical slots that neither `slots` nor `ignore_slots` names; false: it "
-        "drops them when another server has become the primary, because they retain WAL",
+        False,
+        "let a former primary keep the logical slots that neither `slots` nor `ignore_slots` names. If false, it "
+        "drops them after another server has become the primary, because they retain WAL",
     )  # fmt: skip
 
     manage_synchronized_standby_slots = _switch(
-        False, "logical subscribers get no change before the synchronous standbys have it: the leader's "
-        "synchronized_standby_slots names their slots. PostgreSQL 17 and later, with `synchronous_mode`",
+        False,
+        "list the slots of the synchronous standbys in the primary's synchronized_standby_slots, so that logical "
+        "subscribers receive no change before those standbys have it. Requires PostgreSQL 17 or later and "
+        "`synchronous_mode`",
     )  # fmt: skip
 
     @_setting(
@@ -266,7 +292,10 @@ class Dynamic(Struct, frozen=True, dict=True):
         return {}
 
     @_setting(
-        "list", None, "slots that the daemon never drops: mappings of name, type, database, plugin", privileged=False
+        "list",
+        None,
+        "slots that the daemon never drops. Each entry is a mapping of name, type, database and plugin",
+        privileged=False,
     )
     def ignore_slots(self) -> tuple[Mapping[str, Any], ...]:
         value = self.data.get("ignore_slots")
@@ -275,7 +304,8 @@ class Dynamic(Struct, frozen=True, dict=True):
     # ---------------------------------------------------------------- standby cluster
 
     @_setting(
-        "mapping", None, "this whole cluster replicates from a server outside; needs `host`, `port` or "
+        "mapping", None,
+        "make this a standby cluster, which replicates from a remote server. Requires `host`, `port` or "
         "`restore_command`",
     )  # fmt: skip
     def standby_cluster(self) -> Mapping[str, Any] | None:

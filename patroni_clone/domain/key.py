@@ -43,11 +43,11 @@ EXPECTED: Mapping[Kind, str] = {
     "mapping": "a mapping ('key: value' lines, indented)",
     "list": "a list ('- value' lines)",
     "options": "a list ('- value' lines) or a mapping ('key: value' lines)",
-    "hosts": "a list, or a text with commas between its parts",
-    "names": "a list, or a text with commas between its parts",
+    "hosts": "a list, or a comma-separated string",
+    "names": "a list, or a comma-separated string",
     "address": "HOST:PORT",
-    "host": "a host name or an address without port",
-    "format": "a text or a list of field names",
+    "host": "a host name or an address without a port",
+    "format": "a string or a list of field names",
     "any": "a value",
 }
 SECRET_SOURCES = ("file", "command")
@@ -236,9 +236,9 @@ class Key(Struct, frozen=True):
         if not self.secret:
             return ()
         texts = {
-            "file": f"file whose first line is used as {self.path.rpartition('.')[2]}; read again at each reload",
-            "command": f"command whose first line of output is used as {self.path.rpartition('.')[2]}; "
-            "run at start and at each reload, without a shell",
+            "file": f"file whose first line is used as {self.path.rpartition('.')[2]}. It is read again at each reload",
+            "command": f"command whose first line of output is used as {self.path.rpartition('.')[2]}. It runs "
+            "without a shell, at startup and at each reload",
         }
         return tuple(
             replace(self, path=f"{self.path}_{source}", description=texts[source], secret=False)

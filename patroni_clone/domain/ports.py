@@ -576,4 +576,4 @@ class NoHealthChecks:
         pass
 
     def kill(self) -> Sequence[str]:
-        return ("nothing can be killed here",)
+        return ("this server cannot be killed",)

@@ -95,7 +95,7 @@ def _check_complete(text: str, read: list[datetime]) -> None:
     only_time = (first.month, first.day, second.month, second.day) == (1, 1, 2, 2)
     without_year = (first.month, first.day) == (second.month, second.day)
     if not _CLOCK.search(text) or not (only_time or without_year):
-        raise ValueError("it names neither a whole date nor a time like 03:00")
+        raise ValueError("it contains neither a complete date nor a time such as 03:00")
 
 
 def _with_year_first(match: re.Match[str]) -> str:
@@ -169,7 +169,7 @@ def _localize(moment: datetime, zone: tzinfo | None) -> datetime:
         return moment
     there = moment.replace(tzinfo=zone)
     if not tz.datetime_exists(there):
-        raise ValueError("clocks are put forward over this time: it does not exist")
+        raise ValueError("this time does not exist, because daylight saving time skips it")
     if tz.datetime_ambiguous(there):
         raise TwoReadings(*(_with_fixed_offset(tz.enfold(there, fold)).isoformat() for fold in (0, 1)))
     return there

@@ -21,15 +21,17 @@ FAST_MINIMA: Mapping[str, int] = {"ttl": 5, "loop_wait": 1, "retry_timeout": 2}
 LONGEST = 86400
 """The maximum of each timer, in seconds. No DCS keeps a session for much longer."""
 KEYS = (
-    Key("ttl", "integer", TTL, "time after which the leader lock expires unless it is renewed; at least "
-        "`loop_wait` + 2 * `retry_timeout`", "dynamic", minimum=FAST_MINIMA["ttl"], unit="s"),
+    Key("ttl", "integer", TTL,
+        "time after which the leader lock expires unless it is renewed. It must be at least `loop_wait` + 2 * "
+        "`retry_timeout`", "dynamic", minimum=FAST_MINIMA["ttl"], unit="s"),
     Key("loop_wait", "integer", LOOP_WAIT, "time between two cycles of the daemon", "dynamic",
         minimum=FAST_MINIMA["loop_wait"], unit="s"),
-    Key("retry_timeout", "integer", RETRY_TIMEOUT, "time that one operation on the store may take, retries included",
+    Key("retry_timeout", "integer", RETRY_TIMEOUT, "time that one operation on the DCS may take, including retries",
         "dynamic", minimum=FAST_MINIMA["retry_timeout"], unit="s"),
-    Key("fast_failover", "boolean", False, f"`ttl` may be {FAST_MINIMA['ttl']} instead of "
-        f"{MINIMA['ttl']} seconds or more, `retry_timeout` {FAST_MINIMA['retry_timeout']} instead of "
-        f"{MINIMA['retry_timeout']}: a faster takeover, and less tolerance for a slow store", "dynamic"),
+    Key("fast_failover", "boolean", False,
+        f"lower the minimum of `ttl` from {MINIMA['ttl']} to {FAST_MINIMA['ttl']} seconds, and that of "
+        f"`retry_timeout` from {MINIMA['retry_timeout']} to {FAST_MINIMA['retry_timeout']}. Failover is then faster, "
+        "but a slow DCS is tolerated less", "dynamic"),
 )  # fmt: skip
 """The timers as settings of the dynamic configuration."""
 

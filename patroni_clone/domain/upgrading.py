@@ -11,7 +11,7 @@ from .python310 import StrEnum
 
 Level = Literal["error", "accept", "warning"]
 """An `error` must be fixed, an `accept` can be accepted by its name, and a `warning` is only reported."""
-_TOO_OLD = "its daemon is too old for it"
+_TOO_OLD = "its daemon is too old to support major upgrades"
 
 
 class Phase(StrEnum):
@@ -171,7 +171,7 @@ class Examination(Struct, frozen=True):
 
 def unexamined(member: str, why: str) -> Examination:
     """Return the examination for a member that did not run the checks."""
-    text = f"gave no answer to the check: {why}"
+    text = f"did not run the checks: {why}"
     fix = "Upgrade its daemon first" if why == _TOO_OLD else "Make sure that its daemon runs and is reachable"
     return Examination((Finding("members", "error", text, fix, member),))
 

@@ -223,7 +223,7 @@ def split_host_port(address: str, default_port: int | None = None) -> tuple[str,
     for n, part in enumerate(hosts[:-1]):
         own = re.fullmatch(r"([^:]+|\[.*\]):([0-9]+)", part)
         if own and int(own[2]) != number:
-            raise AddressError(address, "all hosts have one port, which stands at the end", "HOST,HOST:PORT")
+            raise AddressError(address, "all hosts share one port, which must come last", "HOST,HOST:PORT")
         hosts[n] = own[1] if own else part
     return ",".join(part.strip("[]") for part in hosts), number
 
@@ -256,7 +256,7 @@ def parse_lsn(text: str) -> int:
     """Convert ``X/X`` to the position in bytes from 0/0. Raises ValueError."""
     match = _LSN.fullmatch(text)
     if match is None:
-        raise ValueError(f"{text[:40]!r} is not a position in the WAL")
+        raise ValueError(f"{text[:40]!r} is not a WAL position (LSN)")
     return (int(match[1], 16) << 32) | int(match[2], 16)
 
 

@@ -86,7 +86,7 @@ class Access:
             403,
             f"{found}: this runs programs, loads libraries or admits logins. The REST API has no password, so only "
             f"this machine and the members may set it. Set restapi.authentication on all members, or {local_command}, "
-            "or allow it to everybody with restapi.commands_without_authentication: true",
+            "or allow it for all clients with restapi.commands_without_authentication: true",
         )
 
     def _is_local_or_member(self, request: HttpRequest, view: Cluster | None) -> bool:

@@ -82,7 +82,7 @@ def failsafe_ping(content: Mapping[str, Any], ttl: str | None) -> FailsafePing:
     """Parse the body and the `ttl` header of POST /failsafe. Raises a Reply with status 400 if no member is named."""
     texts = {key: content.get(key) for key in ("name", "conn_url", "api_url")}
     if not texts["name"] or not all(value is None or isinstance(value, str) for value in texts.values()):
-        raise Reply(error_page(400, "name, conn_url and api_url must be texts, and name must not be empty"))
+        raise Reply(error_page(400, "name, conn_url and api_url must be strings, and name must not be empty"))
     slots = content.get("slots")
     known = {k: v for k, v in slots.items() if isinstance(v, int)} if isinstance(slots, Mapping) else {}
     seconds = parse_int(ttl) if ttl else None

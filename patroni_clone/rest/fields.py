@@ -47,7 +47,7 @@ def check_fields(content: Mapping[str, Any], known: Sequence[str]) -> None:
     missing = [name for name in known if name not in given]
     for name in [name for name in content if name not in known and content[name] is not None][:MOST_NAMED]:
         if meant := similar(name[:_LONGEST_NAME].lower().replace("-", "_"), missing, _NEAR_MISS):
-            refuse(400, f"Unknown field {name!r}, did you mean {meant}? Known are {', '.join(known)}")
+            refuse(400, f"Unknown field {name!r}. Did you mean {meant}? The known fields are {', '.join(known)}")
 
 
 def report_ignored(request: HttpRequest, known: Sequence[str], operation: Callable[[], Response]) -> Response:

@@ -59,11 +59,11 @@ class Forwarder:
         seconds = READ_SECONDS if request.method == "GET" else OPERATION_SECONDS
         url = endpoint_url(member.api_url, request.segment)
         level = logging.DEBUG if request.method == "GET" else logging.INFO  # An open web page polls every few seconds.
-        logger.log(level, "Forwarding %s %s of %s to %s", request.method, request.path, request.client, url)
+        logger.log(level, "Forwarding %s %s from %s to %s", request.method, request.path, request.client, url)
         try:
             answer = self.client_for(request).request(request.method, url, _text(request.body), seconds, headers)
         except ApiUnreachable as error:
-            return error_page(504, f"{name} does not answer: {error}. The operation may have started")
+            return error_page(504, f"{name} does not respond: {error}. The operation may have started")
         kind = _CONTENT_TYPES.get(answer.headers.get("content-type", ""), TEXT)
         return Response(answer.status, answer.text.encode(), kind, HARMLESS)
 

@@ -132,7 +132,7 @@ def json_object(request: HttpRequest, *, required: bool) -> dict[str, Any]:
         raise Reply(error_page(411))
     if not request.body:
         if required:
-            raise Reply(error_page(400, "the request has no body, a JSON object is expected"))
+            raise Reply(error_page(400, "the request has no body, but a JSON object is expected"))
         return {}
     try:
         # Given bytes, json.loads also accepts UTF-16 and byte order marks.

@@ -41,7 +41,7 @@ def wait_for_name_server(settings: Settings) -> None:
             return
         except (OSError, UnicodeError) as error:
             if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
-                text = "No name server gives the address of restapi.listen, '%s'. Trying again in %d seconds"
+                text = "The host name in restapi.listen, '%s', cannot be resolved. Trying again in %d seconds"
             elif isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL:
                 text = (
                     "No interface of this machine has the address of restapi.listen, '%s'. Trying again in %d seconds"
@@ -122,7 +122,7 @@ def tls_context(settings: TlsSettings | None) -> ssl.SSLContext | None:
             setting = "restapi.ciphers"
             context.set_ciphers(settings.ciphers)
     except (OSError, ValueError) as error:
-        raise RestConfigError(f"{setting} can not be used: {error}") from error
+        raise RestConfigError(f"{setting} cannot be used: {error}") from error
     modes = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
     context.verify_mode = modes[settings.verify_client]
     return context

@@ -317,7 +317,7 @@ class Handover:
         others = [m for m in cluster.members if m.name != cluster.leader_name and self.site in (None, m.site)]
         if self.candidate:
             if self.candidate == cluster.leader_name:
-                refuse(412, f"{self.action} is not possible: {self.candidate} is the leader already")
+                refuse(412, f"{self.action} is not possible: {self.candidate} is already the leader")
             if self.action == "switchover" and synchronous and not cluster.sync.lists(self.candidate):
                 refuse(412, "candidate name does not match with sync_standby")
             member = cluster.member(self.candidate)
@@ -379,7 +379,7 @@ class Handover:
         for member in members:
             answer = answers.get(member.name)
             if answer is None or answer.error:
-                reason = f"its REST API did not answer usefully ({answer.error if answer else 'not asked'})"
+                reason = f"its REST API returned no usable response ({answer.error if answer else 'not asked'})"
             elif member.tags.nofailover:
                 reason = "it has the tag nofailover"
             elif answer.watchdog_failed:
@@ -410,7 +410,7 @@ class Handover:
             try:
                 cluster = self._node.fresh_cluster()
             except DcsError as error:
-                logger.info("%s: the store cannot be read, trying again: %s", name, error)
+                logger.info("%s: the DCS cannot be read; retrying: %s", name, error)
                 continue
             leader = cluster.leader_name
             if leader and leader != former:
@@ -418,7 +418,12 @@ class Handover:
             if _leader_field(cluster, PREPARING):
                 seconds = extended
             stop = None if leader else cluster.status.clean_stop
-            waits = f". No leader yet: waiting for {' or '.join(stop.members)} with all WAL" if stop else ""
+            waits = (
+                f". There is no leader yet, because the cluster is waiting for {' or '.join(stop.members)}, which has "
+                "all WAL"
+                if stop
+                else ""
+            )
             if cluster.failover is None or cluster.failover.empty:
                 if former and not leader:
                     continue  # The old primary has stopped, and an election will follow.

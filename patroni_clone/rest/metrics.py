@@ -49,13 +49,18 @@ def _server(facts: Facts) -> Iterator[Metric]:
     standby = known and role is not Role.PRIMARY
     started = _epoch(server.postmaster_start_time) if known else 0
     replayed = _epoch(server.replayed_timestamp) if standby else 0
-    yield "version", "gauge", "Patroni version as a number, two digits a part.", _number(__version__)
-    yield "clone_version", "gauge", "patroni_clone version as a number, two digits a part.", _number(RELEASE)
+    yield "version", "gauge", "Patroni version as a number, two digits per part.", _number(__version__)
+    yield "clone_version", "gauge", "patroni_clone version as a number, two digits per part.", _number(RELEASE)
     yield "postgres_running", "gauge", "1 if PostgreSQL is running, else 0.", facts.running
     yield "postmaster_start_time", "gauge", "Epoch seconds when PostgreSQL was started.", started
     yield "primary", "gauge", "1 if PostgreSQL is a primary, else 0.", role is Role.PRIMARY
     yield "xlog_location", "counter", "WAL position of the primary in bytes, else 0.", server.flush_lsn * primary
-    yield "standby_leader", "gauge", "1 if this node leads a standby cluster, else 0.", role is Role.STANDBY_LEADER
+    yield (
+        "standby_leader",
+        "gauge",
+        "1 if this node is the leader of a standby cluster, else 0.",
+        role is Role.STANDBY_LEADER,
+    )
     yield "replica", "gauge", "1 if PostgreSQL is a replica, else 0.", role is Role.REPLICA
     yield "sync_standby", "gauge", "1 if this node is a synchronous standby, else 0.", facts.sync_standby
     yield "quorum_standby", "gauge", "1 if this node is a quorum standby, else 0.", facts.quorum_standby
@@ -82,14 +87,14 @@ def _server(facts: Facts) -> Iterator[Metric]:
 def _cluster(facts: Facts) -> Iterator[Metric]:
     status, view = facts.status, facts.view
     unlocked = view is None or view.unlocked
-    yield "cluster_unlocked", "gauge", "1 if nobody holds the leader lock, else 0.", unlocked
+    yield "cluster_unlocked", "gauge", "1 if no member holds the leader lock, else 0.", unlocked
     yield "failsafe_mode_is_active", "gauge", "1 if failsafe mode is in effect, else 0.", status.failsafe_active
     yield "failsafe_mode_enabled", "gauge", "1 if failsafe mode is configured, else 0.", status.dynamic.failsafe_mode
     member = bool(view and view.failsafe and status.name in view.failsafe)
     yield "failsafe_member", "gauge", "1 if this node is listed in the failsafe key, else 0.", member
     timeline = status.server.timeline if facts.known else 0
     yield "postgres_timeline", "gauge", "Timeline of PostgreSQL, else 0.", timeline
-    yield "dcs_last_seen", "gauge", "Epoch seconds when the store was last reached.", status.dcs_last_seen
+    yield "dcs_last_seen", "gauge", "Epoch seconds when the DCS was last reached.", status.dcs_last_seen
     pending = bool(status.server.pending_restart)
     yield "pending_restart", "gauge", "1 if PostgreSQL needs a restart, else 0.", pending
     yield "is_paused", "gauge", "1 if the cluster is in maintenance mode, else 0.", facts.paused
@@ -112,15 +117,21 @@ def _health(facts: Facts) -> Iterator[Labelled]:
     if not vitals.tried:
         return
     able = {"": float(not health.unable)}
-    yield "able", "gauge", "0 if PostgreSQL cannot serve although it may run, else 1.", "", able
+    yield "able", "gauge", "0 if PostgreSQL fails its health probes, even if it is running, else 1.", "", able
     ages = {str(p): round(facts.now - t.succeeded_at, 1) for p, t in vitals.tried.items() if t.succeeded_at is not None}
     yield "proof_age_seconds", "gauge", "Time since the last success of each probe.", "proof", ages
     rooms = {where: float(room.free) for where, room in vitals.rooms.items()}
-    yield "free_bytes", "gauge", "Free space of data directory, WAL and tablespaces.", "where", rooms
+    yield "free_bytes", "gauge", "Free disk space of the data directory, the WAL and the tablespaces.", "where", rooms
     crashes = {"": float(len(vitals.crashes))}
     yield "crashes_total", "counter", "Crashes and failed starts since the daemon was started.", "", crashes
     if facts.status.gave_way:
-        yield "gave_way_total", "counter", "How often this leader gave way.", "why", facts.status.gave_way
+        yield (
+            "gave_way_total",
+            "counter",
+            "How often this member stepped down because it was unhealthy.",
+            "why",
+            facts.status.gave_way,
+        )
 
 
 def _epoch(value: str | None) -> float:

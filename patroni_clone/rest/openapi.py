@@ -12,11 +12,11 @@ from .schemas import PARAMETERS, TEXT
 _GUARDED: Mapping[int, Answer] = {
     401: text("credentials are missing or wrong"),
     403: text("the address of the client is not allowed"),
-    421: text("the command was for another member or cluster: its published address is wrong"),
+    421: text("the request was meant for another member or cluster, whose published address is wrong"),
 }
 _WITH_BODY: Mapping[int, Answer] = {400: text("the body is invalid"), 413: text("the body is too large")}
-_DEFERRED: Mapping[int, Answer] = {503: text("the store is unreachable, or too many requests are waiting")}
-_FORWARDED: Mapping[int, Answer] = {404: text("no such member"), 504: text("that member does not answer")}
+_DEFERRED: Mapping[int, Answer] = {503: text("the DCS is unreachable, or too many requests are waiting")}
+_FORWARDED: Mapping[int, Answer] = {404: text("no such member"), 504: text("that member does not respond")}
 _MALFORMED: Mapping[int, Answer] = {
     400: text("not an HTTP request"),
     414: text("the request line is too long"),
@@ -34,9 +34,9 @@ def description(endpoints: Iterable[Endpoint]) -> dict[str, Any]:
         "info": {
             "title": "REST API of a member",
             "version": __version__,
-            "description": "Routing is by the first segment of a path. HEAD and OPTIONS give the status of GET and "
-            "nothing else. Text answers have the type text/html. Health checks but those for leaders also take "
-            "tag_NAME=VALUE: 503 unless the member has this tag.",
+            "description": "Requests are routed by the first segment of the path. HEAD and OPTIONS return only the "
+            "status code of GET. Text responses have the type text/html. All health checks except those for the "
+            "leader also accept tag_NAME=VALUE, and return 503 unless the member has that tag.",
         },
         "paths": paths,
         "components": {"securitySchemes": {"basic": {"type": "http", "scheme": "basic"}}},

@@ -25,10 +25,10 @@ _LAG = ("lag", "replication_state")
 _SCHEDULE = {422: text("the time is unreadable, ambiguous or in the past")}
 _CHANGED = Answer(
     "the new configuration", s.OBJECT,
-    headers={REMARKS: "what is worth knowing of the new values, as a JSON list of texts; missing if nothing is"},
+    headers={REMARKS: "warnings about the new values, as a JSON list of strings; absent if there are none"},
 )  # fmt: skip
-_MISREAD = text("a value that no member could use, with the remedy")
-_HARMFUL = text("the cluster would lose its primary, or what it has written since its data were replaced")
+_MISREAD = text("a value is invalid. The response gives the remedy")
+_HARMFUL = text("the cluster would lose its primary, or the commits written since its data were replaced")
 _HANDOVER = {
     200: text("the new leader"),
     412: text("not possible, with the reason"),
@@ -37,27 +37,30 @@ _HANDOVER = {
 
 
 _FOR_CLIENTS: tuple[Endpoint, ...] = (
-    *_checks("Is this the primary that holds the lock?", "/", "/primary", "/master", "/read-write"),
-    *_checks("Does this node hold the lock, also in a standby cluster?", "/leader"),
+    *_checks("Is this member the primary, and does it hold the leader lock?", "/", "/primary", "/master",
+    "/read-write"),
+    *_checks("Does this member hold the leader lock, as the primary or as a standby leader?", "/leader"),
     *_checks("Is this the leader of a standby cluster?", "/standby-leader", "/standby_leader"),
-    *_checks("Is this a running replica, open for load balancing?", "/replica", query=_LAG),
-    *_checks("Leader or replica?", "/read-only", query=_LAG),
+    *_checks("Is this member a running standby that is available for load balancing?", "/replica", query=_LAG),
+    *_checks("Is this member the leader or a standby?", "/read-only", query=_LAG),
     *_checks("Is PostgreSQL running?", "/health"),
     *_checks("Is this a synchronous standby?", "/sync", "/synchronous", query=_LAG),
-    *_checks("Is this a standby of the quorum?", "/quorum", query=_LAG),
-    *_checks("Is this a replica without synchronous guarantees?", "/async", "/asynchronous", query=_LAG),
-    *_checks("Leader or synchronous standby?", "/read-only-sync", "/read-only-synchronous", query=_LAG),
-    *_checks("Leader or standby of the quorum?", "/read-only-quorum", query=_LAG),
+    *_checks("Is this a quorum standby?", "/quorum", query=_LAG),
+    *_checks("Is this an asynchronous standby?", "/async", "/asynchronous", query=_LAG),
+    *_checks("Is this member the leader or a synchronous standby?", "/read-only-sync", "/read-only-synchronous",
+    query=_LAG),
+    *_checks("Is this member the leader or a quorum standby?", "/read-only-quorum", query=_LAG),
     Endpoint(
         "GET", "/liveness", Handlers.liveness, "Is the HA loop running?",
-        answers={200: Answer("running, waiting for the store, or the cluster is paused"), 503: Answer("overdue")},
+        answers={200: Answer("running, waiting for the DCS, or the cluster is paused"), 503: Answer("overdue")},
     ),
     Endpoint(
-        "GET", "/readiness", Handlers.readiness, "Leader, or a streaming standby within the lag limit?",
+        "GET", "/readiness", Handlers.readiness,
+        "Is this member the leader, or a streaming standby within the lag limit?",
         query=("lag", "mode"), answers={200: Answer("ready"), 503: Answer("not ready")},
     ),
     Endpoint(
-        "GET", "/patroni", Handlers.patroni, "The status of this node", STATUS, forwarded=True, shared=True,
+        "GET", "/patroni", Handlers.patroni, "The status of this member", STATUS, forwarded=True, shared=True,
         answers={200: Answer("the status", s.STATUS)},
     ),
     Endpoint(
@@ -69,11 +72,12 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         guarded=True, members_allowed=False, answers={200: text("the client has passed the access checks")},
     ),
     Endpoint(
-        "GET", "/cluster", Handlers.cluster, "The members as the store knows them at this moment", STORE,
+        "GET", "/cluster", Handlers.cluster, "The members, as currently recorded in the DCS", STORE,
         recalled=True, shared=True, answers={200: Answer("the cluster", s.CLUSTER)},
     ),
     Endpoint(
-        "GET", "/explain", Handlers.explain, "Why the cluster is as it is, and who could take over", STORE,
+        "GET", "/explain", Handlers.explain,
+        "Why the cluster is in its current state, and which members could be promoted", STORE,
         query=("action", "leader", "candidate", "site"),
         answers={200: Answer("the explanation", s.OBJECT), 400: text("the request is invalid")},
     ),
@@ -83,8 +87,9 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         answers={200: Answer("the events", s.EVENTS), 400: text("the query is invalid")},
     ),
     Endpoint(
-        "GET", "/history", Handlers.history, "Timelines: number, end, reason, time, new leader", STORE, recalled=True,
-        answers={200: Answer("the lines", s.HISTORY)},
+        "GET", "/history", Handlers.history,
+        "The timeline history: each timeline's number, end, reason, time and new leader", STORE, recalled=True,
+        answers={200: Answer("the history entries", s.HISTORY)},
     ),
     Endpoint(
         "GET", "/metrics", Handlers.metrics, "Metrics in the Prometheus text format",
@@ -92,48 +97,50 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "GET", "/config", Handlers.config, "The dynamic configuration", STORE, recalled=True,
-        answers={200: Answer("the configuration", s.OBJECT), 502: text("the store has none")},
+        answers={200: Answer("the configuration", s.OBJECT), 502: text("the DCS has no dynamic configuration")},
     ),
     Endpoint(
         "GET", "/parameters", Handlers.parameters,
         "The parameters of the local server: name, type, unit, limits, values, whether a change needs a restart",
-        STATUS, answers={200: Answer("a row for each; none if the server does not answer", s.CATALOGUE)},
+        STATUS, answers={200: Answer("one row for each parameter, or none if the server does not respond",
+        s.CATALOGUE)},
     ),
     Endpoint(
         "GET", "/remarks", Handlers.remarks,
         "What is wrong with the configuration of this member, and what its daemon has failed to apply", STATUS,
-        shared=True, answers={200: Answer("a text for each, without secrets", s.TEXTS)},
+        shared=True, answers={200: Answer("one message for each problem, without secrets", s.TEXTS)},
     ),
     Endpoint(
         "PATCH", "/config", Handlers.change_config, "Merge into the dynamic configuration; null removes a key", STORE,
         guarded=True, commands=True, body=Body(s.CONFIG),
         answers={
-            200: _CHANGED, 409: text("another client was faster"), 412: _HARMFUL, 422: _MISREAD,
+            200: _CHANGED, 409: text("another client changed it at the same time"), 412: _HARMFUL, 422: _MISREAD,
         },
     ),
     Endpoint(
         "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", STORE,
         guarded=True, commands=True, body=Body(s.CONFIG),
         answers={
-            200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the store refused it"),
+            200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused it"),
         },
     ),
     Endpoint(
-        "POST", "/reload", Handlers.reload, "Read the local configuration again", STATUS,
+        "POST", "/reload", Handlers.reload, "Reload the local configuration", STATUS,
         guarded=True, forwarded=True, answers={202: text("scheduled")},
     ),
     Endpoint(
-        "POST", "/switchover", Handlers.hand_over, "Hand over to another member, now or at a given time", OPERATION,
+        "POST", "/switchover", Handlers.hand_over, "Switch over to another member, now or at a given time", OPERATION,
         guarded=True, body=Body(s.SWITCHOVER), answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
     ),
     Endpoint(
         "DELETE", "/switchover", Handlers.cancel_switchover, "Cancel the scheduled switchover", STORE, guarded=True,
         answers={
-            200: text("cancelled"), 404: text("none is scheduled"), 409: text("another client was faster"),
+            200: text("cancelled"), 404: text("none is scheduled"),
+            409: text("another client changed it at the same time"),
         },
     ),
     Endpoint(
-        "POST", "/failover", Handlers.hand_over, "Hand over to a named member, also without a leader", OPERATION,
+        "POST", "/failover", Handlers.hand_over, "Fail over to a named member, even if there is no leader", OPERATION,
         guarded=True, body=Body(s.FAILOVER), answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
     ),
     Endpoint(
@@ -150,7 +157,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         answers={200: text("cancelled"), 404: text("none is scheduled")},
     ),
     Endpoint(
-        "POST", "/reinitialize", Handlers.reinitialize, "Rebuild this replica from a base backup", STORE,
+        "POST", "/reinitialize", Handlers.reinitialize, "Reinitialize this standby from a base backup", STORE,
         guarded=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
         answers={200: text("started"), 503: text("not started, with the reason")},
     ),
@@ -162,19 +169,21 @@ _FOR_MEMBERS: tuple[Endpoint, ...] = (
         answers={200: Answer("name and api_url of each", s.OBJECT), 502: text("failsafe mode is off")},
     ),
     Endpoint(
-        "POST", "/failsafe", Handlers.failsafe, "A primary that cannot reach the store asks for consent",
+        "POST", "/failsafe", Handlers.failsafe,
+        "A primary that cannot reach the DCS asks for this member's consent (failsafe mode)",
         guarded=True, members_allowed=False, body=Body(s.FAILSAFE),
         answers={
-            200: text("granted"), 421: text("`member` or `scope` is not this one"),
+            200: text("granted"), 421: text("`member` or `scope` does not match this member"),
             500: text("this member is a primary itself"), 502: text("failsafe mode is off"),
         },
     ),
     Endpoint(
-        "POST", "/vote", Handlers.vote, "The winner of a quorum election asks a standby to leave the former primary",
+        "POST", "/vote", Handlers.vote,
+        "The winner of a quorum election asks a standby to detach from the former primary",
         STATUS, guarded=True, body=Body(s.VOTE),
         answers={
             200: Answer("the final WAL position of this standby", s.OBJECT),
-            409: text("synchronous_mode is off"), 421: text("`member` or `scope` is not this one"),
+            409: text("synchronous_mode is off"), 421: text("`member` or `scope` does not match this member"),
             503: text("it has not detached yet"),
         },
     ),
@@ -205,7 +214,7 @@ def endpoints(features: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
 
     answers = {200: Answer("OpenAPI 3.1", s.OBJECT)}
     openapi = Endpoint(
-        "GET", "/openapi.json", lambda _handlers, _request: document(), "This description", answers=answers
+        "GET", "/openapi.json", lambda _handlers, _request: document(), "This OpenAPI description", answers=answers
     )
     table: tuple[Endpoint, ...] = (*_FOR_CLIENTS, *features, *_FOR_MEMBERS, openapi)
     return table

@@ -25,9 +25,9 @@ def object_of(properties: Mapping[str, Schema], *required: str) -> Schema:
 PARAMETERS: Mapping[str, tuple[Schema, str]] = {
     "lag": (TEXT, "503 if the lag is larger: bytes, or a number with a unit (kB, MB, GB, TB)"),
     "replication_state": ({"enum": ["streaming", "in archive recovery"]}, "503 unless the replica is in this state"),
-    "mode": ({"enum": ["apply", "write"]}, "whether the lag of replaying or of writing counts"),
+    "mode": ({"enum": ["apply", "write"]}, "whether the replay lag or the write lag is checked"),
     "member": (TEXT, "forward the request to this member, with the same credentials"),
-    "view": ({"enum": ["last"]}, "answer with what this member saw last, also while the store is unreachable"),
+    "view": ({"enum": ["last"]}, "return this member's last view of the cluster, even while the DCS is unreachable"),
     "action": ({"enum": ["switchover", "failover"]}, "the operation to explain, instead of the loss of the leader"),
     "leader": (TEXT, "the current leader"),
     "candidate": (TEXT, "the candidate"),
@@ -161,7 +161,7 @@ FAILSAFE = object_of(
         "conn_url": TEXT,
         "api_url": TEXT,
         "slots": OBJECT,
-        "member": {"type": "string", "description": "who is asked"},
+        "member": {"type": "string", "description": "the member that the request is meant for"},
         "scope": TEXT,
     },
     "name",
@@ -169,7 +169,7 @@ FAILSAFE = object_of(
 VOTE = object_of(
     {
         "candidate": {"type": "string", "minLength": 1, "description": "the holder of the leader lock"},
-        "member": {"type": "string", "description": "who is asked"},
+        "member": {"type": "string", "description": "the member that the request is meant for"},
         "scope": TEXT,
     },
     "candidate",

@@ -58,8 +58,8 @@ CLOSE_SECONDS = 1.0
 
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _IN, _OUT = select.EPOLLIN, select.EPOLLOUT
-_BUSY = error_page(503, "too many requests are waiting, try again later")
-_UNEXPECTED = error_page(500, "unexpected error, see the log of this member")
+_BUSY = error_page(503, "too many requests are waiting; try again later")
+_UNEXPECTED = error_page(500, "unexpected error; see the log of this member")
 
 
 class Deferred(Struct, frozen=True):
@@ -245,7 +245,7 @@ class HttpServer:
 
     def _handle_shortage(self, error: OSError) -> None:
         if not self._evict():
-            logger.warning("The REST API can not accept connections: %s. Raise the limit of open files", error)
+            logger.warning("The REST API cannot accept connections: %s. Raise the limit of open files", error)
             self._poll.unregister(self._listener.fileno())
             self._accepting = False
 
@@ -264,7 +264,7 @@ class HttpServer:
             try:
                 sock = context.wrap_socket(sock, server_side=True, do_handshake_on_connect=False)
             except OSError as error:
-                logger.debug("connection of %s was lost: %s", peer, error)
+                logger.debug("connection from %s was lost: %s", peer, error)
                 sock.close()
                 return
         connection = Connection(sock, peer, time.monotonic() + REQUEST_SECONDS, tls=context is not None)
@@ -285,7 +285,7 @@ class HttpServer:
         except ssl.SSLWantWriteError:
             self._register(connection, _OUT)
         except OSError as error:
-            logger.debug("connection of %s was lost: %s", connection.client, error)
+            logger.debug("connection from %s was lost: %s", connection.client, error)
             self._drop(connection)
         except Exception:
             logger.exception("Exception happened during processing of request from %s", connection.client)
@@ -330,7 +330,7 @@ class HttpServer:
             try:
                 connection.sock.unwrap()  # This sends close_notify without waiting for the client's.
             except (OSError, ValueError) as error:
-                logger.debug("TLS connection of %s was not closed properly: %s", connection.client, error)
+                logger.debug("TLS connection from %s was not closed properly: %s", connection.client, error)
         connection.sock.close()
 
     # ---------------------------------------------------------------- one request

@@ -104,9 +104,9 @@ def _report_invalid(key: Key, value: object) -> None:
     if key.path == "restapi.verify_client":
         logger.error('Bad value in the "restapi.verify_client": %s', value)
     elif key.choices:
-        logger.warning("%s: %r is none of %s; using %s", key.path, value, ", ".join(key.choices), key.default)
+        logger.warning("%s: %r is not one of %s; using %s", key.path, value, ", ".join(key.choices), key.default)
     elif key.kind == "integer" and (key.path != "restapi.thread_pool_size" or parse_int(value) is None):
-        logger.warning("%s: %r is not usable, using %d", key.path, value, key.default)
+        logger.warning("%s: %r is not usable; using %d", key.path, value, key.default)
 
 
 def _address(restapi: Mapping[str, Any], key: str) -> tuple[str, int]:
@@ -140,7 +140,7 @@ def _credentials(login: Mapping[str, Any]) -> bytes | None:
 def _extra_headers(values: Section, key: str) -> dict[str, str]:
     result = {str(k): str(v) for k, v in values[key].items()}
     for name in [n for n, v in result.items() if set("\r\n") & set(n + v)]:
-        logger.warning("restapi.%s: header %r contains a line break, it is not sent", key, name)
+        logger.warning("restapi.%s: header %r contains a line break, so it is not sent", key, name)
         del result[name]
     return result
 

@@ -31,7 +31,7 @@ def argument_parser() -> argparse.ArgumentParser:
     """Return the parser of the command line. The reference page is generated from it."""
     parser = Parser(prog="patroni_raft_controller", description=__doc__)
     parser.add_argument("--version", action="version", version=f"%(prog)s {__version__}")
-    parser.add_argument("configfile", nargs="?", help="YAML file or directory; PATRONI_* variables come on top")
+    parser.add_argument("configfile", nargs="?", help="YAML file or directory. PATRONI_* variables override it")
     return parser
 
 
@@ -74,7 +74,7 @@ def _section(local: Mapping[str, Any], name: str) -> Mapping[str, Any]:
 def _run(section: Mapping[str, Any], source: Source, logs: Logs, notifier: Notifier) -> None:
     if not section.get("self_addr"):
         raise ConfigError(
-            "raft.self_addr is not defined: a voter needs an address. Add it to the raft section as HOST:PORT, "
+            "raft.self_addr is not defined, but a voter needs an address. Add it to the raft section as HOST:PORT, "
             "or set PATRONI_RAFT_SELF_ADDR."
         )
     try:
@@ -82,7 +82,7 @@ def _run(section: Mapping[str, Any], source: Source, logs: Logs, notifier: Notif
         from ..dcs.raft.settings import RaftSettings
     except ImportError as error:
         raise DcsConfigError(
-            f"The client library of raft is not installed ({error}). Install it with: pip install 'patroni-clone[raft]'"
+            f"The raft library is not installed ({error}). Install it with: pip install 'patroni-clone[raft]'"
         ) from error
     node = RaftNode(RaftSettings.parse(section), Timing(), lambda key, old, new: None)
     while True:
@@ -102,7 +102,7 @@ def _run(section: Mapping[str, Any], source: Source, logs: Logs, notifier: Notif
         except ConfigError as error:
             logger.error("The new configuration is not used: %s", error)
         notifier.ready()
-    logger.info("Raft voter %s ends on %s", node.settings.self_addr, signal.Signals(number).name)
+    logger.info("Raft voter %s is exiting on %s", node.settings.self_addr, signal.Signals(number).name)
     notifier.stopping()
     node.close()
 

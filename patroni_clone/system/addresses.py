@@ -63,7 +63,7 @@ class Names:
                 self._changed.wait_for(lambda: host not in self._in_progress, seconds)
             found = self._known.get(host)
         if found is None:
-            raise UnknownAddress(f"the address of {host} is not known")
+            raise UnknownAddress(f"the host name {host} cannot be resolved")
         return found
 
     def _refresh(self, host: str) -> None:

@@ -204,7 +204,7 @@ class ApiClient:
                 setting = "ctl.certfile, keyfile or keyfile_password"
                 _load_certificate_of(self._ctl, context)
         except (OSError, ValueError) as error:
-            raise ApiUnreachable(f"{setting} can not be used: {error}") from error
+            raise ApiUnreachable(f"{setting} cannot be used: {error}") from error
         if self._needs_server_certificate("required"):
             with suppress(OSError, ValueError):  # An OS user who may not read the key connects without a certificate.
                 _load_certificate_of(self._restapi, context)
@@ -267,7 +267,7 @@ def _read(answer: BaseHTTPResponse) -> Response:
     try:
         content = answer.read(MAX_ANSWER_BYTES + 1)
         if len(content) > MAX_ANSWER_BYTES:
-            raise ApiUnreachable(f"the answer is larger than {MAX_ANSWER_BYTES} bytes")
+            raise ApiUnreachable(f"the response is larger than {MAX_ANSWER_BYTES} bytes")
         if answer.length_remaining:
             raise ConnectionError
     finally:

@@ -214,7 +214,7 @@ class Logs:
         names: dict[str, int] = {level: getattr(logging, level) for level in _LEVELS}
         wanted = str(name or default_of("log.level")).strip().upper()
         if wanted not in names:
-            logger.warning("log level %r is unknown: using INFO. Known: %s", name, ", ".join(names))
+            logger.warning("log level %r is unknown, so INFO is used. The levels are %s", name, ", ".join(names))
         return names.get(wanted, logging.INFO)
 
     def _set_levels(self, loggers: Mapping[Any, object]) -> None:
@@ -236,8 +236,8 @@ class Logs:
                     target = LogFile(*wanted)
                 except OSError as error:
                     logger.error(
-                        "Cannot write the log file in log.dir %s: %s. Logging goes on as before. Create the directory, "
-                        "writable for this user, and reload.",
+                        "Cannot write the log file in log.dir %s: %s. Logging continues as before. Create the "
+                        "directory, make it writable for the daemon's OS user, and reload.",
                         directory,
                         error.strerror,
                     )
@@ -269,7 +269,7 @@ def _formatter(values: Section, form: Any) -> logging.Formatter:
         try:
             logging.Formatter(form)
         except (ValueError, TypeError, AttributeError):
-            logger.warning("log.format %r cannot be used with plain lines: using the default %s", form, default)
+            logger.warning("log.format %r cannot be used with log.type plain, so the default %s is used", form, default)
             form = None
     return _Formatter(form or default, dateformat, brief=values["traceback_level"] == "debug")
 

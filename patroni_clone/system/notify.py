@@ -30,7 +30,7 @@ class Notifier:
     def ready(self) -> None:
         error = self._send("READY=1")
         if error is not None:
-            logger.warning("Could not tell systemd that the service is ready: %s", error)
+            logger.warning("Could not notify systemd that the service is ready: %s", error)
 
     def reloading(self) -> None:
         """Report that a reload has begun. The caller must call `ready` afterwards.

@@ -308,7 +308,7 @@ def parse_answer(name: str, status: int, document: object) -> PeerAnswer:
         return PeerAnswer(name, error=f"its answer (status {status}) is not a JSON object")
     positions = document.get("xlog", document.get("wal"))
     if not isinstance(positions, Mapping):
-        error = f"it does not report a WAL position, its PostgreSQL is {document.get('state')!r}"
+        error = f"it does not report a WAL position, because its PostgreSQL is {document.get('state')!r}"
         without_server = document.get("state") in (PgState.STOPPED, PgState.CREATING_REPLICA)
         return PeerAnswer(
             name,
@@ -345,7 +345,7 @@ def _health_fields(document: Mapping[str, Any]) -> dict[str, Any]:
         rooms = {where: DiskSpace(_number(free[where]), _number(size.get(where))) for where in PLACES if where in free}
     return {
         "able": is_true(document["able"]) if "able" in document else None,
-        "trouble": str(trouble.get("why") or "it cannot serve") if isinstance(trouble, Mapping) else "",
+        "trouble": str(trouble.get("why") or "it is unhealthy") if isinstance(trouble, Mapping) else "",
         "no_room": isinstance(trouble, Mapping) and is_true(trouble.get("room")),
         "rooms": rooms,
     }
@@ -391,7 +391,7 @@ def daemon_answers(url: str, config: Mapping[str, Any]) -> bool:
     try:
         document = client.request("GET", endpoint_url(url, "health"), timeout=NAME_SECONDS).json()
     except ApiUnreachable as error:
-        logger.debug("Nobody answers at %s: %s", url, error)
+        logger.debug("No daemon responds at %s: %s", url, error)
         return False
     finally:
         client.close()
@@ -417,7 +417,7 @@ def name_taken(member: Member, config: Mapping[str, Any]) -> bool:
             if isinstance(about, Mapping) and any(v and about.get(k, v) != v for k, v in expected.items()):
                 return False
     except ApiUnreachable as error:
-        logger.debug("Nobody answers at %s: %s", member.api_url, error)
+        logger.debug("No daemon responds at %s: %s", member.api_url, error)
         return False
     finally:
         client.close()

@@ -72,4 +72,4 @@ def for_member_key(texts: Sequence[str]) -> tuple[str, ...]:
     """Return the first few remarks, shortened, and the number of the others."""
     shown = [text if len(text) <= _PUBLISHED_LENGTH else f"{text[:_PUBLISHED_LENGTH]}..." for text in texts]
     omitted = len(shown) - _PUBLISHED_COUNT
-    return (*shown[:_PUBLISHED_COUNT], f"{omitted} more, see patronictl doctor") if omitted > 0 else tuple(shown)
+    return (*shown[:_PUBLISHED_COUNT], f"{omitted} more; see patronictl doctor") if omitted > 0 else tuple(shown)

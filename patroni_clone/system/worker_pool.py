@@ -122,7 +122,7 @@ class WorkerPool:
         try:
             start_thread(f"{self._name}-{self._threads}", self._work)
         except RuntimeError as error:
-            logger.warning("Could not start another thread %s: %s", self._name, error)
+            logger.warning("Could not start another %s thread: %s", self._name, error)
             self._retry_at = time.monotonic() + RETRY_SECONDS
         else:
             self._threads += 1
@@ -132,7 +132,7 @@ class WorkerPool:
             try:
                 job()
             except Exception:
-                logger.exception("A job of the threads %s failed", self._name)
+                logger.exception("A job in a %s thread failed", self._name)
             finally:
                 with self._lock:
                     self._unfinished -= 1

@@ -256,8 +256,8 @@ def report(
     )
     if ordered:
         text = (
-            f"PostgreSQL in {directory} is unhealthy, so the guardian killed its {count} processes at the daemon's "
-            "request"
+            f"PostgreSQL in {directory} cannot serve clients, so the guardian killed its {count} processes at the "
+            "daemon's request"
         )
     stamp = time.strftime("%Y-%m-%d %H:%M:%S")
     reason = f"{stamp}: {text}".encode()[: SIZE - REASON_AT - 1] + b"\0"

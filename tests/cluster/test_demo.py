@@ -30,7 +30,7 @@ def leading_demo(where: str) -> subprocess.Popen[str]:
     process = demo("--dir", f"{where}/demo")
     assert process.stdout
     for line in process.stdout:
-        if "takes writes after" in line:
+        if "accepts writes after" in line:
             break
     return process
 
@@ -57,10 +57,10 @@ def test_the_whole_story() -> None:
         process = demo("--exit", "--dir", f"{where}/demo")
         shown = process.communicate(timeout=240)[0]
         assert process.returncode == 0, shown
-        assert re.search(r"took over: writes were refused for \d+\.\d s", shown), shown
+        assert re.search(r"was promoted\. Writes failed for \d+\.\d s", shown), shown
         assert "streams after" in shown
         assert shown.count("| Leader ") == 3, "a table after each act"
-        assert "The cluster runs on" not in shown
+        assert "The cluster keeps running" not in shown
         assert all(word in shown for word in (" explain\n", " doctor\n", "/ui in a browser"))
         nothing_left(where)
 

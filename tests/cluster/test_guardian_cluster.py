@@ -241,7 +241,7 @@ def test_orderly_ways_out_never_trigger_it(cluster: TestCluster) -> None:
     cluster.stop_daemon(leader)
     cluster.wait(lambda: guardian_of(leader) is None, 60, "the end of the guardian")
     assert not (leader.data_dir / guardian.FILE).exists()
-    assert "guardian: the lease" not in leader.log_text(seen)
+    assert "guardian: the leader lock" not in leader.log_text(seen)
     leader.start()
     cluster.settle()
     assert cluster.crashed() == []

@@ -106,7 +106,7 @@ def slow_store(cluster: Troubled) -> Iterator[None]:
     leader, since = cluster.leader(), time.monotonic()
     known = leader.log_size()
     cluster.line.latency = SLOW_SECONDS
-    cluster.until_logged(leader, "answers again", since=known)
+    cluster.until_logged(leader, "is responding again", since=known)
     yield
     cluster.wait(lambda: time.monotonic() > since + TIMING["ttl"], TIMING["ttl"], "the end of earlier leases")
     cluster.line.latency = 0.0

@@ -85,7 +85,7 @@ def test_it_is_not_left_alone_while_the_name_server_is_waited_for(cluster: TestC
     cluster.wait(lambda: not member.running, 60, "the end of the daemon")
     try:
         member.start()
-        cluster.until_logged(member, "No name server gives the address of restapi.listen")
+        cluster.until_logged(member, "The host name in restapi.listen")
         cluster.wait(lambda: cluster.value(member, "SELECT pg_is_in_recovery()"), 40, "the demotion")
         away.unlink()
         assert cluster.settle() is member

@@ -84,5 +84,5 @@ def test_who_never_hears_that_it_may_create_the_cluster_begins_anew() -> None:
         member.start()
         assert cluster.leader() is member
         assert p.cuts_left == 0
-        cluster.until_logged(member, "whether initialize was written by it or by somebody else is unknown")
+        cluster.until_logged(member, "it is unknown whether that request or another client wrote initialize")
         cluster.wait(lambda: not list(cluster.where.glob("*.unfinished")), 60, "the end of the bootstrap")

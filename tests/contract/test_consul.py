@@ -353,7 +353,7 @@ def test_a_token_with_the_documented_rights_is_enough(guarded: ConsulStore, capl
     assert dcs.delete_sync_state(state.revision)
     assert wait_until(lambda: guarded.server.get("catalog/service/batman", MASTER))
     assert guarded.server.get("session/node/batman-patroni-sessions", MASTER)
-    assert "The leader lock depends on the agent" not in caplog.text
+    assert "The leader lock depends on the local Consul agent" not in caplog.text
     again = new_token(guarded.server, "again", RULES)
     guarded.server._http.request(
         "DELETE",
@@ -509,7 +509,7 @@ def test_a_leader_does_not_follow_a_reload_into_another_data_centre(
     dcs = leader_of(consul)
     dcs.reload({"host": consul.server.address, "dc": "elsewhere"})
     assert dcs.update_leader(dcs.get_cluster().leader)
-    assert "consul.dc stays that of the agent until the daemon is restarted" in caplog.text
+    assert "consul.dc stays the agent's datacenter until the daemon is restarted" in caplog.text
 
 
 def test_tls_trusts_only_the_given_authority(tmp_path: Path) -> None:
@@ -570,7 +570,7 @@ def test_addresses_in_all_their_spellings(section: dict[str, Any], expected: str
         ({"consistency": "loose"}, "consul.consistency"),
         ({"verify": "perhaps"}, "consul.verify"),
         ({"cacert": "/nowhere/ca"}, "cannot read /nowhere/ca"),
-        ({"key": __file__}, "consul.key is of no use without"),
+        ({"key": __file__}, "consul.key requires"),
         ({"checks": 7}, "consul.checks: 7 is not a list"),
     ],
 )

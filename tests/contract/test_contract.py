@@ -573,7 +573,7 @@ def test_a_value_that_the_store_does_not_take_is_refused_at_once_and_harms_nothi
     dcs = store.client("n1")
     assert dcs.attempt_to_acquire_leader()
     assert dcs.set_config_value({"ttl": 30})
-    with pytest.raises(TooLarge, match="bytes, the store takes"):
+    with pytest.raises(TooLarge, match=r"bytes, but the (DCS accepts|limit is)"):
         dcs.set_config_value({"note": "x" * 1_100_000})
     assert not dcs.touch_member({"note": "x" * 1_100_000})
     assert dcs.touch_member({"state": "running"})  # a failed write is no sign of an outage

@@ -532,8 +532,8 @@ def test_edit_config_from_standard_input(batman: Cluster3) -> None:
 def test_edit_config_warns_of_local_settings(batman: Cluster3) -> None:
     done = run(batman.config, "edit-config", "-q", "--force", "-s", "restapi.listen=x", "-s", "name=n1")
     assert done.exit_code == 0
-    reason = "no effect here, belongs to the configuration file of each member"
-    hint = "Of such a file only what stands below bootstrap.dcs belongs here"
+    reason = "has no effect here, because it belongs in each member's configuration file"
+    hint = "Only the section bootstrap.dcs of such a file belongs here"
     assert done.stderr == f"Warning: restapi: {reason}. {hint}\nWarning: name: {reason}. {hint}\n"
 
 

@@ -322,7 +322,7 @@ def test_a_password_that_was_changed_is_unknown_and_a_reload_mends_it(
         """etcd hashes the password anew for each request: on a busy machine it may give no answer in time."""
         with pytest.raises(DcsError) as failure:
             dcs.update_leader(None)
-        return "does not let us in" in str(failure.value)
+        return "rejects the login" in str(failure.value)
 
     wait_until(refused)
     dcs.set_timing(PATIENT)
@@ -355,7 +355,7 @@ def test_a_server_without_version_two_is_passed_over(tmp_path: Path, link: Calla
         dcs.backend._client.servers.failed(Endpoint("127.0.0.1", on.port), "as after a moment without an answer")  # type: ignore[attr-defined]
         assert dcs.backend._client.nodes()[0].port == off.port  # type: ignore[attr-defined]
         assert dcs.update_leader(dcs.get_cluster().leader)
-        with pytest.raises(DcsConfigError, match="does not serve the API version 2"):
+        with pytest.raises(DcsConfigError, match="does not serve the v2 API"):
             link({"hosts": [off.address], "use_proxies": True})
 
 
@@ -400,7 +400,7 @@ def test_tls_with_client_certificates(
             assert dcs.get_cluster().member("n1") is not None
             assert other.delete_cluster()
             changes.wait("members/n1", "deleted")
-        untrusted = "the server's certificate is not signed by a trusted authority, check cacert"
+        untrusted = "the server's certificate is not signed by a trusted CA; check cacert"
         elsewhere = {"hosts": [f"localhost:{cluster.servers[0].port}"], "use_proxies": True}
         for wrong, why in (
             ({"cacert": str(stranger)}, untrusted),

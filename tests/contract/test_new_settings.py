@@ -53,7 +53,7 @@ def test_wrong_addresses_rolled_out_everywhere_cost_no_lock(
     leader.reload({"hosts": [address], "protocol": protocol})
     leader.set_timing(PATIENT)
     assert leads(leader)
-    wait_until(lambda: "the former ones stay in use" in caplog.text)
+    wait_until(lambda: "the previous ones stay in use" in caplog.text)
     assert address in caplog.text
     assert leads(leader)
     leader.reload({"host": store.server.address})
@@ -69,7 +69,7 @@ def test_a_leader_does_not_follow_a_reload_into_another_cluster(
         leader = leader_of(store)
         leader.reload({"host": other.server.address})
         assert leads(leader)
-        wait_until(lambda: f"http://{other.server.address} belongs to another etcd cluster" in caplog.text)
+        wait_until(lambda: f"http://{other.server.address} belongs to a different etcd cluster" in caplog.text)
         store.server.kill()
         leader.set_timing(Timing(PATIENT.ttl, 10, 3))
         with pytest.raises(DcsError):
@@ -111,4 +111,4 @@ def test_settings_whose_trial_meets_an_unexpected_error_are_tried_again(
     settings.begin(attempt)
     assert used.wait(10)
     settings.close()
-    assert caplog.text.count("the former ones stay in use: no memory") == 1
+    assert caplog.text.count("the previous ones stay in use: no memory") == 1

@@ -466,7 +466,7 @@ def test_a_member_waits_for_the_network(
     def lookup(host: Any, *arguments: Any, **more: Any) -> Any:
         if host != "db1.example":
             return system(host, *arguments, **more)
-        if f"no {missing}" not in caplog.text:
+        if ("no interface" if missing == "interface" else "db1.example cannot be resolved") not in caplog.text:
             if missing == "interface":
                 return system("192.0.2.1", *arguments, **more)  # which no machine has
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
@@ -521,7 +521,7 @@ def test_new_voter_joins_by_itself_and_can_be_removed(tmp_path: Path, caplog: py
             fourth.read_barrier("/", 60)
         finally:
             fourth.close()
-        assert "does not name the voter" not in caplog.text
+        assert "does not list the voter" not in caplog.text
         cluster.stop(0)
         cluster.start(0)
         until(lambda: f"-remove {extra}" in caplog.text)

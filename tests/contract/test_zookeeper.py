@@ -213,7 +213,7 @@ def test_servers_that_have_lost_their_data_are_accepted(own: ZooKeeperStore) -> 
 
 def test_a_shorter_life_than_the_ttl_is_warned_of(zookeeper: ZooKeeperStore, caplog: pytest.LogCaptureFixture) -> None:
     dcs = zookeeper.client("n1", timing=Timing(90, 1, 3))
-    assert "sessions live for 60.0 s at most, less than the ttl of 90 s" in caplog.text
+    assert "session timeout to 60.0 s, which is less than the ttl of 90 s" in caplog.text
     assert dcs.missing_seconds >= 30.0
 
 

@@ -126,7 +126,7 @@ def test_rejected_recovery_setting_causes_no_further_reloads(server: Member, tmp
 def test_member_key_stays_small() -> None:
     published = for_member_key([f"{number} {'x' * 5000}" for number in range(100)])
     assert len("".join(published)) < 2500
-    assert published[-1] == "95 more, see patronictl doctor"
+    assert published[-1] == "95 more; see patronictl doctor"
 
 
 def test_failed_start_does_not_publish_the_log_of_the_server(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -324,9 +324,9 @@ HANDOVER = [
     *(Row("10 unknown field", f"POST /{action}", 400, part=f"Unknown field '{field}'",
           body={"leader": "n0", "candidate": "n1", field: AT})
       for action in ("switchover", "failover") for field in ("schedule", "scheduled", "scheduledAt", "schedule_time")),
-    Row("10 unknown field", "POST /switchover", 400, part="did you mean candidate?",
+    Row("10 unknown field", "POST /switchover", 400, part="Did you mean candidate?",
         body={"leader": "n0", "candiate": "n1"}),
-    Row("10 unknown field", "POST /reinitialize", 400, part="did you mean force?", body={"forced": True}),
+    Row("10 unknown field", "POST /reinitialize", 400, part="Did you mean force?", body={"forced": True}),
     Row("10 unknown field", "POST /failover", 400, "Failover could be performed only to a specific candidate",
         body={"ticket": "OPS-17"}),
     *(Row("10 unknown field", "POST /switchover", 202, "Switchover scheduled", given=seen(),

@@ -167,7 +167,7 @@ def test_members_that_can_not_be_asked(pair: Pair) -> None:
     assert pair.ask("GET", "/patroni?member=n3").text == "n3 has published no api_url"
     got = pair.ask("POST", "/reload?member=n2")
     assert got.status == 504
-    assert "n2 does not answer" in got.text
+    assert "n2 does not respond" in got.text
     pair.near.current = node_status(seen=False)
     pair.near.fresh = DcsError("away")
     assert pair.ask("POST", "/restart?member=n2").status == 503

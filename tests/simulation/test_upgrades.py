@@ -147,7 +147,7 @@ def test_a_replica_that_is_lost_during_the_checks_holds_nothing_up(world: World)
     world.run(45.0)
     found = key(world)
     assert found is not None
-    assert (found.phase, "gave no answer to the check" in found.why) == ("given up", True)
+    assert (found.phase, "did not run the checks" in found.why) == ("given up", True)
 
 
 def test_an_upgrade_that_meets_a_defect_is_undone(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -168,7 +168,7 @@ def failovers_with_bad_poolers(cluster: TestCluster, rounds: int) -> list[float]
         status, text = p.switch_over(cluster)
         assert status == 503
         assert "pooler foreign: database app routes to another cluster" in text
-        assert "pooler silent: cannot use the admin console: no answer" in text
+        assert "pooler silent: cannot use the admin console: the server did not respond" in text
         times = []
         for number in range(1, rounds + 1):
             times.append(failover(cluster))

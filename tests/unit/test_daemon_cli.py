@@ -438,7 +438,7 @@ def test_nobody_listens(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Non
     Notifier({}).ready()
     assert not caplog.records
     Notifier({"NOTIFY_SOCKET": str(tmp_path / "none")}).ready()
-    assert "Could not tell systemd that the service is ready" in caplog.text
+    assert "Could not notify systemd that the service is ready" in caplog.text
 
 
 def test_a_file_is_checked_without_the_packages_of_other_stores(tmp_path: Path) -> None:

@@ -81,7 +81,7 @@ def test_a_text_is_read_as_by_pyyaml(source: str) -> None:
     if not isinstance(theirs, dict | None):
         assert "does not contain a dict" in str(ours)
     elif isinstance(ours, str):
-        assert "an alias repeats what contains it" in ours or "deep" in ours
+        assert "an alias refers to a value that contains it" in ours or "deep" in ours
     else:
         assert alike(ours.data, theirs or {}, source)
 

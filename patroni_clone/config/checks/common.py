@@ -44,7 +44,7 @@ def dotted_names(data: Mapping[str, Any], table: Mapping[str, schema.Key]) -> It
             first, *others = str(name).split(".")
             if others and f"{prefix}{first}" in table:
                 sections = f"{first}: {''.join(f'{{{other}: ' for other in others)}...{'}' * len(others)}"
-                text = f"{prefix}{name}: no effect as one name with dots. Write {sections}"
+                text = f"{prefix}{name}: has no effect, because dots do not nest keys. Write {sections}"
                 yield Finding(
-                    f"{prefix}{name}", value_unless_string(value), text, "is no known key", f"write {sections}"
+                    f"{prefix}{name}", value_unless_string(value), text, "is not a known key", f"write {sections}"
                 )

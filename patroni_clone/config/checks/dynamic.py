@@ -34,12 +34,12 @@ def member_sections(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
         value = schema.lookup(data, name)
         secret = any(is_secret(path) and given for path, _, given in schema.walk({name: value}, schema.LOCAL))
         secret = secret or name == "postgresql.authentication"
-        text = f"{name}: no effect here, belongs to the configuration file of each member"
+        text = f"{name}: has no effect here, because it belongs in each member's configuration file"
         if secret:
             text += ". It holds passwords, and every client of the REST API could read them"
         if whole:
-            text += ". Of such a file only what stands below bootstrap.dcs belongs here"
-        message = "has no effect here: it belongs to each member's own file"
+            text += ". Only the section bootstrap.dcs of such a file belongs here"
+        message = "has no effect here, because it belongs in each member's configuration file"
         labels = name == "tags" and isinstance(value, Mapping) and not any(f"tags.{t}" in schema.LOCAL for t in value)
         yield Finding(name, value, text, message, refused=secret or whole, forcible=not secret, misplaced=not labels)
 
@@ -55,7 +55,7 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
             continue  # `permanent_slots` checks each slot as a whole.
         home = _correct_path(path, catalogue) if key is None or key.path == "postgresql.*" else ""
         if home:
-            text = f"{path}: no effect in this section. Did you mean {home}?"
+            text = f"{path}: has no effect in this section. Did you mean {home}?"
             hint, refused = f"did you mean {{}}{home}?", home not in _SLOT_SECTIONS  # Playbooks write postgresql.slots.
             yield Finding(
                 path, value_unless_string(value), text, "has no effect here", hint, refused=refused, meant=home
@@ -65,16 +65,18 @@ def keys_and_values(data: Mapping[str, Any], catalogue: Catalogue) -> Iterator[F
         elif path in MINIMA:
             if value is None or parse_amount(value, "s") is None:
                 text = (
-                    f"{path}: {describe_value(value, path)} is not a whole number of seconds. With it the members "
-                    f"refuse the whole configuration: write, for example, {path}: {key.default}"
+                    f"{path}: {describe_value(value, path)} is not a whole number of seconds. The members would "
+                    f"reject the whole configuration. Write, for example, {path}: {key.default}"
                 )
                 yield Finding(path, value, text, "is not an integer", f"expected {key.expected}", whole=True)
         elif not key.is_valid(value):
             whole = path in ("postgresql", "postgresql.parameters")
-            effect = "With it the members refuse the whole configuration" if whole else "It would have no effect"
-            default = "" if key.default in (None, {}, []) else f", the default {schema.shown_default(key)} would apply"
+            effect = "The members would reject the whole configuration" if whole else "It would have no effect"
+            default = (
+                "" if key.default in (None, {}, []) else f", so the default {schema.shown_default(key)} would apply"
+            )
             if key.misread is not None:
-                effect, default = f"It would count as {str(key.misread).lower()}", ""
+                effect, default = f"It would be treated as {str(key.misread).lower()}", ""
             more, hint = f". {effect}{default}", f"expected {key.expected}"
             if mistake := key.mistake(value):
                 more, hint = f": {mistake}", f"{hint}: {mistake}"
@@ -101,20 +103,20 @@ def _unknown_key(path: str, value: object, suggest: schema.Suggestions) -> Itera
         return  # `member_sections` reports the whole section.
     if below in schema.LOCAL_ONLY_POSTGRESQL or path in schema.LOCAL:
         if below != "authentication":
-            text = f"{path}: no effect here, belongs to the configuration file of each member"
-            message = "has no effect here: it belongs to each member's own file"
+            text = f"{path}: has no effect here, because it belongs in each member's configuration file"
+            message = "has no effect here, because it belongs in each member's configuration file"
             yield Finding(path, value, text, message, refused=False, misplaced=True)
         return
     similar = suggest.nearest(path, schema.DYNAMIC)
     if similar and schema.is_typo_of(path, similar):
-        text = f"{path}: unknown, no member would use it. Did you mean {similar}?"
-        yield Finding(path, value_unless_string(value), text, "is no known key", f"did you mean {{}}{similar}?")
+        text = f"{path}: unknown key, which no member would use. Did you mean {similar}?"
+        yield Finding(path, value_unless_string(value), text, "is not a known key", f"did you mean {{}}{similar}?")
     else:
         hint = f"did you mean {{}}{similar}?" if similar else ""
         more = f". Did you mean {similar}?" if similar else ""
-        text = f"{path}: unknown to this version, no member of it uses it{more}"
+        text = f"{path}: unknown key, which members of this version ignore{more}"
         yield Finding(
-            path, value_unless_string(value), text, "is no known key", hint, refused=False, meant=similar or ""
+            path, value_unless_string(value), text, "is not a known key", hint, refused=False, meant=similar or ""
         )
 
 
@@ -123,14 +125,17 @@ def standby_cluster(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[
     standby = data.get("standby_cluster")
     if isinstance(standby, Mapping) and standby and not any(standby.get(name) for name in _STANDBY_SOURCES):
         text = (
-            "standby_cluster: none of host, port and restore_command is set. The cluster would not follow another one, "
-            "but accept writes of its own"
+            "standby_cluster: none of host, port and restore_command is set. The cluster would accept writes instead "
+            "of following another cluster"
         )
         yield Finding(f"standby_cluster.({' or '.join(_STANDBY_SOURCES)})", None, text, "is not defined.")
     elif isinstance(standby, Mapping):
         hosts, ports = (str(standby.get(name) or "").count(",") + 1 for name in ("host", "port"))
         if ports not in (1, hosts):
-            text = f"standby_cluster.port: {ports} ports for {hosts} in host. Write one for all, or one for each"
+            text = (
+                f"standby_cluster.port: {ports} ports for {hosts} in host. Give one port for all hosts, or one for "
+                "each host"
+            )
             yield Finding(
                 "standby_cluster.port", standby.get("port"), text, WRONG_VALUE, f"expected 1 or {hosts} ports"
             )
@@ -157,7 +162,7 @@ def _check_slot(path: str, name: str, slot: object) -> Iterator[Finding]:
     if isinstance(slot, Mapping) and str(kind_of_slot(slot)).lower() == "logical":
         for needed in ("database", "plugin"):
             if not slot.get(needed):
-                text = f"{path}.{needed} is not set. A logical slot needs it, without it the slot is not created"
+                text = f"{path}.{needed} is not set. A logical slot is not created without it"
                 yield Finding(f"{path}.{needed}", None, text, "is not defined.", "a logical slot needs it")
 
 
@@ -165,7 +170,7 @@ def synchronous_mode(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator
     """Report a synchronous mode that requires no standby."""
     dynamic = Dynamic(data)
     if dynamic.synchronous_mode != "off" and dynamic.synchronous_node_count == 0:
-        text = "synchronous_node_count: 0: commits wait for no standby, and no standby takes over automatically"
+        text = "synchronous_node_count is 0, so commits wait for no standby and there is no automatic failover"
         yield Finding("synchronous_node_count", 0, text, "requires no standby", refused=False, strict=True)
 
 
@@ -174,9 +179,10 @@ def timers(data: Mapping[str, Any], _catalogue: Catalogue) -> Iterator[Finding]:
     ttl = parse_amount(data.get("ttl"), "s")
     if ttl is not None and ttl > _LONG_TTL:
         text = (
-            f"ttl: {ttl} seconds: when the leader dies, the cluster has no primary for that long. The unit is seconds"
+            f"ttl is {ttl} seconds, so the cluster has no primary for that long after the leader fails. The unit is "
+            "seconds"
         )
-        yield Finding("ttl", data["ttl"], text, "is very long", "the unit is one second", refused=False)
+        yield Finding("ttl", data["ttl"], text, "is very long", "the unit is seconds", refused=False)
     try:
         adjustments = adjusted(data)[1]
     except ValueError:

@@ -56,7 +56,7 @@ def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     path = "postgresql.authentication.replication.username"
     role = schema.lookup(local, path)
     if isinstance(schema.lookup(local, "postgresql.authentication"), Mapping) and role in (None, "", {}, []):
-        yield path, f"{path} is not defined. Name the role members replicate as."
+        yield path, f"{path} is not defined. Set it to the role that the members use for replication."
 
 
 def _site_problem(value: object) -> str | None:

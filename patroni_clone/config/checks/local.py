@@ -43,13 +43,13 @@ def values(data: Mapping[str, Any]) -> Iterator[Finding]:
             text = f"{path}: {describe_value(value, path)} is not {reason}. {USING_DEFAULT}{default}"
             yield Finding(path, value, text, invalid_value_message(key, value), f"expected {reason}")
         elif isinstance(value, str) and len(value) > 1 and value[0] + value[-1] in _CURLY_QUOTES:
-            text = f"{path}: the curly quotes belong to the value. YAML knows only ' and \""
-            yield Finding(path, value, text, "holds curly quotes", "they belong to the value", refused=False)
+            text = f"{path}: the curly quotes are part of the value. YAML recognizes only ' and \""
+            yield Finding(path, value, text, "contains curly quotes", "they are part of the value", refused=False)
         elif key is not None and has_placeholder(key, value):
             variable = f", or set {PREFIX}{key.environment_name}" if key.environment else ""
-            remedy = f"nothing replaces it in this file: write the value{variable}"
-            text = f"{path}: {describe_value(value, path)} holds a placeholder, and {remedy}"
-            yield Finding(path, value, text, "holds a placeholder", remedy, refused=False, strict=True)
+            remedy = f"nothing replaces it in this file. Write the value{variable}"
+            text = f"{path}: {describe_value(value, path)} contains a placeholder, and {remedy}"
+            yield Finding(path, value, text, "contains a placeholder", remedy, refused=False, strict=True)
 
 
 def has_placeholder(key: schema.Key, value: object) -> bool:
@@ -87,11 +87,13 @@ def names(data: Mapping[str, Any]) -> Iterator[Finding]:
         hidden = _INVISIBLE.search(given)
         if hidden and hidden[0] not in "\0\r\n":  # `storable_values` reports these three.
             what = unicodedata.name(hidden[0], "a control character").lower()
-            text = f"{path} holds an invisible character ({what}): it is another name than the same text without it"
-            yield Finding(path, data[path], text, f"holds an invisible character ({what})", refused=False)
+            text = (
+                f"{path} contains an invisible character ({what}), so it differs from the name without that character"
+            )
+            yield Finding(path, data[path], text, f"contains an invisible character ({what})", refused=False)
         elif len(given) > 1 and given[0] == given[-1] and given[0] in "'\"":
-            text = f"{path}: the quotes belong to the name {given}. A file for docker --env-file needs none"
-            yield Finding(path, data[path], text, "holds quotes", "they belong to the name", refused=False)
+            text = f"{path}: the quotes are part of the name {given}. A file for docker --env-file needs none"
+            yield Finding(path, data[path], text, "contains quotes", "they are part of the name", refused=False)
 
 
 def tag_names(data: Mapping[str, Any]) -> Iterator[Finding]:
@@ -100,6 +102,6 @@ def tag_names(data: Mapping[str, Any]) -> Iterator[Finding]:
     for name in tags if isinstance(tags, Mapping) else ():
         similar = mistyped_tag(str(name))
         if similar:
-            text = f"tags.{name} is a tag of your own, without effect for the cluster. Did you mean {similar}?"
-            yield Finding(f"tags.{name}", None, text, "is no tag that the cluster knows", f"did you mean {similar}?",
+            text = f"tags.{name} is a custom tag, which has no effect on the cluster. Did you mean {similar}?"
+            yield Finding(f"tags.{name}", None, text, "is not a known tag", f"did you mean {similar}?",
                           refused=False)  # fmt: skip

@@ -84,14 +84,14 @@ def parameter_findings(
     given = {name: v for name, v in parameters.items() if v is not None} if isinstance(parameters, Mapping) else {}
     if beyond := surplus(map(str, given)):
         path = f"{section}.{beyond[-1].partition('.')[0]}.*"
-        text = f"{path}: too many, some would be left out: {TOO_MANY}. Keep such values in a table"
+        text = f"{path}: too many parameters, so some would be ignored ({TOO_MANY}). Keep such values in a table"
         yield Finding(path, None, text, "are too many", TOO_MANY)
     for name, value in given.items():
         lower = str(name).lower()
         home = next((key for key in (lower, f"postgresql.{lower}") if key in schema.DYNAMIC), None)
         if home and lower not in catalogue:
-            text = f"{section}.{name}: no parameter of PostgreSQL, it would be left out. Did you mean {home}?"
-            message, hint = "is no parameter of PostgreSQL", f"did you mean {home}?"
+            text = f"{section}.{name}: not a PostgreSQL parameter, so it would be ignored. Did you mean {home}?"
+            message, hint = "is not a PostgreSQL parameter", f"did you mean {home}?"
             yield Finding(f"{section}.{name}", value, text, message, hint, meant=home)
             continue
         stranger = lower not in catalogue and lower not in _CONTROLLED and NAME.fullmatch(lower)
@@ -111,22 +111,24 @@ def _check_parameter(section: str, name: str, value: object, catalogue: Catalogu
         return
     if isinstance(value, (Mapping, list)):
         kind = "a mapping" if isinstance(value, Mapping) else "a list"
-        text = f"{path}: {kind} is not a value of a parameter. Write a text or a number"
-        yield Finding(path, value, text, "is not a string", "write it as in postgresql.conf, lists with commas")
+        text = f"{path}: {kind} is not a valid parameter value. Write a string or a number"
+        yield Finding(
+            path, value, text, "is not a string", "write it as in postgresql.conf, with commas between list items"
+        )
     elif not NAME.fullmatch(name):
         meant = re.sub(r"[\W]+", "_", name.strip())
         hint = f"did you mean {meant}?" if NAME.fullmatch(meant) else "use letters, digits and _"
-        text = (
-            f"{path}: no parameter of PostgreSQL can have this name, it would be left out. {hint[0].upper()}{hint[1:]}"
-        )
-        yield Finding(path, value, text, "is no name of a parameter", hint)
+        text = f"{path}: not a valid parameter name, so it would be ignored. {hint[0].upper()}{hint[1:]}"
+        yield Finding(path, value, text, "is not a valid parameter name", hint)
     elif lower in SET_BY_DAEMON:
         if lower != "hot_standby":
-            text = f"{path}: no effect, the daemon sets it from the configuration file of each member"
-            yield Finding(path, value, text, "has no effect: the daemon sets it", refused=False)
+            text = f"{path}: has no effect, because the daemon sets it from each member's configuration file"
+            yield Finding(path, value, text, "has no effect, because the daemon sets it", refused=False)
     elif shared is not None:
         if not shared.is_valid(value):
-            text = f"{path}: {value!r} is not {shared.expected}. It would have no effect, the default {shared.default} "
+            text = (
+                f"{path}: {value!r} is not {shared.expected}. It would have no effect, so the default {shared.default} "
+            )
             message = (
                 "is not an integer"
                 if shared.kind == "integer" and parse_int(value, shared.unit) is None
@@ -140,11 +142,11 @@ def _check_parameter(section: str, name: str, value: object, catalogue: Catalogu
 def _unknown_parameter(path: str, value: object, catalogue: Catalogue, suggest: schema.Suggestions) -> Finding:
     name = path.partition(".parameters")[2].partition(".")[2]
     meant = suggest.among(name.lower(), catalogue, 0.8)
-    hint = f"did you mean {meant}?" if meant else "check its name, and the version of the server"
-    text = f"{path}: this PostgreSQL has no such parameter, it would be left out. {hint[0].upper()}{hint[1:]}"
+    hint = f"did you mean {meant}?" if meant else "check its name and the server's version"
+    text = f"{path}: this PostgreSQL has no such parameter, so it would be ignored. {hint[0].upper()}{hint[1:]}"
     # A name without a close match is accepted, because one list often serves several PostgreSQL versions.
     refused = meant is not None and similar(name.lower(), (meant,), 0.85) is not None
-    return Finding(path, value, text, "is no parameter of this server", hint, refused=refused)
+    return Finding(path, value, text, "is not a parameter of this server", hint, refused=refused)
 
 
 def _check_value(path: str, value: object, known: Parameter, catalogue: Catalogue) -> Iterator[Finding]:
@@ -160,13 +162,13 @@ def _check_value(path: str, value: object, known: Parameter, catalogue: Catalogu
         elif known.low is not None and known.high is not None and not float(known.low) <= number <= float(known.high):
             limit = known.low if number < float(known.low) else known.high
             range_ = f"from {known.low} to {known.high}{f' ({known.unit})' if known.unit else ''}"
-            sentence = f"{path}: {value} is outside of the range {range_}. {limit} would be used"
+            sentence = f"{path}: {value} is outside the range {range_}. {limit} would be used"
             yield Finding(path, value, sentence, "is out of range", f"expected {range_}", refused=False)
     elif known.choices and not _is_choice(text.lower(), _all_choices(known, catalogue)):
         wanted = f"one of {', '.join(known.choices)}"
     if wanted:
-        sentence = f"{path}: {value!r} is not {wanted}. It would be left out"
-        yield Finding(path, value, sentence, "is no value of this parameter", f"expected {wanted}")
+        sentence = f"{path}: {value!r} is not {wanted}. It would be ignored"
+        yield Finding(path, value, sentence, "is not a valid value for this parameter", f"expected {wanted}")
 
 
 def _all_choices(known: Parameter, catalogue: Catalogue) -> Set[str]:

@@ -13,12 +13,18 @@ from ..redact import is_secret
 def file_findings(file: Document) -> Iterator[Finding]:
     """Report duplicate keys, and values that YAML does not read as they were typed. Each `text` names the place."""
     for (path, first, _), text in zip(file.duplicates, duplicate_messages(file), strict=True):
-        yield error(path, None, "is set twice", f"without effect: line {first.line}, column {first.column}", text)
+        yield error(
+            path, None, "is set twice", f"the value at line {first.line}, column {first.column} has no effect", text
+        )
     for path, place in file.cut:
-        text = f"{place}: {path}: a part of it is not read as text. Put it in quotes"
-        yield error(path, None, "is cut: a part of it is not read as text", "put it in quotes", text)
+        text = f"{place}: {path}: YAML does not read all of it as text. Put it in quotes"
+        yield error(path, None, "is truncated, because YAML does not read all of it as text", "put it in quotes", text)
     for found in file.retyped.values():
-        reading = "another text" if is_secret(found.path) else f"{found.read}, and others know it by that"
+        reading = (
+            "a different string"
+            if is_secret(found.path)
+            else f"{found.read}, which is the value that other programs see"
+        )
         hint = f"put it in quotes: YAML reads {reading}"
         level: Level = "warning" if found.path.startswith("tags.") else "error"
         yield report(level, found.path, found.typed, "is not a string", hint, retyped_message(found))
@@ -27,15 +33,17 @@ def file_findings(file: Document) -> Iterator[Finding]:
 def retyped_message(found: Retyped) -> str:
     """Return the warning about a name or a secret that YAML does not read as it was typed."""
     if is_secret(found.path):
-        reading = "another text than was typed"
-        remedy = "In a running cluster also set it again where it is checked: the role, the store, the other members"
+        reading = "a different string than was typed"
+        remedy = (
+            "In a running cluster, also set it again wherever it is checked: in the role, the DCS or the other members"
+        )
     else:
         reading = f"{found.typed} as {found.read}"
-        where = "clients know it so" if found.path.startswith("tags.") else "the cluster exists"
-        remedy = f"Write '{found.read}' if {where}, else '{found.typed}'"
+        where = "clients already use that value" if found.path.startswith("tags.") else "the cluster exists"
+        remedy = f"Write '{found.read}' if {where}, and otherwise '{found.typed}'"
     return (
-        f"{found.place}: {found.path}: YAML reads {reading}, and this reading is used, as by Patroni and earlier "
-        f"versions. Put it in quotes. {remedy}"
+        f"{found.place}: {found.path}: YAML reads {reading}, and the daemon uses that value, as Patroni and earlier "
+        f"versions do. Put it in quotes. {remedy}"
     )
 
 
@@ -47,10 +55,10 @@ def variable_findings(variables: environment.Variables) -> Iterator[Finding]:
         known = name.removeprefix(environment.PREFIX) in schema.ENVIRONMENT
         yield report("error" if known else "warning", name, None, "has a wrong value", text, text)
     for name, doubt in variables.doubts.items():
-        yield warning(name, None, "is probably meant otherwise", doubt, f"{name}: {doubt}")
+        yield warning(name, None, "is probably a mistake", doubt, f"{name}: {doubt}")
     for name in variables.hidden:
-        reason = f"{environment.DOCUMENT} is a whole configuration"
+        reason = f"{environment.DOCUMENT} contains the whole configuration"
         yield warning(name, None, "is not used", reason, f"{name} is ignored: {reason}")
     for name in variables.unknown:
         if remedy := environment.remedy(name):
-            yield warning(name, None, "is no known variable", remedy, f"{name} has no effect: {remedy}")
+            yield warning(name, None, "is not a known variable", remedy, f"{name} has no effect: {remedy}")

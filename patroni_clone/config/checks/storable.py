@@ -34,7 +34,9 @@ def unstorable(data: object, path: str = "") -> Iterator[Finding]:
     elif isinstance(data, float) and not math.isfinite(data):
         yield _refusal(path, "is not a finite number", "write a smaller number, or put it in quotes")
     elif not isinstance(data, int | float | None):
-        yield _refusal(path, f"has the type {type(data).__name__}, which JSON lacks", "write plain text in quotes")
+        yield _refusal(
+            path, f"has the type {type(data).__name__}, which JSON cannot represent", "write plain text in quotes"
+        )
 
 
 def has_nul(data: object) -> bool:

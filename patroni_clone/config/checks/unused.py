@@ -29,10 +29,10 @@ def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
             continue
         if path in schema.DYNAMIC and path not in schema.LOCAL:
             text = (
-                f"{path} has no effect in the local configuration: it is a setting of the whole cluster. "
-                "Change it with: patronictl edit-config"
+                f"{path} has no effect in the local configuration, because it is a cluster-wide setting. Change it "
+                "with: patronictl edit-config"
             )
-            hint = "it belongs to bootstrap.dcs, and in a running cluster to patronictl edit-config"
+            hint = "set it in bootstrap.dcs, or in a running cluster with patronictl edit-config"
             yield Finding(path, value, text, "has no effect in the local configuration", hint, refused=False)
         elif is_unknown(path, key, data, compare):
             home = f"bootstrap.users.{path[10:]}" if _describes_role(path, value) else _correct_path(path)
@@ -40,18 +40,21 @@ def unused_keys(data: Mapping[str, Any]) -> Iterator[Finding]:
             more = f" Did you mean {similar}?" if similar else ""
             text = f"Unknown key {path} in the configuration is ignored.{more}"
             hint = f"did you mean {similar}?" if similar else ""
-            yield Finding(path, value_unless_string(value), text, "is no known key", hint, refused=False, meant=home)
+            yield Finding(path, value_unless_string(value), text, "is not a known key", hint, refused=False, meant=home)
         elif path == "postgresql.parameters" and isinstance(value, Mapping):
             for name, given in value.items():
                 if source := SET_BY_DAEMON.get(str(name).lower()):
-                    text = f"{path}: {name} has no effect: {source}"
+                    text = f"{path}: {name} has no effect, because {source}"
                     yield Finding(f"{path}.{name}", given, text, "has no effect", source, refused=False)
                 elif str(name).lower() in schema.CONTROLLED_PARAMETERS:
                     text = (
-                        f"{path}: {name} has no effect in the local configuration: the whole cluster shares one value. "
-                        "Change it with: patronictl edit-config"
+                        f"{path}: {name} has no effect in the local configuration, because the whole cluster shares "
+                        "one value. Change it with: patronictl edit-config"
                     )
-                    message, hint = "has no effect here: all members share it", "change it with patronictl edit-config"
+                    message, hint = (
+                        "has no effect here, because all members share it",
+                        "change it with patronictl edit-config",
+                    )
                     yield Finding(f"{path}.{name}", given, text, message, hint, refused=False)
 
 

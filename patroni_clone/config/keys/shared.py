@@ -9,22 +9,25 @@ from ...domain.key import Key
 
 _INSIDE = {
     "slots": (
-        Key("slots.*", "mapping", None, "a slot of that name; empty: a physical one", "dynamic"),
+        Key("slots.*", "mapping", None, "a slot of that name. An empty value means a physical slot", "dynamic"),
         Key("slots.*.type", "text", "physical", "kind of the slot", "dynamic", choices=("physical", "logical")),
-        Key("slots.*.database", "text", None, "database of a logical slot, which needs one", "dynamic",
+        Key("slots.*.database", "text", None, "database of the slot. Required for a logical slot", "dynamic",
             privileged=False, single_line=True),
-        Key("slots.*.plugin", "text", None, "output plugin of a logical slot, which needs one", "dynamic",
+        Key("slots.*.plugin", "text", None, "output plugin of the slot. Required for a logical slot", "dynamic",
             single_line=True),
         Key("slots.*.cluster_type", "text", None, "the slot exists only while the cluster is of this type", "dynamic",
             choices=("primary", "standby")),
     ),
     "standby_cluster": (
-        Key("standby_cluster.host", "host", None, "host of that server without its port, or several with commas",
+        Key("standby_cluster.host", "host", None,
+            "host of the remote server without its port, or several hosts separated by commas",
             "dynamic"),
-        Key("standby_cluster.port", "integer", 5432, "port of that server, or one for each host, with commas",
+        Key("standby_cluster.port", "integer", 5432,
+            "port of the remote server, or one port for each host, separated by commas",
             "dynamic", minimum=1, maximum=65535, several=True),
-        Key("standby_cluster.primary_slot_name", "text", None, "replication slot on that server; without it none is "
-            "used. `Cluster-B` is read as `cluster_b`", "dynamic", privileged=False, single_line=True),
+        Key("standby_cluster.primary_slot_name", "text", None,
+            "replication slot on the remote server. By default, none is used. `Cluster-B` is read as `cluster_b`",
+            "dynamic", privileged=False, single_line=True),
         Key("standby_cluster.restore_command", "text", None, "command that fetches WAL from the archive", "dynamic"),
         Key("standby_cluster.create_replica_methods", "names", None, "methods that create the standby leader",
             "dynamic"),
@@ -58,8 +61,9 @@ _POOLERS = (
         minimum=5, maximum=60, unit="s"),
     Key("poolers.upgrade_hold", "integer", None, "replaces `poolers.hold` for a major upgrade, which pauses no pooler "
         "unless this is set", "both", minimum=30, maximum=3600, unit="s"),
-    Key("poolers.after_failover", "text", "free", "what is done after an unplanned failover. reconnect: the poolers "
-        "open new server connections; free: clients that are stuck on the failed server are also disconnected", "both",
+    Key("poolers.after_failover", "text", "free",
+        "what happens after an unplanned failover. reconnect: the poolers open new server connections; free: clients "
+        "that are stuck on the failed server are also disconnected", "both",
         choices=("free", "reconnect", "off", "false")),
     Key("poolers.passfile", "text", "~/.pgpass", "password file for the poolers' admin consoles, in the format of "
         "`.pgpass`"),

@@ -44,66 +44,95 @@ class Store(Struct, frozen=True):
 
 
 _ETCD: tuple[_Row, ...] = (
-    ("host", "text", None, "HOST:PORT of one etcd server; the others are found through it"),
+    ("host", "text", None, "HOST:PORT of one etcd server. The other servers are discovered through it"),
     ("hosts", "hosts", None, "HOST:PORT of all etcd servers"),
-    ("port", "integer", 2379, "port where the address has none"),
+    ("port", "integer", 2379, "port for addresses that do not include one"),
     ("protocol", "text", "http", "http or https, for host and hosts"),
-    ("url", "text", None, "address as a URL, in place of host"),
-    ("proxy", "text", None, "URL of a proxy; the servers behind it are not asked for"),
-    ("use_proxies", "boolean", False, "hosts are proxies: the servers behind them are not asked for"),
+    ("url", "text", None, "address as a URL, instead of host"),
+    ("proxy", "text", None, "URL of a proxy. The servers behind it are not discovered"),
+    ("use_proxies", "boolean", False, "treat hosts as proxies, and do not discover the servers behind them"),
     ("srv", "text", None, "domain whose SRV records name the servers"),
     ("srv_suffix", "text", None, "suffix of the SRV records' names"),
-    ("username", "text", None, "user of etcd"),
+    ("username", "text", None, "user name for etcd"),
     ("password", "text", None, "password of that user"),
-    ("cacert", "text", None, "PEM file with the authorities of the servers; it turns TLS on"),
-    ("cert", "text", None, "PEM file with our client certificate"),
-    ("key", "text", None, "PEM file with its key"),
+    ("cacert", "text", None, "PEM file with the CA certificates that verify the servers. Setting it enables TLS"),
+    ("cert", "text", None, "PEM file with the client certificate"),
+    ("key", "text", None, "PEM file with the client certificate's key"),
     ("discovery_srv", "text", None, "old name of srv"),
     ("srv_domain", "text", None, "old name of srv"),
 )
 _ETCD_SERVERS = ("host", "hosts", "srv", "srv_suffix", "url", "proxy")
 _CONSUL: tuple[_Row, ...] = (
     ("host", "text", "127.0.0.1", "HOST:PORT of the local agent", "restart"),
-    ("port", "integer", 8500, "port where host has none", "restart"),
+    ("port", "integer", 8500, "port to use if host does not include one", "restart"),
     ("url", "text", None, "address of the agent as a URL", "restart"),
     ("scheme", "text", "http", "http or https", "restart"),
     ("token", "text", None, "ACL token"),
-    ("verify", "boolean", True, "the agent's certificate is verified", "restart"),
-    ("cacert", "text", None, "PEM file with the agent's authorities", "restart"),
-    ("cert", "text", None, "PEM file with our client certificate", "restart"),
-    ("key", "text", None, "PEM file with its key", "restart"),
-    ("dc", "text", None, "data centre", "restart"),
-    ("consistency", "text", "default", "how reads are served: default, consistent, stale"),
-    ("checks", "list", [], "accepted, not used: a failed check would free the lock while its owner still takes writes"),
-    ("register_service", "boolean", False, "the member is registered as a service named like the scope"),
-    ("service_tags", "list", [], "further tags of that service"),
+    ("verify", "boolean", True, "verify the agent's certificate", "restart"),
+    ("cacert", "text", None, "PEM file with the CA certificates that verify the agent", "restart"),
+    ("cert", "text", None, "PEM file with the client certificate", "restart"),
+    ("key", "text", None, "PEM file with the client certificate's key", "restart"),
+    ("dc", "text", None, "Consul datacenter", "restart"),
+    ("consistency", "text", "default", "consistency mode of reads: default, consistent, stale"),
+    (
+        "checks",
+        "list",
+        [],
+        "ignored, because a failed check would release the leader lock while the primary still accepts writes",
+    ),
+    ("register_service", "boolean", False, "register the member as a Consul service that is named after the scope"),
+    ("service_tags", "list", [], "additional tags of that service"),
     ("service_check_interval", "text", "5s", "how often Consul checks that service"),
     ("service_check_tls_server_name", "text", None, "name expected in the REST API's certificate"),
 )
 _RAFT: tuple[_Row, ...] = (
-    ("self_addr", "address", None, "HOST:PORT of this voter, reachable for all others", "restart"),
-    ("bind_addr", "address", None, "HOST:PORT to listen on; without it self_addr", "restart"),
+    ("self_addr", "address", None, "HOST:PORT of this voter, which all other voters must be able to reach", "restart"),
+    ("bind_addr", "address", None, "HOST:PORT to listen on. The default is self_addr", "restart"),
     ("partner_addrs", "hosts", None, "HOST:PORT of the other voters"),
-    ("data_dir", "text", ".", "directory of the journal", "restart"),
-    ("password", "text", None, "encrypts what the voters say to each other", "restart"),
+    ("data_dir", "text", ".", "directory of the raft log", "restart"),
+    ("password", "text", None, "password that encrypts the traffic between the voters", "restart"),
     ("append_entries_period", "number", 0.1, "seconds between heartbeats", "restart"),
-    ("min_timeout", "number", 0.4, "least silence in seconds before an election", "restart"),
-    ("max_timeout", "number", 1.4, "most silence in seconds before an election", "restart"),
-    ("connection_timeout", "number", 3.5, "silence in seconds after which a connection is dead", "restart"),
+    ("min_timeout", "number", 0.4, "minimum number of seconds without a heartbeat before an election", "restart"),
+    ("max_timeout", "number", 1.4, "maximum number of seconds without a heartbeat before an election", "restart"),
+    (
+        "connection_timeout",
+        "number",
+        3.5,
+        "seconds without traffic after which a connection is considered dead",
+        "restart",
+    ),
     ("connection_retry_time", "number", 5.0, "seconds between attempts to connect", "restart"),
-    ("leader_fallback_timeout", "number", 30.0, "seconds a leader waits for a silent majority", "restart"),
+    (
+        "leader_fallback_timeout",
+        "number",
+        30.0,
+        "seconds after which the raft leader steps down if a majority does not respond",
+        "restart",
+    ),
 )
 _ZOOKEEPER: tuple[_Row, ...] = (
     ("hosts", "hosts", None, "HOST:PORT of all ZooKeeper servers", "restart"),
-    ("use_ssl", "boolean", False, "connections use TLS", "restart"),
-    ("verify", "boolean", True, "the servers' certificates are verified", "restart"),
-    ("cacert", "text", None, "PEM file with the servers' authorities", "restart"),
-    ("cert", "text", None, "PEM file with our client certificate", "restart"),
-    ("key", "text", None, "PEM file with its key", "restart"),
+    ("use_ssl", "boolean", False, "connect with TLS", "restart"),
+    ("verify", "boolean", True, "verify the servers' certificates", "restart"),
+    ("cacert", "text", None, "PEM file with the CA certificates that verify the servers", "restart"),
+    ("cert", "text", None, "PEM file with the client certificate", "restart"),
+    ("key", "text", None, "PEM file with the client certificate's key", "restart"),
     ("key_password", "text", None, "password of key", "restart"),
-    ("set_acls", "mapping", None, "principal: list of permissions of the nodes we make", "restart"),
-    ("auth_data", "mapping", None, "scheme: credential sent at connect", "restart"),
-    ("exhibitor", "mapping", None, "old place of the section exhibitor", "restart"),
+    (
+        "set_acls",
+        "mapping",
+        None,
+        "ACLs of the nodes that the daemon creates, as a mapping of principals to lists of permissions",
+        "restart",
+    ),
+    (
+        "auth_data",
+        "mapping",
+        None,
+        "credentials that are sent when connecting, as a mapping of schemes to credentials",
+        "restart",
+    ),
+    ("exhibitor", "mapping", None, "old location of the section exhibitor", "restart"),
 )
 _KUBERNETES: tuple[_Row, ...] = (
     ("namespace", "text", "default", "namespace of the pods and of the cluster's objects", "restart"),
@@ -121,7 +150,7 @@ _KUBERNETES: tuple[_Row, ...] = (
     ("ports", "list", None, "name, port and protocol of each port in the Endpoints; by default 5432", "restart"),
     ("bypass_api_service", "boolean", False, "connect to the API servers instead of their Service", "restart"),
     ("cacert", "text", None, "PEM file with the API server's CAs; by default the service account's", "restart"),
-    ("retriable_http_codes", "any", None, "accepted, not used: all status codes that may be transient are retried"),
+    ("retriable_http_codes", "any", None, "ignored, because all status codes that may be transient are retried"),
     ("context", "text", None, "kubeconfig context; by default kind-kind if it exists, or the current one", "restart"),
     ("position_interval", "number", 0, "minimum time between two pod patches that change only WAL positions"),
 )
@@ -158,7 +187,7 @@ _OLD = ("discovery_srv", "srv_domain", "exhibitor")
 
 
 def _keys(store: str) -> tuple[Key, ...]:
-    section = Key(store, "mapping", None, f"the store is {store}", reload="restart", open=KNOWN[store].open)
+    section = Key(store, "mapping", None, f"use {store} as the DCS", reload="restart", open=KNOWN[store].open)
     return section, *(_key(store, *row) for row in KNOWN[store].rows)
 
 

@@ -71,9 +71,11 @@ class ConsulBackend(Backend):
 
     def _why_invalid(self, part: str) -> str | None:
         if part in (".", ".."):
-            return "Consul takes it for a directory"
+            return "Consul treats it as a directory"
         return (
-            "Consul takes no control characters" if any(ord(letter) in (*range(32), 127) for letter in part) else None
+            "Consul does not accept control characters"
+            if any(ord(letter) in (*range(32), 127) for letter in part)
+            else None
         )
 
     # ---------------------------------------------------------------- life cycle
@@ -118,8 +120,8 @@ class ConsulBackend(Backend):
             if _WRONG_NAME not in str(error).lower():
                 raise
             raise DcsConfigError(
-                f"Consul does not take the key {self._path(self._member_key)!r}: {error}. "
-                "Use only letters, digits, and ,_./-?&= in namespace, scope and name"
+                f"Consul does not accept the key {self._path(self._member_key)!r}: {error}. Use only letters, digits, "
+                "and ,_./-?&= in namespace, scope and name"
             ) from None
 
     def close(self) -> None:
@@ -142,14 +144,15 @@ class ConsulBackend(Backend):
         try:
             wanted = ConsulSettings.parse(section)
         except DcsConfigError as error:
-            logger.error("The new settings of Consul are not used: %s", error)
+            logger.error("The new Consul settings are not used: %s", error)
             return
         current = self._settings
         if wanted.dc != current.dc:
             logger.error(
-                "consul.dc stays %s until the daemon is restarted: each data centre has keys of its own, and members "
-                "in two of them would elect two leaders. To change it, stop the daemons of all members first",
-                current.dc or "that of the agent",
+                "consul.dc stays %s until the daemon is restarted, because each datacenter has its own keys, so "
+                "members in two datacenters would elect two leaders. To change it, stop the daemons of all members "
+                "first",
+                current.dc or "the agent's datacenter",
             )
             wanted = replace(wanted, dc=current.dc)
         self._settings = replace(wanted, token=current.token)
@@ -179,8 +182,8 @@ class ConsulBackend(Backend):
     def _warn_of_checks(self) -> None:
         if self._settings.checks and not self.settings.ctl:
             logger.warning(
-                "consul.checks is not used: a failed check would free the leader lock at once, while this member may "
-                "still take writes. The lock is free ttl seconds after the last renewal"
+                "consul.checks is ignored, because a failed check would release the leader lock immediately, while "
+                "this member may still accept writes. The lock expires ttl seconds after the last renewal"
             )
 
     # ---------------------------------------------------------------- requests
@@ -272,7 +275,7 @@ class ConsulBackend(Backend):
     def _session_mutex(self, budget: Budget) -> Iterator[None]:
         """Hold the mutex of the session. Raises DcsError if another thread does not release it within the budget."""
         if not self._session_lock.acquire(timeout=budget.remaining()):
-            raise DcsError("another request still waits for Consul to renew the session")
+            raise DcsError("another request is still waiting for Consul to renew the session")
         try:
             yield
         finally:
@@ -291,7 +294,7 @@ class ConsulBackend(Backend):
             if agent.renew_session(self._session):
                 self._renewed_at = sent
                 return self._session
-            logger.warning("The session %s has expired, getting a new one", self._session)
+            logger.warning("The session %s has expired; creating a new one", self._session)
             self._session = ""
         sent = time.monotonic()
         self._session, self._renewed_at = self._new_session(agent), sent
@@ -310,9 +313,9 @@ class ConsulBackend(Backend):
         except Rejected as error:
             if not self._warned_of_node and agent.is_server():
                 logger.warning(
-                    "The leader lock depends on the agent, for the token may not write node %s and its sessions (%s). "
-                    "If the agent is a server of Consul, and this machine loses its network, the lock may be free "
-                    "after 5 seconds, while PostgreSQL still takes writes here",
+                    "The leader lock depends on the local Consul agent, because the token may not write node %s and "
+                    "its sessions (%s). If that agent is a Consul server and this machine loses its network, the "
+                    "lock may be released after 5 seconds, while PostgreSQL here still accepts writes",
                     node,
                     error,
                 )
@@ -375,7 +378,7 @@ class ConsulBackend(Backend):
                 delete = {"Verb": "delete-cas", "Key": self._path(keys.LEADER), "Index": found.revision}
                 if agent.transaction(delete, self._lock_operation(keys.LEADER, self.name, session)) is not None:
                     return True
-            raise DcsError("the leader key changes faster than it can be renewed")
+            raise DcsError("the leader lock changes faster than it can be renewed")
 
         def renew_with_retries(_: Agent, budget: Budget) -> bool:
             try:  # Each attempt has a new agent, which uses a token that was reloaded in the meantime.
@@ -459,7 +462,8 @@ class ConsulBackend(Backend):
                 found = self._read(agent, key)
                 if found is not None and found.value == value:
                     raise DcsError(
-                        f"a request got lost, whether {key} was written by it or by somebody else is unknown"
+                        "a request got no response, so it is unknown whether that request or another client wrote "
+                        f"{key}"
                     )
             return new
 

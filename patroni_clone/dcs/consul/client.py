@@ -223,10 +223,10 @@ class _Transport(HTTPClient):  # type: ignore[misc]
     def _why_stale(self, answer: Response) -> str | None:
         """Return the reason why an answer may be stale, or None if it is fresh."""
         if answer.headers.get("X-Consul-Knownleader") == "false":
-            return "the agent knows no leader"
+            return "the Consul agent knows no Consul leader"
         age = answer.headers.get("X-Consul-Lastcontact", "0")
         if age.isdecimal() and int(age) > self._stale_limit * 1000:
-            return f"the server that answers has not heard of the leader for {int(age) / 1000:.0f} s"
+            return f"the responding server has had no contact with the Consul leader for {int(age) / 1000:.0f} s"
         return None
 
 
@@ -240,7 +240,7 @@ def _is_from_consul(method: str, url: str, code: int, text: str, headers: Mappin
 
 
 def _describe_foreign(answer: Response) -> str:
-    return f"this is no answer of Consul: {answer.code} {answer.body.strip()[:200]}"
+    return f"the response does not come from Consul: {answer.code} {answer.body.strip()[:200]}"
 
 
 def _reason(error: Exception) -> str:

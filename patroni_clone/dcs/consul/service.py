@@ -103,7 +103,7 @@ class Service:
             message = "Using %s as consul service name instead of scope name %s"
             self._once.log(logging.WARNING, message, self._name, self._scope, topic="name")
         if len(self._name) > _LONGEST_LABEL:
-            message = "DNS cannot find the service %s: its name is longer than 63 letters"
+            message = "DNS cannot find the service %s, because its name is longer than 63 characters"
             self._once.log(logging.WARNING, message, self._name, topic="length")
         self._check_at = time.monotonic() + _CHECK_SECONDS
         agent.agent.service.register(

@@ -46,7 +46,7 @@ class ConsulSettings:
         scheme, host, port = _address(values, section.get("url"))
         files = {name: _readable(name, section.get(name)) for name in ("cacert", "cert", "key")}
         if files["key"] and not files["cert"]:
-            raise DcsConfigError("consul.key is of no use without consul.cert")
+            raise DcsConfigError("consul.key requires consul.cert")
         return cls(
             scheme,
             host,

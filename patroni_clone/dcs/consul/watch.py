@@ -58,7 +58,7 @@ class Watch:
             except (DcsError, Rejected) as error:
                 logger.debug("Waiting for changes in Consul failed: %s", error)
             except Exception:
-                logger.exception("Unexpected error while waiting for changes in Consul, trying again")
+                logger.exception("Unexpected error while waiting for changes in Consul; retrying")
             else:
                 # A lower index means that Consul was rebuilt.
                 self._index = index if index >= self._index else 0

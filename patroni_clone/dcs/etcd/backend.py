@@ -29,8 +29,8 @@ logger = logging.getLogger(__name__)
 
 _ECHO_SECONDS = 0.5  # How long to wait for the event of an own write. It normally takes milliseconds.
 _VERSION_TWO_IS_OFF = (
-    "this etcd does not serve the API version 2. Use the section etcd3 instead of etcd. "
-    "etcd 3.4 and 3.5 also serve version 2 if started with --enable-v2; etcd 3.6 does not have it any more"
+    "this etcd does not serve the v2 API. Use the section etcd3 instead of etcd. etcd 3.4 and 3.5 serve the v2 API "
+    "if they are started with --enable-v2, but etcd 3.6 has removed it"
 )
 
 
@@ -51,8 +51,8 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
 
     def _why_invalid(self, part: str) -> str | None:
         if part in (".", ".."):
-            return "etcd takes it for a directory"
-        return "etcd hides what begins with _" if part.startswith("_") else None
+            return "etcd treats it as a directory"
+        return "etcd hides keys that begin with _" if part.startswith("_") else None
 
     # ---------------------------------------------------------------- life cycle
 
@@ -60,7 +60,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         try:
             return Client(settings, refresh_seconds)
         except (OSError, ValueError) as error:
-            raise DcsConfigError(f"etcd.cacert, cert or key can not be used: {error}") from None
+            raise DcsConfigError(f"etcd.cacert, cert or key cannot be used: {error}") from None
 
     def _new_cache(self) -> V2WatchCache:
         return V2WatchCache(
@@ -121,7 +121,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
                 return None
             revision = self._write_member(self._member_value, budget)
         if not cache.wait_for_echo(revision, min(_ECHO_SECONDS, budget.remaining())):
-            cache.restart("my own write did not come back")
+            cache.restart("the watch did not report this daemon's own write")
             return None
         return cache.snapshot(cycle)
 
@@ -208,7 +208,8 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
             except Rejected as error:
                 if budget.unsure and error.code in (COMPARE_FAILED, KEY_EXISTS) and self._has_value(key, value, budget):
                     raise DcsError(
-                        f"a request got lost, whether {key} was written by it or by somebody else is unknown"
+                        "a request got no response, so it is unknown whether that request or another client wrote "
+                        f"{key}"
                     ) from None
                 raise
         return None
@@ -247,7 +248,7 @@ class EtcdBackend(EtcdBackendBase[Client, V2WatchCache]):
         try:
             yield
         except AuthenticationFailed as error:
-            raise DcsError(f"etcd does not let us in: {error}; check etcd.username and etcd.password") from None
+            raise DcsError(f"etcd rejects the login: {error}; check etcd.username and etcd.password") from None
         except VersionTwoIsOff:
             raise DcsError(_VERSION_TWO_IS_OFF) from None
         except Rejected as error:

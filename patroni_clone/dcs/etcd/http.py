@@ -173,7 +173,7 @@ class Http:
             headers = headers | {"content-type": "application/x-www-form-urlencoded"}
         elif parameters:
             path = f"{path}?{urlencode(parameters)}"
-        failure = EndpointError("its address is not known", sent=False)
+        failure = EndpointError("its host name cannot be resolved", sent=False)
         try:
             for address in self._names.lookup(endpoint.host, until.remaining()):
                 left = max(0.001, until.remaining())
@@ -258,7 +258,7 @@ def _parse_object(text: bytes) -> Mapping[str, Any]:
     except (ValueError, RecursionError):
         data = None
     if not isinstance(data, dict):
-        raise EndpointError("unreadable answer")
+        raise EndpointError("unreadable response")
     return data
 
 
@@ -285,7 +285,7 @@ def _reason(error: Exception) -> str:
     if isinstance(error, (urllib3.exceptions.TimeoutError, TimeoutError)):
         return "no answer in time"
     if isinstance(error, ssl.SSLCertVerificationError) or "CERTIFICATE_VERIFY_FAILED" in str(error):
-        return "the server's certificate is not signed by a trusted authority, check cacert"
+        return "the server's certificate is not signed by a trusted CA; check cacert"
     if isinstance(error, (urllib3.exceptions.ProtocolError, http.client.HTTPException)):
         return "the connection was closed without an answer"
     return str(error) or type(error).__name__

@@ -92,7 +92,7 @@ class V2WatchCache(WatchCache[Mapping[str, Any]]):
 
     def close(self) -> None:
         self._closed.set()
-        self.restart("the store is closed")
+        self.restart("the connection to the DCS is closed")
         super().close()
 
     # ---------------------------------------------------------------- readers and writers

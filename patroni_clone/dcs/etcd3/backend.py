@@ -181,7 +181,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             try:
                 return write(lease)
             except _LeaseLost:
-                raise DcsError("etcd drops leases as soon as it has granted them") from None
+                raise DcsError("etcd expires leases as soon as it has granted them") from None
 
     def _is_mine(self, raw: RawKey) -> bool:
         return bool(self._lease.id) and raw.session == str(self._lease.id) and raw.value == self.name
@@ -221,7 +221,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             return False
         # The key exists with this daemon's lease, so an earlier attempt of this call has succeeded.
         if self._cache is not None:
-            self._cache.invalidate("the answer to the winner was lost")
+            self._cache.invalidate("the response to the successful lock request was lost")
         return True
 
     def renew(self, known: Leader | None, timeout: float) -> Grant | None:
@@ -254,7 +254,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         for _ in range(_TRIES):
             if held is None:
                 if self._cache is not None:
-                    self._cache.invalidate("the lock has gone")
+                    self._cache.invalidate("the leader lock no longer exists")
                 raise Vacant
             if held.value != self.name or self._is_mine(held):
                 return held.value == self.name
@@ -262,7 +262,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
             held, revision = self._write_if(condition, keys.LEADER, self.name, lease, budget)
             if revision is not None:
                 return True
-        raise DcsError("the leader key changes faster than it can be renewed")
+        raise DcsError("the leader lock changes faster than it can be renewed")
 
     def release(self, timeout: float) -> bool:
         return self.release_with_status(None, timeout)[0]
@@ -319,7 +319,9 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         with self._translate_errors():
             found, revision = self._write_if(condition, key, value, 0, budget)
             if revision is None and budget.unsure and found is not None and found.value == value:
-                raise DcsError(f"a request got lost, whether {key} was written by it or by somebody else is unknown")
+                raise DcsError(
+                    f"a request got no response, so it is unknown whether that request or another client wrote {key}"
+                )
             return revision
         return None
 
@@ -441,7 +443,7 @@ class Etcd3Backend(EtcdBackendBase[Client, V3WatchCache]):
         if self._cache is not None:
             cached = self._cache.get(key)
             if (cached.revision if cached else 0) != (found.mod_revision if found else 0):
-                self._cache.invalidate(f"{key} is not what it seemed to be")
+                self._cache.invalidate(f"{key} differs from the cached value")
 
 
 class Etcd3(Dcs):

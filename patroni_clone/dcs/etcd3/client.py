@@ -201,7 +201,7 @@ def _tls_context(settings: EtcdSettings) -> ssl.SSLContext:
         context = client_context(settings.cacert, settings.cert, settings.key)
     except OSError as error:
         files = ", ".join(path for path in (settings.cacert, settings.cert, settings.key) if path)
-        raise EndpointError(f"can not use {files}: {error}") from None
+        raise EndpointError(f"cannot use {files}: {error}") from None
     context.set_alpn_protocols(["h2"])
     return context
 
@@ -210,7 +210,7 @@ def _translate(error: CallFailed) -> Rejected | EndpointError:
     """Return Rejected if a failed call is a decision of etcd, and EndpointError if it is a problem of one server."""
     name, text = error.code, str(error).removeprefix("etcdserver: ").removeprefix("rpc error: ")
     if name == "CANCELLED":
-        return EndpointError("the connection was given up meanwhile")
+        return EndpointError("the connection was closed during the call")
     if name in _DECISIONS or any(refusal in text for refusal in _REFUSALS):
         return Rejected(name, text)
     advice = f". {_NEEDS_GRPC}" if any(symptom in text for symptom in _NO_GRPC) else ""
@@ -417,7 +417,7 @@ class Client:
     def _authenticate(self, connection: Connection, until: Deadline, old: str | None) -> None:
         """Replace the token `old`, unless another thread has just done so."""
         if not self._login.acquire(timeout=max(0.001, until.remaining())):
-            raise EndpointError("log-in takes too long")
+            raise EndpointError("the login is taking too long")
         try:
             if self._token == old:
                 self._token = _new_token(connection, self._settings, until.remaining())
@@ -588,4 +588,4 @@ def _decode(method: Method[R], data: bytes) -> R:
     try:
         return decoded(method.answer, data)
     except ValueError as error:
-        raise EndpointError(f"unreadable answer: {error}") from None
+        raise EndpointError(f"unreadable response: {error}") from None

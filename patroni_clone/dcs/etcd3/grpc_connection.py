@@ -226,7 +226,7 @@ class Channel:
         if code != "OK" and not (stream.stays_open and stream.answers):  # A later error does not void the answer.
             raise CallFailed(code, text)
         if len(stream.answers) != 1:
-            raise CallFailed("INTERNAL", f"{len(stream.answers)} answers in place of one")
+            raise CallFailed("INTERNAL", f"{len(stream.answers)} responses instead of one")
         return stream.answers.popleft()
 
     def stream(
@@ -270,7 +270,7 @@ class Channel:
             return
         with suppress(CallFailed), self._locked:
             if stream.number in self._streams:
-                self._end(stream.number, "CANCELLED", "the call was given up")
+                self._end(stream.number, "CANCELLED", "the call was cancelled")
                 self._changed.notify_all()
                 self._wake_reader()
                 self._http2.cancel(stream.number)
@@ -361,7 +361,7 @@ class Channel:
             elif awaited:
                 self._due = time.monotonic() + awaited
             else:
-                raise TimeoutError("the server is silent")
+                raise TimeoutError("the server does not respond")
 
     def _connect(self, deadline: Deadline) -> None:
         """Connect to the first address of the host that answers."""

@@ -140,7 +140,7 @@ class Connection:
         if self._last_stream < 0:
             block = _TABLE_SIZE_ZERO + block
         elif self._last_stream == _MAX_31_BITS:
-            raise ProtocolError("the connection has no numbers left for streams")
+            raise ProtocolError("the connection has run out of stream IDs")
         self._last_stream = number = self._last_stream + 2
         self.streams[number] = _FlowControl(self._initial_window)
         kind = _HEADERS
@@ -196,7 +196,7 @@ class Connection:
 
     def _handle_frame(self, kind: int, flags: int, stream: int, content: bytes) -> Event | None:
         if self._partial_headers is not None and (kind, stream) != (_CONTINUATION, self._partial_headers[0]):
-            raise ProtocolError("the server sends something else in the middle of headers")
+            raise ProtocolError("the server sent another frame in the middle of a header block")
         if kind == _HEADERS:
             return self._handle_headers(
                 stream, flags, _without_padding(flags, content)[5 if flags & _PRIORITY else 0 :]
@@ -220,17 +220,17 @@ class Connection:
             if self.streams.pop(stream, None) is not None:
                 return Reset(stream, _error_name(content))
         elif kind == _GOAWAY:
-            text = f"the server ends the connection {content[8:]!r}"
+            text = f"the server closed the connection with GOAWAY {content[8:]!r}"
             if int.from_bytes(content[4:8], "big") != _NO_ERROR:
                 raise ProtocolError(f"{text} ({_error_name(content[4:8])})")
             self.goaway = int.from_bytes(content[:4], "big") & _MAX_31_BITS, text
         elif kind in (_PUSH_PROMISE, _CONTINUATION):
-            raise ProtocolError("the server sends what nobody has asked for")
+            raise ProtocolError("the server sent an unsolicited frame")
         return None  # The protocol requires that unknown frame types be ignored.
 
     def _handle_headers(self, stream: int, flags: int, block: bytes) -> Headers | None:
         if len(block) > _HEADER_LIMIT:
-            raise ProtocolError("the headers of an answer are too long")
+            raise ProtocolError("the headers of a response are too long")
         if not flags & _END_HEADERS:
             self._partial_headers = stream, flags, block
             return None
@@ -278,7 +278,7 @@ class Connection:
         gRPC has no use for a stream after the server's END_STREAM. If the request is still open then, RST_STREAM is
         sent, because the server might otherwise count the stream as open indefinitely."""
         if stream > self._last_stream or not stream & 1:
-            raise ProtocolError("the server answers what nobody has asked")
+            raise ProtocolError("the server responded on an unknown stream")
         known = stream in self.streams
         if last and known and not self.streams.pop(stream).end_stream_sent:
             self.outgoing += _frame(_RST_STREAM, 0, stream, _NO_ERROR.to_bytes(4, "big"))

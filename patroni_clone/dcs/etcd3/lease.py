@@ -148,7 +148,7 @@ class Lease:
         if answer.ttl > 0:
             self._stop_renewing(f"etcd answered a renewal with a TTL of {answer.ttl} s instead of {self._ttl()} s")
         else:
-            logger.warning("The lease %x has expired, getting a new one", self.id)
+            logger.warning("The lease %x has expired; requesting a new one", self.id)
         self.id = 0
         return False
 

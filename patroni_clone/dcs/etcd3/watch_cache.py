@@ -130,7 +130,7 @@ class V3WatchCache(WatchCache[WatchResponse]):
             if agrees:
                 self._revision, self._verified_at = max(cached_revision, answer.header.revision), now
         if not agrees:
-            self.invalidate("the watch is behind the store")
+            self.invalidate("the watch is behind etcd's current revision")
 
     def invalidate(self, why: str) -> None:
         """Stop using the cache, and have the thread rebuild it."""

@@ -53,7 +53,7 @@ def _encode_field(number: int, value: Any) -> bytes:
 
 def _decode_field(kind: Any, value: Any) -> Any:
     if isinstance(value, int) is not (kind in (int, bool)):
-        raise ValueError("a field has another wire type than expected")
+        raise ValueError("a field has an unexpected wire type")
     if isinstance(value, int):
         # int64 and uint64 look alike on the wire. No field here needs the upper half of uint64.
         return bool(value) if kind is bool else value - (1 << 64) if value >> 63 else value

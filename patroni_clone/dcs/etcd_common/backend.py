@@ -117,7 +117,7 @@ class EtcdBackendBase(Backend, Generic[C, W]):
         try:
             settings = EtcdSettings.parse(section, self.section)
         except (DcsConfigError, OSError, ValueError) as error:
-            logger.error("The new settings of etcd are not used: %s", error)
+            logger.error("The new etcd settings are not used: %s", error)
             return
         current = self._client.servers
 
@@ -136,7 +136,7 @@ class EtcdBackendBase(Backend, Generic[C, W]):
     def _exclusive(self, budget: Budget) -> Iterator[None]:
         """Hold the back end's mutex. Raises DcsError if another thread does not release it within the budget."""
         if not self._lock.acquire(timeout=budget.remaining()):
-            raise DcsError(f"another request still waits for etcd to {self._exclusive_purpose}")
+            raise DcsError(f"another request is still waiting for etcd to {self._exclusive_purpose}")
         try:
             yield
         finally:

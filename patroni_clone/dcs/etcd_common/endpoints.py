@@ -48,9 +48,11 @@ class Endpoint:
             tls, text = parts.scheme == "https", parts.netloc.rpartition("@")[2]
         host, number = split_host_port(text, port)
         if not host or "," in host:
-            raise ValueError("the host is missing" if not host else f"{host!r} is not one host")
+            raise ValueError("the host is missing" if not host else f"{host!r} is not a single host")
         if ";" in host or (":" in host and not is_ipv6(host)):
-            raise ValueError(f"{host!r} is not one host. Write several as a list, or with commas")
+            raise ValueError(
+                f"{host!r} is not a single host. Write several hosts as a list, or separate them with commas"
+            )
         return cls(host, number, tls)
 
 
@@ -115,7 +117,7 @@ def _readable_file(values: Section, name: str, what: str) -> str | None:
         try:
             Path(path).read_bytes()
         except OSError as error:
-            raise DcsConfigError(f"{what}.{name}: can not read {path!r}: {error.strerror}") from None
+            raise DcsConfigError(f"{what}.{name}: cannot read {path!r}: {error.strerror}") from None
     return path
 
 
@@ -215,6 +217,6 @@ def _fetch_client_endpoints(peer: Endpoint, settings: EtcdSettings | None) -> li
             body = http.request("GET", f"{peer}/members", timeout=2, retries=False).data
         found = [Endpoint.parse(url) for member in json.loads(body) for url in member.get("clientURLs", ())]
     except (urllib3.exceptions.HTTPError, ValueError, TypeError, AttributeError, OSError) as error:
-        logger.warning("No list of members from %s: %s", peer, error)
+        logger.warning("Could not get the list of etcd servers from %s: %s", peer, error)
         return []
     return [endpoint for endpoint in found if endpoint.tls or not peer.tls]

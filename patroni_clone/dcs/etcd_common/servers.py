@@ -203,7 +203,7 @@ class Servers:
         if moved:
             logger.info("Selected new etcd server %s", endpoint)
         elif recovered:
-            logger.info("Server %s answers again", endpoint)
+            logger.info("Server %s is responding again", endpoint)
 
     def failed(self, endpoint: Endpoint, trouble: str) -> None:
         """Prefer the next server from now on."""
@@ -228,8 +228,8 @@ class Servers:
             return
         if self.only and self.only != cluster_id:
             raise DcsError(
-                f"{endpoint} belongs to another etcd cluster than the servers in use. If you want to move to it, stop "
-                "the daemons of all members, then start them with the new settings, the former leader's first"
+                f"{endpoint} belongs to a different etcd cluster than the servers in use. To move to it, stop the "
+                "daemons of all members, then start them with the new settings, beginning with the former leader"
             )
         if not term and self._cluster_id in ("", cluster_id):
             self._cluster_id = cluster_id
@@ -241,9 +241,9 @@ class Servers:
             minority = not self._was_rebuilt(
                 {server for server, other_id in self._foreign.items() if other_id == cluster_id}
             )
-            trouble = "belongs to another etcd cluster than the other servers"
+            trouble = "belongs to a different etcd cluster than the other servers"
             if minority:
-                trouble += ". If that is the store that was set up again, restart this daemon"
+                trouble += ". If the etcd cluster was rebuilt, restart this daemon"
         elif term < self._term:
             trouble = "is behind the other servers"
             logger.warning(

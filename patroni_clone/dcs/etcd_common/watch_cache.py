@@ -164,7 +164,7 @@ class WatchCache(ABC, Generic[E]):
                 if not self._closed.is_set() and self._was_watching():
                     failures.log(logging.WARNING, self._failure_message, error, key=True)
             except Exception:
-                self._logger.exception("Unexpected error in the watch of %s, starting it again", self._base)
+                self._logger.exception("Unexpected error in the watch of %s; restarting the watch", self._base)
             with self._condition:
                 self._forget_stream()
             self._closed.wait(backoff.next_pause())

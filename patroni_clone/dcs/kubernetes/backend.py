@@ -174,7 +174,7 @@ class KubernetesBackend(Backend):
                 if self._pod is not None:
                     self._pod.publish(None, Budget.for_quick_write(self.timing.retry_timeout))
             except DcsError as error:
-                logger.debug("The role label is left to the end of the cycle: %s", error)
+                logger.debug("The role label will be updated at the end of the cycle: %s", error)
 
         self._label_worker.submit(update)
 

@@ -111,5 +111,5 @@ def fit(changes: Changes, annotations: Mapping[str, str]) -> Changes:
         changes = {**changes, "slots": None}
     needed = size({**annotations, **changes})
     if needed > USABLE:
-        raise TooLarge(f"the annotations of one object would have {needed} bytes, the store takes {USABLE}")
+        raise TooLarge(f"the annotations of one object would have {needed} bytes, but the limit is {USABLE}")
     return changes

@@ -76,7 +76,7 @@ class Examination:
         for name in labelled:
             if name != leader:
                 remedy = f"Remove the label: kubectl label pod -n {self._layout.namespace} {name} {roles.name}-"
-                text = "the pod has the leader's role label but not the leader lock, so a Service may lead to it"
+                text = "the pod has the leader's role label but not the leader lock, so a Service may route to it"
                 yield Diagnosis("error", text, remedy, name)
         if leader and leader not in labelled:
             remedy = "Check its log for failed patches, and that all members use the same label values"

@@ -126,7 +126,7 @@ class Reader:
                 if not isinstance(error, DcsError):
                     logger.exception("Unexpected exception in the watch of %s, please report it as a BUG", kind)
                 elif not self._closed.is_set():
-                    self._failures.log(logging.INFO, "The watch of %s starts again: %s", kind, error, topic=kind)
+                    self._failures.log(logging.INFO, "Restarting the watch of %s: %s", kind, error, topic=kind)
             if time.monotonic() - began > 1:
                 backoff.reset()
             self._closed.wait(backoff.next_pause() * random.uniform(0.5, 1.0))

@@ -69,7 +69,7 @@ class RaftBackend(Backend):
                     self._node.close()
                     raise DcsError(
                         f"no answer from the raft cluster within {self.timing.retry_timeout} s, tried {addresses}. "
-                        "Do a majority of its members run, with the same raft.password?"
+                        "Check that a majority of the voters is running, with the same raft.password"
                     ) from None
                 logger.info("waiting on raft")
         if not self.settings.ctl:  # Automation may stop the next member as soon as this one is up.

@@ -151,8 +151,9 @@ class Disk:
 
     def _discard_log(self, log: list[Record]) -> list[Record]:
         logger.error(
-            "The journal in %s begins with entry %d, and the state before it is lost. This voter gets the state from "
-            "the others. Until then it neither votes nor leads. If no voter has it, stop all and delete the raft files",
+            "The raft log in %s begins with entry %d, and the snapshot before it is lost. This voter will fetch the "
+            "state from the other voters, and until then neither votes nor stands for election. If no voter has the "
+            "state, stop all voters and delete their raft files",
             self._dump.parent,
             log[0][1],
         )
@@ -173,7 +174,7 @@ class Disk:
             self._new.append(entry)
             until = self.incomplete_until
             if until is not None and (entry[2], entry[1]) >= until:
-                logger.info("This raft voter has its state again")
+                logger.info("This raft voter has recovered its state")
                 del self.meta["incomplete_until"]
                 self._new_meta = True
             self._changed.notify_all()
@@ -251,7 +252,7 @@ class Disk:
                 if not known:
                     reason = error if isinstance(error, OSError) else repr(error)
                     logger.error(
-                        "The raft node cannot store its log: %s. Is the disk of %s full?", reason, self._journal.parent
+                        "The raft node cannot write its log: %s. Is the disk of %s full?", reason, self._journal.parent
                     )
         os.close(self._descriptor)
 
@@ -270,7 +271,7 @@ class Disk:
         self._write(work)
         self._work = None
         if self._failing:
-            logger.info("The raft node stores its log again")
+            logger.info("The raft node can write its log again")
         self._failing = False
         self._seconds = self._seconds[1], time.monotonic() - begun
         self.wake()

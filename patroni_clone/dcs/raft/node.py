@@ -169,12 +169,13 @@ class RaftNode:
                 probe.listen(1)
         except OSError as error:
             if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
-                raise NoNetworkYet(f"raft: no name server gives the address of {host}") from None
+                raise NoNetworkYet(f"raft: the host name {host} cannot be resolved") from None
             if error.errno == errno.EADDRNOTAVAIL:
-                text = f"raft: no interface of this machine has the address {address}; behind NAT set raft.bind_addr"
+                text = f"raft: no interface of this machine has the address {address}. Behind NAT, set raft.bind_addr"
                 raise NoNetworkYet(text) from None
             raise DcsConfigError(
-                f"raft: cannot listen on {address}: {error.strerror}. Stop what uses the port, or set raft.bind_addr"
+                f"raft: cannot listen on {address}: {error.strerror}. Stop the program that uses the port, or set "
+                "raft.bind_addr"
             ) from None
         return f"{where[0]}:{port}"
 
@@ -183,7 +184,9 @@ class RaftNode:
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # Another member may be creating it too.
             if directory.stat().st_mode & 0o077:
-                logger.warning("Other accounts can look into %s, which holds the raft files: chmod 700 it", directory)
+                logger.warning(
+                    "Other OS users can read %s, which holds the raft files. Restrict it with chmod 700", directory
+                )
         except OSError as error:
             raise DcsConfigError(f"raft.data_dir: cannot use {directory}: {error.strerror}") from None
 
@@ -245,13 +248,15 @@ class RaftNode:
         unconfigured = set(known or ()) - {own, *self.settings.partner_addrs}
         for address in unconfigured & self._former_addresses():
             if self.is_free(address):
-                logger.info("This voter was %s before. Asking the raft cluster not to count that any more", address)
+                logger.info(
+                    "This voter's previous address was %s. Asking the raft cluster to remove that address", address
+                )
                 self.remove_voter(address)
                 unconfigured.discard(address)
         for address in unconfigured:
             logger.warning(
-                "raft.partner_addrs does not name the voter %s, but a majority is counted with it. If it is gone for "
-                "good, remove it: syncobj_admin -conn %s -remove %s",
+                "raft.partner_addrs does not list the voter %s, but it still counts towards the majority. If it is "
+                "permanently gone, remove it with: syncobj_admin -conn %s -remove %s",
                 *(address, own, address),
             )
 
@@ -306,7 +311,7 @@ class RaftNode:
                 self._closing.wait(1)
             except Exception:
                 if not failing:
-                    logger.exception("The raft node could not do its work, trying again")
+                    logger.exception("Unexpected error in the raft node; retrying")
                 failing = True
                 self._closing.wait(tick)  # A longer pause would make a raft leader look dead.
         self._transfer_leadership(store)

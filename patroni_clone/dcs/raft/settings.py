@@ -58,7 +58,7 @@ class RaftSettings:
             partners.append(own)
             own = None
         if not own and not partners:
-            raise DcsConfigError("raft: neither self_addr nor partner_addrs is set; name the members as HOST:PORT")
+            raise DcsConfigError("raft: neither self_addr nor partner_addrs is set. List the voters as HOST:PORT")
         bind = _address("bind_addr", section["bind_addr"]) if section.get("bind_addr") else own
         values = strict_section("raft", section)
         return cls(

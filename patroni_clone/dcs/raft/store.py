@@ -85,7 +85,7 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
     def __replace(self, parts: Mapping[str, Any]) -> None:
         for name, value in parts.items():
             if not hasattr(self, f"_SyncObj__{name}"):
-                raise DcsConfigError(f"raft: this version of pysyncobj is not supported, it has no {name}")
+                raise DcsConfigError(f"raft: this version of pysyncobj is not supported, because it has no {name}")
             setattr(self, f"_SyncObj__{name}", value)
 
     def __applied(self) -> int:
@@ -142,7 +142,10 @@ class KVStoreTTL(SyncObj):  # type: ignore[misc]
         """Discard the state, so that the raft leader sends its own.
 
         This voter neither votes nor stands for election until its log has reached `until` (term and index)."""
-        logger.error("The raft leader has another history than this node, which drops its state and takes the leader's")
+        logger.error(
+            "The raft leader's log has diverged from this node's, so this node discards its state and fetches the "
+            "leader's"
+        )
         self.__data = {}
         log = self._SyncObj__raftLog
         log.clear()

@@ -62,8 +62,8 @@ class ZooKeeperBackend(Backend):
 
     def _why_invalid(self, part: str) -> str | None:
         if part in (".", ".."):
-            return "ZooKeeper has no such node"
-        return "ZooKeeper takes no control characters" if _CONTROL.search(part) else None
+            return "ZooKeeper does not allow this node name"
+        return "ZooKeeper does not accept control characters" if _CONTROL.search(part) else None
 
     def _new_tree(self, *, watching: bool) -> Tree:
         notify = self._notify if watching else None
@@ -202,7 +202,7 @@ class ZooKeeperBackend(Backend):
             taken = self._move_to_session(link, keys.LEADER, self.name, node)
             if taken is not None:
                 return taken
-        raise DcsError("the leader key changes faster than it can be renewed")
+        raise DcsError("the leader lock changes faster than it can be renewed")
 
     def _move_to_session(self, link: Link, key: str, value: str, node: Node) -> bool | None:
         """Move a node from an older session of this member to the current one, atomically. Return None if it has
@@ -225,7 +225,7 @@ class ZooKeeperBackend(Backend):
                 raise result
         if results[0].czxid == node.created:
             return True
-        logger.error("%s was created by another member while it was taken over, deleting it", path)
+        logger.error("Deleting %s, which another member created while this daemon was adopting the node", path)
         link.wait(link.client.delete_async(path))
         return False
 
@@ -316,7 +316,9 @@ class ZooKeeperBackend(Backend):
     def _raise_if_uncertain(link: Link, key: str, value: str, node: Node | None) -> None:
         """Raise DcsError if a condition may have failed only because an unanswered attempt of this call succeeded."""
         if link.budget.unsure and node is not None and node.value == value:
-            raise DcsError(f"a request got lost, whether {key} was written by it or by somebody else is unknown")
+            raise DcsError(
+                f"a request got no response, so it is unknown whether that request or another client wrote {key}"
+            )
 
     def delete(self, key: str, revision: int | None, timeout: float) -> bool:
         def delete(link: Link) -> bool:

@@ -178,7 +178,9 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
         """Send a request, or close the session if the HA loop hangs. Even a ping would keep the session alive."""
         if xid and self.client.loop_stalled:
             # This also happens when a standby takes long to stop.
-            logger.warning("The member key and the lock were not renewed within ttl: ending the session with ZooKeeper")
+            logger.warning(
+                "The member key and the leader lock were not renewed within ttl, so the ZooKeeper session is closed"
+            )
             super()._submit(CloseInstance, timeout, xid)
             raise SessionExpiredError
         super()._submit(request, timeout, xid)
@@ -187,7 +189,7 @@ class _Connection(ConnectionHandler):  # type: ignore[misc]
         try:
             super()._authenticate_with_sasl(host, timeout)
         except SessionClosedRequireSaslError:  # kazoo does not treat this as a refused password.
-            raise AuthFailedError("the login by SASL was refused") from None
+            raise AuthFailedError("the SASL login was refused") from None
         except AuthFailedError as error:
             # A server closes the connection if it refuses the password, but also when it is stopping.
             dropped = error.__cause__
@@ -309,7 +311,7 @@ class _Client(KazooClient):  # type: ignore[misc]
             self._safe_close()
             self.close()
         except Exception as error:
-            logger.warning("The connection to ZooKeeper does not end: %s", error)
+            logger.warning("The connection to ZooKeeper could not be closed: %s", error)
 
 
 class Link(Struct, frozen=True):
@@ -428,9 +430,9 @@ class Session:
             if not known:
                 logger.error("ZooKeeper refuses the credentials; check zookeeper.auth_data")
         elif state == KazooState.LOST:
-            logger.warning("The session with ZooKeeper is over; its keys are written again with a new one")
+            logger.warning("The ZooKeeper session has ended. Its keys will be written again in a new session")
         elif state == KazooState.SUSPENDED:
-            logger.warning("Lost the connection to ZooKeeper, looking for a server at %s", self._settings.hosts)
+            logger.warning("Lost the connection to ZooKeeper; looking for a server at %s", self._settings.hosts)
 
     def _settled(self, client: _Client, seconds: float, ping_seconds: float) -> None:
         """Handle a successful login. kazoo's connection thread calls this."""
@@ -443,12 +445,14 @@ class Session:
             self._epoch += 1
             previous, self._last_session = self._last_session, client.client_id[0]
             self._changed.notify_all()
-        logger.info("Connected to ZooKeeper, session %x, it lives for %.1f s", self._last_session, seconds)
+        logger.info(
+            "Connected to ZooKeeper with session %x and a session timeout of %.1f s", self._last_session, seconds
+        )
         if self.seconds < self._timing.ttl and seconds != self._warned_of:
             logger.warning(
-                "ZooKeeper lets sessions live for %.1f s at most, less than the ttl of %d s: a leader that cannot "
-                "renew its lock steps down that much earlier. "
-                "Raise maxSessionTimeout (or tickTime) of the servers, or lower the ttl",
+                "ZooKeeper limits the session timeout to %.1f s, which is less than the ttl of %d s, so a leader "
+                "that cannot renew its lock steps down that much earlier. Raise maxSessionTimeout (or tickTime) on "
+                "the servers, or lower ttl",
                 seconds,
                 self._timing.ttl,
             )

@@ -67,7 +67,7 @@ class ZooKeeperSettings:
         for name, path in files.items():
             _check_readable(name, path)
         if "key" in files and "cert" not in files:
-            raise DcsConfigError("zookeeper.key is of no use without zookeeper.cert")
+            raise DcsConfigError("zookeeper.key requires zookeeper.cert")
         password = section.get("key_password")
         return cls(
             _hosts(section.get("hosts")),
@@ -93,7 +93,7 @@ def _hosts(given: Any) -> str:
     except ValueError as error:
         raise DcsConfigError(f"zookeeper.hosts: {error}") from None
     if not parts:
-        raise DcsConfigError("zookeeper.hosts is missing: a list of HOST:PORT of the ZooKeeper servers")
+        raise DcsConfigError("zookeeper.hosts is missing. Set it to a list of the ZooKeeper servers as HOST:PORT")
     return ",".join(join_host_port(*part) for part in parts) + slash + chroot.strip()
 
 

@@ -115,7 +115,7 @@ class Tree:
     def _refresh(self, link: Link) -> dict[str, RawKey]:
         """Read the marked nodes, and report changes."""
         if not self._lock.acquire(timeout=link.budget.remaining()):
-            raise DcsError("another read still waits for ZooKeeper")
+            raise DcsError("another read is still waiting for ZooKeeper")
         try:
             sent = time.monotonic()
             complete = False
@@ -249,8 +249,8 @@ class Tree:
                     self._wakeup.set()
                 continue
             except (DcsError, KazooException) as error:
-                logger.debug("Could not read what is new in ZooKeeper: %s", error)
+                logger.debug("Could not read the changes from ZooKeeper: %s", error)
             except Exception:
-                logger.exception("Unexpected error in the watch of %s, starting it again", self._base)
+                logger.exception("Unexpected error in the watch of %s; restarting the watch", self._base)
             self._closed.wait(_PAUSE)
             self._wakeup.set()

@@ -56,7 +56,10 @@ def _drop_implausible_timelines(
     if not known or history.timeline <= known + _MISSED_TIMELINES:
         return history, None
     rows = tuple(row for row in history.rows if (parse_int(row[0]) or 0) < known + _MISSED_TIMELINES)
-    problem = f"history: timeline {history.timeline} is far beyond {known}, the newest of all members, ignored"
+    problem = (
+        f"history: timeline {history.timeline} is far beyond {known}, the newest timeline of any member, so the key "
+        "is ignored"
+    )
     return History(rows, history.revision), problem
 
 

@@ -39,7 +39,9 @@ def parse_member(name: str, raw: RawKey) -> tuple[Member, str | None]:
     data = parse_json(raw.value)
     if isinstance(data, dict):
         return Member(name, data, raw.revision, raw.session), None
-    return Member(name, EMPTY, raw.revision, raw.session), f"members/{name}: not a JSON object, read as empty"
+    return Member(
+        name, EMPTY, raw.revision, raw.session
+    ), f"members/{name}: not a JSON object, so it is treated as empty"
 
 
 def only_moved(before: str, now: str) -> bool:
@@ -53,9 +55,11 @@ def only_moved(before: str, now: str) -> bool:
 def parse_config(raw: RawKey) -> tuple[ClusterConfig, str | None]:
     data = parse_json(raw.value)
     if not isinstance(data, dict):
-        return ClusterConfig(EMPTY, raw.revision, False), "config: not a JSON object, running values stay in use"
+        return ClusterConfig(
+            EMPTY, raw.revision, False
+        ), "config: not a JSON object, so the current settings stay in use"
     if nested_deeper(data, MAX_DEPTH):
-        problem = f"config: more than {MAX_DEPTH} levels deep, running values stay in use"
+        problem = f"config: more than {MAX_DEPTH} levels deep, so the current settings stay in use"
         return ClusterConfig(EMPTY, raw.revision, False), problem
     return ClusterConfig(data, raw.revision), None
 
@@ -84,7 +88,11 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
             scheduled = parse_datetime(data["scheduled_at"])
             if scheduled is None or scheduled.tzinfo is None:
                 # Dropping the request is safer than acting at once on one that was meant for later.
-                return None, f"failover: scheduled_at {data['scheduled_at']!r} is no time stamp with zone, ignored"
+                return (
+                    None,
+                    f"failover: scheduled_at {data['scheduled_at']!r} is not a timestamp with a time zone, so it is "
+                    "ignored",
+                )
         names = [data.get(k) if isinstance(data.get(k), str) else None for k in ("leader", "member", "site")]
         site = None if names[1] else names[2] or None
         hold = data["hold"] if data.get("hold") in HOLD_MODES else ""
@@ -94,7 +102,12 @@ def parse_failover(raw: RawKey) -> tuple[Failover | None, str | None]:
         leader, _, candidate = text.partition(":")
         request = Failover(leader.strip() or None, candidate.strip() or None, None, raw.revision)
         return (None if request.empty else request), None
-    return None, None if data is None and text == "null" else f"failover: {text[:80]!r} is no request, ignored"
+    return (
+        None,
+        None
+        if data is None and text == "null"
+        else f"failover: {text[:80]!r} is not a valid request, so it is ignored",
+    )
 
 
 def encode_failover(
@@ -113,7 +126,7 @@ def encode_failover(
 def parse_sync(raw: RawKey) -> tuple[SyncState, str | None]:
     data = parse_json(raw.value)
     if not isinstance(data, dict):
-        problem = None if not raw.value.strip() else "sync: not a JSON object, read as inactive"
+        problem = None if not raw.value.strip() else "sync: not a JSON object, so it is treated as inactive"
         return SyncState(revision=raw.revision), problem
     leader = data.get("leader")
     names = data.get("sync_standby")
@@ -142,7 +155,7 @@ def encode_sync(leader: str | None, voters: Iterable[str], quorum: int, cross_si
 def parse_history(raw: RawKey) -> tuple[History | None, str | None]:
     data = parse_json(raw.value)
     if not isinstance(data, list) or not all(isinstance(row, list) and len(row) >= 3 for row in data):
-        return None, "history: not a list of [timeline, LSN, reason, ...], ignored"
+        return None, "history: not a list of [timeline, LSN, reason, ...], so it is ignored"
     rows: list[tuple[Any, ...]] = []
     newest: int | None = None
     for row in reversed(data):  # in a conflict, the newer row wins
@@ -151,7 +164,7 @@ def parse_history(raw: RawKey) -> tuple[History | None, str | None]:
             continue  # an LSN must be positive, and timelines must increase from 1
         rows.append(tuple(row))
         newest = newest if timeline is None else timeline
-    problem = None if len(rows) == len(data) else "history: has rows that no cluster can have, ignored"
+    problem = None if len(rows) == len(data) else "history: contains impossible entries, which are ignored"
     return History(tuple(reversed(rows)), raw.revision), problem
 
 
@@ -159,7 +172,7 @@ def parse_failsafe(raw: RawKey) -> tuple[Mapping[str, str] | None, str | None]:
     data = parse_json(raw.value)
     if isinstance(data, dict):
         return {str(k): str(v) for k, v in data.items()}, None
-    return None, "failsafe: not a JSON object, ignored"
+    return None, "failsafe: not a JSON object, so it is ignored"
 
 
 def parse_upgrade(raw: RawKey) -> tuple[Upgrade | None, str | None]:
@@ -167,7 +180,7 @@ def parse_upgrade(raw: RawKey) -> tuple[Upgrade | None, str | None]:
     try:
         return replace(convert(data, Upgrade), revision=raw.revision), None
     except ValidationError as error:
-        return None, f"upgrade: {error}, ignored"
+        return None, f"upgrade: {error}, so the key is ignored"
 
 
 def upgrade_document(upgrade: Upgrade) -> dict[str, Any]:

@@ -41,7 +41,7 @@ class RawKey(Struct, frozen=True):
 def unreadable(text: str) -> str | None:
     """Return a message if the value is too long or too deeply nested, otherwise None."""
     if len(text) > LONGEST_VALUE:
-        return f"{len(text)} characters are more than the {LONGEST_VALUE} that are read"
+        return f"{len(text)} characters exceed the limit of {LONGEST_VALUE}"
     if text.count("[") + text.count("{") > DEEPEST_VALUE:  # with fewer brackets, it cannot be too deep
         depth = deepest = 0
         for mark in _MARKS.findall(text):

@@ -140,7 +140,7 @@ def parse_status(raw: RawKey) -> tuple[Status, str | None]:
     if isinstance(data, int) and not isinstance(data, bool):
         return Status(data), None
     if not isinstance(data, dict):
-        return Status(), "status: neither a JSON object nor a number, read as position 0"
+        return Status(), "status: neither a JSON object nor a number, so it is treated as position 0"
     optime = parse_int(data.get("optime") or 0)
     slots, retain = data.get("slots"), data.get("retain_slots")
     if isinstance(slots, str):

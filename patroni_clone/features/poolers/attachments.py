@@ -76,8 +76,13 @@ class Poolers:
         seconds = hold.seconds if hold is not None else None
         yield "pooler_hold_seconds", "gauge", "Duration of this member's last hold, else 0.", seconds or 0
         yield "pooler_holds_total", "counter", "Holds since the daemon was started.", counts["holds"]
-        yield "pooler_holds_expired_total", "counter", "Holds that their time limit has ended.", counts["expired"]
-        yield "pooler_refusals_total", "counter", "Planned stops that were refused for a pooler.", counts["refusals"]
+        yield "pooler_holds_expired_total", "counter", "Holds that were ended by their time limit.", counts["expired"]
+        yield (
+            "pooler_refusals_total",
+            "counter",
+            "Planned stops that were refused because a pooler could not be paused.",
+            counts["refusals"],
+        )
 
     def _inspect(self, shared: bool, resume: bool) -> list[Inspection]:
         """Inspect the local poolers, and the `shared` ones if wanted. With `resume`, end their pauses first."""

@@ -269,7 +269,7 @@ class _Hold:
             try:
                 self._post(member, step, TIMEOUT)
             except (ApiUnreachable, ValidationError) as error:
-                logger.info("%s was not told about the hold: %s", member.name, error)
+                logger.info("%s could not be notified of the hold: %s", member.name, error)
 
         limit = Deadline(wait)
         for thread in [try_start_thread("hold", send, member) for member in members]:

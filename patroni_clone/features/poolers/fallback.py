@@ -135,7 +135,10 @@ class Fallback:
                 console.resume(database)
         except QueryError as error:
             return str(error)
-        text = f"Resumed database {database} of pooler {pooler.name}, because the holder of the {step.reason} did not"
+        text = (
+            f"Resumed database {database} of pooler {pooler.name}, because the process that paused it for the "
+            f"{step.reason} did not resume it"
+        )
         logger.warning("%s", text)
         self._context.state.note(done("resumed a pooler", reasons=(Reason("poolers", text, warning=True),)))
         return ""

@@ -113,7 +113,7 @@ class Holder:
                     self._started = self._started or database.started
         direct = [unit for unit in self._units if unit.database is None or unit.database.routing != "probe"]
         if direct and (failure := self._check_members()):
-            remedy = "Admit the login of postgresql.authentication.rewind, or else of the superuser, in pg_hba"
+            remedy = "In pg_hba, admit the user of postgresql.authentication.rewind or, if there is none, the superuser"
             problems += [Problem(name, failure, remedy) for name in sorted({unit.pooler.name for unit in direct})]
             self._units = [unit for unit in self._units if unit not in direct]
         return Result(tuple(problems))

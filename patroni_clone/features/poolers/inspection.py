@@ -63,10 +63,12 @@ class _Inspector:
     def run(self, seconds: float) -> Inspection:
         rows, named = self._console.databases(), self._pooler.databases
         for name in sorted(set(named or ()) - set(rows)):
-            self._report(f"it has no database {name}", "Correct databases")
+            self._report(f"it has no database {name}", "Correct the field databases of this pooler")
         rows = {name: row for name, row in rows.items() if named is None or name in named}
         if self._pooler.via and named is None and len({(row.host, row.port) for row in rows.values()}) > 1:
-            self._report("its databases have different addresses", "List those that via applies to in databases")
+            self._report(
+                "its databases have different addresses", "In the field databases, list only those to which via applies"
+            )
             rows = {}
         databases = self._classify(rows)
         self._check_databases(databases)
@@ -157,7 +159,10 @@ class _Inspector:
                 text = (
                     f"database {database.name} uses session pooling, so PAUSE would wait until all clients disconnect"
                 )
-                self._report(text, "Set pool_mode = transaction, or list only the other databases in databases")
+                self._report(
+                    text,
+                    "Set pool_mode = transaction, or list only the other databases in the pooler's field databases",
+                )
             elif database.routing == "probe" and self._is_fixed(address):
                 text = f"database {database.name} routes to one member, {address}, and will not follow a switchover"
                 remedy = "Route it through HAProxy, or define it in the template of target"

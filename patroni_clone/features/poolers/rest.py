@@ -86,6 +86,6 @@ def awaited(facts: explain.Facts) -> Iterator[str]:
     for member in facts.cluster.members:
         if (hold := hold_of(member)) and hold.lasts(now):
             yield (
-                f"the end of the {hold.reason}: {member.name} has held the clients of {', '.join(hold.poolers)} for "
+                f"the end of the {hold.reason}. {member.name} has held the clients of {', '.join(hold.poolers)} for "
                 f"{max(0, now - hold.since):.0f} s, and resumes them in {hold.until - now:.0f} s at the latest"
             )

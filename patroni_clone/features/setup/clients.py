@@ -12,7 +12,7 @@ from .configuration import SUPERUSER
 from .plan import Plan
 
 _HAPROXY = """\
-# HAProxy for the cluster {cluster}. Port 5000 leads to the primary, and port 5001 to the standbys.
+# HAProxy for the cluster {cluster}. Port 5000 routes to the primary, and port 5001 to the standbys.
 # Copy ca.pem from the setup directory to {ca}. The health checks verify the members with it.
 
 global

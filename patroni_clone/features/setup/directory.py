@@ -54,8 +54,8 @@ def create(
     _show_next_steps(directory, plan)
     if any(url.startswith("http:") for url in plan.etcd_urls):
         click.echo("\nWarning: the traffic to etcd will not be encrypted, because --etcd-url uses http.")
-    click.echo(f"\nA matching configuration of HAProxy is in {directory / 'haproxy.cfg'}.")
-    click.echo("When the members run, this connects to the primary:")
+    click.echo(f"\nA matching HAProxy configuration is in {directory / 'haproxy.cfg'}.")
+    click.echo("When the members are running, this command connects to the primary:")
     clients.show_connection(plan, directory / _CA, directory / "secrets" / "pgpass")
 
 
@@ -199,7 +199,7 @@ def _publish(
 def _require_file(path: Path) -> None:
     """A new key or password in place of a lost one would not match what the members have."""
     if not os.path.exists(path):
-        raise SetupError(f"{path} is missing. Put it back, because the members' files depend on it")
+        raise SetupError(f"{path} is missing. Restore it, because the members' files depend on it")
 
 
 def _authority(
@@ -272,4 +272,6 @@ def _show_next_steps(directory: Path, plan: Plan, order: str = "") -> None:
         click.echo(f"    patronictl setup install {bundle}" if machine.is_here(member) else f"    {remote}")
     click.echo(f"\n{order}\n" if order else "")
     click.echo("A bundle contains passwords and a private key. Transfer it encrypted, and delete your copies.")
-    click.echo("Keep the directory private and back it up. Only it has the CA's key, which later changes need.")
+    click.echo(
+        "Keep the directory private and back it up. It holds the only copy of the CA's key, which later changes need."
+    )

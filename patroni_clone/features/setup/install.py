@@ -83,7 +83,7 @@ def install(
         _show_manual_start(bundle, layout, user, new=before is None)
     if plan.former_voters and (running or start):
         service.remove_former_voters(plan, record.config(), timeout)
-    click.echo("\nOn this machine, this connects to the primary:")
+    click.echo("\nOn this machine, this command connects to the primary:")
     clients.show_connection(plan, layout.ca, layout.secret("pgpass"))
 
 
@@ -137,7 +137,9 @@ def _check_new(bundle: Bundle, layout: Layout, user: pwd.struct_passwd) -> None:
             )
     data_dir = Path(layout.data_dir)
     if entries(data_dir):
-        raise SetupError(f"{data_dir} is not empty. Move its content away, or name another place with --data-dir")
+        raise SetupError(
+            f"{data_dir} is not empty. Move its contents elsewhere, or name another directory with --data-dir"
+        )
     machine.check_access(Path(layout.config_dir), user)
     machine.check_access(data_dir.parent, user)
     machine.check_libraries(bundle.plan)

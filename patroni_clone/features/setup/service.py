@@ -108,7 +108,7 @@ def reload(plan: Plan, member: Member, layout: Layout, seconds: float) -> None:
             return False
 
     if not wait_for(lambda: is_current(plan.ports.rest) and is_current(plan.ports.postgresql), seconds):
-        raise SetupError(f"The daemon was told to reload, but {layout.certificate} is not in use. {_LOG}")
+        raise SetupError(f"The daemon was signalled to reload, but {layout.certificate} is not in use. {_LOG}")
     click.echo(f"Reloaded the daemon. Its certificate is valid until {expiry:%Y-%m-%d}.")
 
 

@@ -26,7 +26,7 @@ from .side import Side
 
 _FIRST_PAUSE_SECONDS, _PAUSE_SECONDS = 0.02, 0.2  # Clients are waiting.
 _REPORT_SECONDS = 2.0
-_REPEAT = "Repeat the command to finish the swap, or exchange the two files to go back"
+_REPEAT = "Repeat the command to finish the swap, or exchange the two files to reverse it"
 
 
 def run(
@@ -45,8 +45,8 @@ def run(
             swap.run(dry_run=dry_run, force=force)
         except handshake.Conflict:
             raise click.ClickException(
-                "another swap is under way, or the configuration was changed meanwhile. Look at both clusters with "
-                "`patronictl list`, and repeat the command in the direction that you want"
+                "another swap is under way, or the configuration was changed in the meantime. Check both clusters "
+                "with `patronictl list`, and repeat the command in the direction that you want"
             ) from None
 
 
@@ -150,7 +150,7 @@ class _Swap:
             handshake.demote(self._old, checked, self._new, section, f"swap-{secrets.token_hex(8)}")
         except StoreUnreachable as error:
             raise click.ClickException(f"{error.message}\nThe demotion may have begun. {_REPEAT}") from error
-        _report(f"demoting cluster {self._old.name}: writes stop")
+        _report(f"demoting cluster {self._old.name}; writes stop")
 
     def _promote_or_roll_back(self) -> None:
         problem = _wait(_Promotion(self._new, self._old).attempt, self._timeout)
@@ -163,7 +163,7 @@ class _Swap:
             _report(f"cluster {self._new.name} has its usual upstream again")
         raise click.ClickException(
             f"The swap was rolled back, and cluster {self._old.name} accepts writes again. It failed because "
-            f"{problem}. Repair the replication or raise --timeout, and repeat the command"
+            f"{problem}. Fix the replication or raise --timeout, and repeat the command"
         )
 
     def _wait_for_primary(self, side: Side) -> None:

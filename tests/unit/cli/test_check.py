@@ -68,11 +68,11 @@ def test_what_is_wrong(data: dict[str, Any], expected: tuple[str, str]) -> None:
 def test_the_text_names_place_effect_and_remedy() -> None:
     [problem] = validate_dynamic({"ttl": "abc"}).problems
     assert problem.text == (
-        "ttl: 'abc' is not a whole number of seconds. With it the members refuse the whole configuration: "
-        "write, for example, ttl: 30"
+        "ttl: 'abc' is not a whole number of seconds. The members would reject the whole configuration. "
+        "Write, for example, ttl: 30"
     )
     [problem] = validate_dynamic({"loop_wai": 5}).problems
-    assert problem.text == "loop_wai: unknown, no member would use it. Did you mean loop_wait?"
+    assert problem.text == "loop_wai: unknown key, which no member would use. Did you mean loop_wait?"
 
 
 def test_timers_are_adjusted_not_refused() -> None:

@@ -546,7 +546,7 @@ def test_leadership(changes: dict[str, Any], expected: tuple[str, str, str]) -> 
     [
         (None, "ERROR", "configuration", "does not exist in the DCS"),
         (ClusterConfig({}, 1, False), "ERROR", "configuration", "members ignore it"),
-        (ClusterConfig({"ttl": "abc"}, 1), "ERROR", "configuration", "refuse the whole configuration"),
+        (ClusterConfig({"ttl": "abc"}, 1), "ERROR", "configuration", "reject the whole configuration"),
         (ClusterConfig({"loop_wai": 5}, 1), "WARNING", "configuration", "Did you mean loop_wait?"),
         (ClusterConfig({"ttl": 20, "retry_timeout": 10}, 1), "WARNING", "ttl rule", "Violated the rule"),
     ],

@@ -95,7 +95,9 @@ def test_a_file_of_windows_is_applied(tmp_path: Path) -> None:
 def test_the_file_of_a_member_is_not_stored() -> None:
     whole = {"scope": "a", "restapi": {"authentication": {"password": "hunter2"}}, "bootstrap": {"dcs": {"ttl": 30}}}
     for force in (False, True):
-        with pytest.raises(click.ClickException, match=r"only what stands below bootstrap\.dcs belongs here") as caught:
+        with pytest.raises(
+            click.ClickException, match=r"Only the section bootstrap\.dcs of such a file belongs here"
+        ) as caught:
             edit._validate({}, whole, force, {})
         assert "hunter2" not in caught.value.message
 
@@ -106,13 +108,13 @@ def test_the_file_of_a_member_is_not_stored() -> None:
         (
             {"ttl": 30},
             {"ttl": None},
-            "ttl: an empty value is not a whole number of seconds. With it the members refuse",
+            "ttl: an empty value is not a whole number of seconds. The members would reject",
         ),
         ({"slots": {"a": None}}, {"slots": {"a": None, "B": None}}, "Invalid permanent replication slot name 'B'"),
         (
             {"standby_cluster": {"host": "h"}},
             {"standby_cluster": {"host": None}},
-            "would not follow another one, but accept writes",
+            "would accept writes instead of following another",
         ),
     ],
 )

@@ -105,11 +105,14 @@ CONTENT: list[tuple[dict[str, Any], str]] = [
     ({"postgresql__parameters": {"work_mem": ["4MB"]}}, "postgresql.parameters.work_mem [...] is not a string"),
     ({"postgresql__pg_hba": "host all all all md5"}, "postgresql.pg_hba host all all all md5 is not a list"),
     ({"postgresql__pg_hba": []}, "postgresql.pg_hba [] is an empty list"),
-    ({"postgresql__pg_hba": ["hots all all all md5"]}, "postgresql.pg_hba.0 hots all all all md5 is no line of pg_hba"),
+    (
+        {"postgresql__pg_hba": ["hots all all all md5"]},
+        "postgresql.pg_hba.0 hots all all all md5 is not a valid pg_hba",
+    ),
     ({"postgresql__pg_hba": ["host all all"]}, "columns are missing"),
-    ({"postgresql__pg_hba": ["host all,replication all 10.0.0.1 md5"]}, "the mask is missing: write 10.0.0.1/32"),
-    ({"postgresql__pg_hba": ["host all,replication all 10.0.0.1/mask md5"]}, "10.0.0.1/mask is no network"),
-    ({"postgresql__pg_hba": ["host all,replication all db1/32 md5"]}, "db1/32 is no network"),
+    ({"postgresql__pg_hba": ["host all,replication all 10.0.0.1 md5"]}, "the mask is missing; write 10.0.0.1/32"),
+    ({"postgresql__pg_hba": ["host all,replication all 10.0.0.1/mask md5"]}, "10.0.0.1/mask is not a network"),
+    ({"postgresql__pg_hba": ["host all,replication all db1/32 md5"]}, "db1/32 is not a network"),
     ({"postgresql__authentication__superuser__password": 5432}, "superuser.password *** is not a string"),
     ({"postgresql__create_replica_methods": []}, "postgresql.create_replica_methods [] is an empty list"),
     ({"postgresql__callbacks": {"on_start": ["a"]}}, "postgresql.callbacks.on_start [...] is not a string"),
@@ -137,24 +140,25 @@ CONTENT: list[tuple[dict[str, Any], str]] = [
     ({"restapi__listen": "10.0.0.1:70000"}, "restapi.listen 10.0.0.1:70000 contains a wrong value"),
     ({"restapi__connect_address": "localhost:8008"}, "restapi.connect_address localhost:8008 didn't pass validation"),
     ({"postgresql__connect_address": "0.0.0.0:5432"}, 'must not contain "127.0.0.1", "0.0.0.0", "*", "::1"'),
-    ({"postgresql__connect_address": "127.0.1.1:5432"}, "the address by which the other members reach this one"),
+    ({"postgresql__connect_address": "127.0.1.1:5432"}, "the address at which the other members reach this member"),
     ({"raft": {"self_addr": "127.0.0.1:2222", "partner_addrs": ["10.0.0.2:2222"]}}, "raft.self_addr 127.0.0.1:2222"),
     ({"etcd3__port": 70000}, f"etcd3.port 70000 {WRONG}"),
-    ({"restapi__allowlist": ["10.0.0.0/40"]}, "restapi.allowlist.0 10.0.0.0/40 is no address and no network"),
+    ({"restapi__allowlist": ["10.0.0.0/40"]}, "restapi.allowlist.0 10.0.0.0/40 is neither an address nor a network"),
     # contradictions
     (
         {"tags": {"nofailover": True, "failover_priority": 1}},
         "Multiple of ('nofailover', 'failover_priority') provided",
     ),
-    ({"restapi__listen": "10.0.0.1:5432"}, "restapi.listen 10.0.0.1:5432 contradicts postgresql.listen"),
-    ({"restapi__keyfile": "/k.pem"}, "restapi.keyfile /k.pem is of no use without restapi.certfile"),
+    ({"restapi__listen": "10.0.0.1:5432"}, "restapi.listen 10.0.0.1:5432 conflicts with postgresql.listen"),
+    ({"restapi__keyfile": "/k.pem"}, "restapi.keyfile /k.pem has no effect without restapi.certfile"),
     ({"restapi__verify_client": "required"}, "restapi.verify_client: required has no effect without it"),
     ({"restapi__authentication": {"username": "u"}}, "restapi.authentication.password  is not defined."),
-    ({"etcd3__key": "/k.pem"}, "etcd3.key /k.pem is of no use without etcd3.cert"),
+    ({"etcd3__key": "/k.pem"}, "etcd3.key /k.pem has no effect without etcd3.cert"),
     (
         {"postgresql__authentication__superuser__password_file": "/run/secret"},
-        "postgresql.authentication.superuser.password_file  contradicts "
-        "postgresql.authentication.superuser.password: a secret comes from one place (m.yml, line 23, column 7)",
+        "postgresql.authentication.superuser.password_file  conflicts with "
+        "postgresql.authentication.superuser.password, because a secret can have only one source "
+        "(m.yml, line 23, column 7)",
     ),
     ({"bootstrap": {"dcs": {}, "method": "copy"}}, "bootstrap.copy.command  is not defined."),
     (
@@ -165,18 +169,21 @@ CONTENT: list[tuple[dict[str, Any], str]] = [
         {"etcd3": {"host": "10.0.0.1:x"}},
         "etcd3.host  contains a wrong value (m.yml, line 10, column 3; '10.0.0.1:x' is",
     ),
-    ({"etcd3": {"hosts": "10.0.0.1;10.0.0.2:1"}}, "Write several as a list, or with commas"),
+    ({"etcd3": {"hosts": "10.0.0.1;10.0.0.2:1"}}, "Write several hosts as a list, or separate them with commas"),
     ({"etcd3": None, "consul": {"host": "http://10.0.0.1"}}, "leave out http://"),
     ({"etcd3": None, "zookeeper": {"hosts": "http://10.0.0.1:2181"}}, "zookeeper.hosts  contains a wrong value"),
     *(
         (
             {"etcd3": None, store: {"a": "b"}},
-            f"{store} {{...}} is no store of this program (m.yml, line 20, column 1; the",
+            f"{store} {{...}} is not a supported DCS (m.yml, line 20, column 1; the",
         )
         for store in ("exhibitor",)
     ),
-    ({"scope": "${CLUSTER}"}, "scope ${CLUSTER} holds a placeholder (m.yml, line 1, column 1; nothing replaces it in"),
-    ({"scope": "#FIXME"}, "scope  is still #FIXME: fill it in"),
+    (
+        {"scope": "${CLUSTER}"},
+        "scope ${CLUSTER} contains a placeholder (m.yml, line 1, column 1; nothing replaces it in",
+    ),
+    ({"scope": "#FIXME"}, "scope  is still #FIXME; fill it in"),
 ]
 
 
@@ -189,11 +196,11 @@ def test_errors(tmp_path: Path, changes: dict[str, Any], line: str) -> None:
 
 ADMIT = "host all all all md5"
 WARNINGS: list[tuple[dict[str, Any], str]] = [
-    ({"zookeper": {}}, "zookeper {...} is no known key (m.yml, line 23, column 1; did you mean zookeeper?)"),
+    ({"zookeper": {}}, "zookeper {...} is not a known key (m.yml, line 23, column 1; did you mean zookeeper?)"),
     ({"restapi__listn": "x"}, "did you mean restapi.listen?"),
     (
         {"postgresql__parameters": {"unix_socket_directories": "/tmp, ."}, "postgresql__use_pg_rewind": True},
-        "postgresql.parameters.unix_socket_directories /tmp, . is inside the data directory: pg_rewind fails",
+        "postgresql.parameters.unix_socket_directories /tmp, . is inside the data directory, so pg_rewind fails",
     ),
     ({"postgresql__datadir": "/x"}, "did you mean postgresql.data_dir?"),
     ({"ctl": {"cafile": "/ca"}}, "did you mean ctl.cacert?"),
@@ -206,12 +213,15 @@ WARNINGS: list[tuple[dict[str, Any], str]] = [
     ({"postgresql__hba_file": "/etc/pg_hba.conf"}, "did you mean postgresql.parameters.hba_file?"),
     (
         {"bootstrap": {"dcs": {}, "users": None, "app": {"password": "hunter2", "options": ["createdb"]}}},
-        "bootstrap.app {...} is no known key (m.yml, line 26, column 3; did you mean bootstrap.users.app?)",
+        "bootstrap.app {...} is not a known key (m.yml, line 26, column 3; did you mean bootstrap.users.app?)",
     ),
-    ({"postgresql__listen": ":5432"}, "postgresql.listen :5432 is open to this machine only, but others are told"),
+    (
+        {"postgresql__listen": ":5432"},
+        "postgresql.listen :5432 listens only on this machine, but the other members are told",
+    ),
     ({"tags": []}, "tags [] is not a dictionary (m.yml, line 23, column 1; it is read as empty)"),
     ({"postgresql__pg_hba": ""}, "postgresql.pg_hba  is not a list"),
-    ({"postgresql__create_replica_methods": {"basebackup": {"checkpoint": "fast"}}}, "below postgresql.basebackup"),
+    ({"postgresql__create_replica_methods": {"basebackup": {"checkpoint": "fast"}}}, "under postgresql.basebackup"),
     ({"postgresql__parametres": {"work_mem": "4MB"}}, "did you mean postgresql.parameters?"),
     ({"postgresql__authentication__superuser__pasword": "hunter2"}, "did you mean postgresql.authentication.superuser"),
     ({"log__levle": "INFO"}, "did you mean log.level?"),
@@ -221,17 +231,23 @@ WARNINGS: list[tuple[dict[str, Any], str]] = [
     ({"ttl": 30}, "ttl 30 has no effect in the local configuration"),
     ({"postgresql__use_slots": False}, "postgresql.use_slots False has no effect in the local configuration"),
     ({"postgresql__parameters": {"Max_Connections": 5}}, "postgresql.parameters.Max_Connections 5 has no effect here"),
-    ({"restapi__listen": "127.0.0.1:8008"}, "is open to this machine only, but others are told to use 10.0.0.1:8008"),
-    ({"postgresql__listen": "localhost,::1:5432"}, "but others are told to use 10.0.0.1:5432"),
-    ({"postgresql__pg_hba": ["host all all all md5"]}, "lets nobody replicate"),
-    ({"postgresql__pg_hba": [ADMIT, "host replication replicator all md5"]}, "does not let r replicate"),
-    ({"postgresql__pg_hba": [ADMIT, "host replication r 10.9.0.0/16 md5"]}, "does not let this member's own daemon in"),
-    ({"postgresql__pg_hba": [ADMIT, "local replication all peer"]}, "does not let this member's own daemon in"),
+    (
+        {"restapi__listen": "127.0.0.1:8008"},
+        "listens only on this machine, but the other members are told to connect to 10.0.0.1:8008",
+    ),
+    ({"postgresql__listen": "localhost,::1:5432"}, "but the other members are told to connect to 10.0.0.1:5432"),
+    ({"postgresql__pg_hba": ["host all all all md5"]}, "allows no replication connections"),
+    (
+        {"postgresql__pg_hba": [ADMIT, "host replication replicator all md5"]},
+        "does not allow replication connections for r,",
+    ),
+    ({"postgresql__pg_hba": [ADMIT, "host replication r 10.9.0.0/16 md5"]}, "connection from this member's own daemon"),
+    ({"postgresql__pg_hba": [ADMIT, "local replication all peer"]}, "connection from this member's own daemon"),
     ({"zookeeper": {"hosts": ["10.0.0.1:2181"]}}, "zookeeper {...} is not used: etcd3 comes first in the alphabet"),
     ({"kubernetes": {"labels": {"a": "b"}}}, "kubernetes {...} is not used: etcd3 takes precedence"),
-    ({"exhibitor": {"hosts": ["10.0.0.1"]}}, "exhibitor {...} is no store of this program"),
+    ({"exhibitor": {"hosts": ["10.0.0.1"]}}, "exhibitor {...} is not a supported DCS"),
     ({"ctl": {"insecure": True, "cacert": "/ca"}}, "ctl.cacert /ca is not used while ctl.insecure is true"),
-    ({"log__static_fields": {"a": "b"}}, "log.static_fields {...} has no effect on plain lines"),
+    ({"log__static_fields": {"a": "b"}}, "log.static_fields {...} has no effect with log.type: plain"),
     ({"postgresql__create_replica_method": ["basebackup"]}, "is an old spelling: old name of create_replica_methods"),
 ]
 
@@ -270,7 +286,7 @@ def test_a_daemon_that_is_let_in(tmp_path: Path, lines: list[str], more: dict[st
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("scope: demo\n\tname: n1\n", ["line 2, column 1", "Indent with blanks, not with tabs"]),
+        ("scope: demo\n\tname: n1\n", ["line 2, column 1", "Indent with spaces, not with tabs"]),
         ("scope: [demo\nname: n1\n", ["not valid YAML", "line 2"]),
         ("scope: demo\n name: n1\n", ["not valid YAML", "line 2"]),
         ("password: 'never closed\n", ["not valid YAML", "!never closed"]),
@@ -280,7 +296,7 @@ def test_a_daemon_that_is_let_in(tmp_path: Path, lines: list[str], more: dict[st
         ("{[a]: b}\n", ["not valid YAML", "unhashable"]),
         ("a: " + "[" * 2000, ["not valid YAML"]),
         ("scope: \x00\n", ["not valid YAML"]),
-        ("tags: &tags\n  more: *tags\n", ["not valid YAML", "line 1", "an alias repeats what contains it"]),
+        ("tags: &tags\n  more: *tags\n", ["not valid YAML", "line 1", "an alias refers to a value that contains it"]),
         ("", ["Config is empty."]),
     ],
 )
@@ -297,8 +313,8 @@ def test_unreadable_documents(tmp_path: Path, text: str, words: list[str], capsy
 def test_duplicate_keys(tmp_path: Path) -> None:
     text = yaml.safe_dump(VALID, sort_keys=False) + "tags: {nosync: true, nosync: false}\nscope: other\n"
     assert found(tmp_path, text) == [
-        "tags.nosync  is set twice (m.yml, line 23, column 22; without effect: line 23, column 8)",
-        "scope  is set twice (m.yml, line 24, column 1; without effect: line 1, column 1)",
+        "tags.nosync  is set twice (m.yml, line 23, column 22; the value at line 23, column 8 has no effect)",
+        "scope  is set twice (m.yml, line 24, column 1; the value at line 1, column 1 has no effect)",
     ]
 
 
@@ -337,7 +353,7 @@ def test_places_in_a_directory_are_those_of_the_file_that_counts(tmp_path: Path)
         ("PATRONI_CTL_INSECURE", "perhaps", "expected true or false"),
         ("PATRONI_LOG_LOGGERS", "urllib3: [", "Exception when parsing dict PATRONI_LOG_LOGGERS"),
         ("PATRONI_LOG_LOGGERS", "{a: &a {b: *a}}", "Exception when parsing dict PATRONI_LOG_LOGGERS"),
-        ("PATRONI_LOG_STATIC_FIELDS", "{1: x}", "warning: log.static_fields {...} has no effect on plain lines"),
+        ("PATRONI_LOG_STATIC_FIELDS", "{1: x}", "warning: log.static_fields {...} has no effect with log.type: plain"),
         ("PATRONI_RESTAPI_ALLOWLIST", "[", "Exception when parsing list PATRONI_RESTAPI_ALLOWLIST"),
         ("PATRONI_THREAD_STACK_SIZE", "1 furlong", "PATRONI_THREAD_STACK_SIZE  has a wrong value"),
         ("PATRONI_RESTAPI_LISTEN", "8008", "restapi.listen 8008 contains a wrong value"),
@@ -346,7 +362,7 @@ def test_places_in_a_directory_are_those_of_the_file_that_counts(tmp_path: Path)
         ("PATRONI_POSTGRESQL_SUPERUSER_PASSWORD", "hunter2", "Did you mean PATRONI_SUPERUSER_PASSWORD?"),
         ("PATRONI_POSTGRESQL_PASSWORD", "hunter2", "Did you mean PATRONI_SUPERUSER_PASSWORD?"),
         ("PATRONI_POSTGRESQL_AUTHENTICATION_REPLICATION_USERNAME", "r", "did you mean PATRONI_REPLICATION_USERNAME?"),
-        ("PATRONI_SUPERUSER_PASSWORD", "\u201chunter2\u201d", "holds curly quotes"),
+        ("PATRONI_SUPERUSER_PASSWORD", "\u201chunter2\u201d", "contains curly quotes"),
         ("PATRONI_POSTGRESQL_LISTEN", "5433", "the host is missing"),
     ],
 )
@@ -401,7 +417,7 @@ def test_names_that_no_machine_and_no_directory_can_have(tmp_path: Path, here: d
     here["restapi"]["listen"] = "a..b:8008"
     lines = found(tmp_path, here, other_machine=False)
     assert any("the name a..b cannot be resolved" in line for line in lines)
-    assert any("cannot be looked into" in line and "File name too long" in line for line in lines)
+    assert any("cannot be read" in line and "File name too long" in line for line in lines)
 
 
 def test_data_directories(tmp_path: Path, here: dict[str, Any]) -> None:
@@ -467,7 +483,7 @@ def test_a_place_where_nothing_can_be_recorded(tmp_path: Path, here: dict[str, A
     """Else it shows after an incident, when somebody looks for the journal."""
     here["journal_dir"] = str(tmp_path / "journals")
     (line,) = on_this_machine(tmp_path, here)
-    assert "is no directory that this user can write to: decisions are not recorded" in line
+    assert "is not a directory that this user can write to: decisions are not recorded" in line
     (tmp_path / "journals").mkdir()
     assert on_this_machine(tmp_path, here) == []
 
@@ -504,7 +520,9 @@ def test_ports_in_use(tmp_path: Path, here: dict[str, Any]) -> None:
                    for each in lines), lines  # fmt: skip
         assert on_this_machine(tmp_path, here) == [], "-i: the member runs"
     here["restapi"]["listen"] = "192.0.2.1:8008"
-    assert any("192.0.2.1 is no address of this machine" in each for each in found(tmp_path, here, other_machine=False))
+    assert any(
+        "192.0.2.1 is not an address of this machine" in each for each in found(tmp_path, here, other_machine=False)
+    )
 
 
 def test_reachability_of_the_store(tmp_path: Path, here: dict[str, Any]) -> None:
@@ -527,13 +545,13 @@ def test_permissions(tmp_path: Path, here: dict[str, Any], capsys: pytest.Captur
     path.chmod(0o644)
     assert validate(str(path), {}, ignore_listen_port=True) == 0
     assert capsys.readouterr().err == (
-        f"warning: {path}  holds passwords and may be read by everybody (chmod 600 {path})\n"
+        f"warning: {path}  contains passwords and is world-readable (chmod 600 {path})\n"
     )
     assert validate(str(path), {}, ignore_listen_port=True, strict=True) == 1
     path.chmod(0o602)
     capsys.readouterr()
     assert validate(str(path), {}, ignore_listen_port=True) == 1
-    assert "may be written by everybody" in capsys.readouterr().err
+    assert "is world-writable" in capsys.readouterr().err
 
 
 def test_secrets_elsewhere(tmp_path: Path, here: dict[str, Any]) -> None:
@@ -547,7 +565,7 @@ def test_secrets_elsewhere(tmp_path: Path, here: dict[str, Any]) -> None:
     (tmp_path / "secret").chmod(0o644)
     lines = on_this_machine(tmp_path, here)
     assert len(lines) == 1, lines
-    assert "password_file  everybody may read secret" in lines[0]
+    assert "password_file  secret is world-readable" in lines[0]
     (tmp_path / "secret").chmod(0o600)
     assert on_this_machine(tmp_path, here) == []
 

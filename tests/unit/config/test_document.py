@@ -55,7 +55,7 @@ def test_names_and_secrets_are_read_as_by_the_released_version(
     password = effective["postgresql"]["authentication"]["superuser"]["password"]
     assert password == (read if isinstance(read, bool) else str(read))
     remarks = [
-        message for message in caplog.messages if "as by Patroni and earlier versions. Put it in quotes." in message
+        message for message in caplog.messages if "as Patroni and earlier versions do. Put it in quotes." in message
     ]
     assert len(remarks) == (0 if str(read) == typed else 3)
     assert config.start_dynamic({"ttl": 30}) == "store"
@@ -78,9 +78,11 @@ def test_a_name_with_two_readings_is_told_with_place_and_remedy(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     load(tmp_path, TEXT.replace("demo", "0123").replace("secret", "0456"))
-    assert "line 1, column 8: scope: YAML reads 0123 as 83, and this reading is used" in caplog.text
-    assert "Put it in quotes. Write '83' if the cluster exists, else '0123'" in caplog.text
-    assert "line 11, column 17: postgresql.authentication.superuser.password: YAML reads another text" in caplog.text
+    assert "line 1, column 8: scope: YAML reads 0123 as 83, and the daemon uses that value" in caplog.text
+    assert "Put it in quotes. Write '83' if the cluster exists, and otherwise '0123'" in caplog.text
+    assert (
+        "line 11, column 17: postgresql.authentication.superuser.password: YAML reads a different string" in caplog.text
+    )
     assert "0456" not in caplog.text
     caplog.clear()
     for typed in ("0123", "83"):
@@ -114,7 +116,7 @@ def test_a_tag_stays_what_load_balancers_ask_for(tmp_path: Path, caplog: pytest.
     assert config.tags.published() == {"zone": 7, "ssd": True, "since": "2027-03-01T03:00:00Z"}
     [remark] = caplog.messages
     assert "tags.zone: YAML reads 007 as 7" in remark
-    assert remark.endswith("Put it in quotes. Write '7' if clients know it so, else '007'")
+    assert remark.endswith("Put it in quotes. Write '7' if clients already use that value, and otherwise '007'")
     assert config.start_dynamic(None, new_cluster=True) == "bootstrap.dcs"
 
 
@@ -171,13 +173,13 @@ def test_tabs_after_a_colon_and_at_the_end_of_a_line(tmp_path: Path) -> None:
         ("scope: demo", "scope demo", 1, "there is no colon after the name"),
         ("  data_dir: /nowhere/data", "  data_dir /nowhere/data", 7, "there is no colon after the name"),
         *(
-            (" secret", f" {first}secret", 11, f"Put the value in quotes: it begins with {first}")
+            (" secret", f" {first}secret", 11, f"Put the value in quotes, because it begins with {first}")
             for first in "%@`*!>|"
         ),
         (" secret", " ab: cd", 11, "Put the value in quotes"),
-        (" secret", " 'secret", 11, "a quote begins here and does not end"),
-        ("  listen: 127", "\tlisten: 127", 6, "Indent with blanks, not with tabs"),
-        ("scope: demo", "x: " + "[" * 70 + "]" * 70 + "\nscope: demo", 1, "more than 64 deep"),
+        (" secret", " 'secret", 11, "a quote begins here and is not closed"),
+        ("  listen: 127", "\tlisten: 127", 6, "Indent with spaces, not with tabs"),
+        ("scope: demo", "x: " + "[" * 70 + "]" * 70 + "\nscope: demo", 1, "more than 64 levels deep"),
         ("demo", "d\x00emo", 1, "control character"),
         ("name: n1", "name:\u00a0n1", 2, "a no-break space follows the colon"),
         ("name: n1", "name:\u00a0 n1 # a name\n\n# the API", 2, "a no-break space follows the colon"),
@@ -220,9 +222,9 @@ def test_each_complaint_names_file_and_line_or_the_variable(tmp_path: Path, capl
 @pytest.mark.parametrize(
     ("variable", "remedy"),
     [
-        ("PATRONI_TTL", "all members share ttl: change it with patronictl edit-config"),
-        ("PATRONI_LOOPWAIT", "all members share loop_wait: change it"),
-        ("PATRONI_TAG", "no variable sets tags: write it into the configuration file"),
+        ("PATRONI_TTL", "all members share ttl, so change it with patronictl edit-config"),
+        ("PATRONI_LOOPWAIT", "all members share loop_wait, so change it"),
+        ("PATRONI_TAG", "no variable sets tags, so write it in the configuration file"),
         ("PATRONI_TAGS_NOFAILOVER", "no variable sets tags.nofailover"),
         ("PATRONI_POSTGRES_LISTEN", "did you mean PATRONI_POSTGRESQL_LISTEN?"),
         ("PATRONI_DEMO_PORT_8008_TCP", None),  # of a service in Kubernetes
@@ -246,7 +248,7 @@ def test_a_member_starts_with_a_published_address_that_nobody_can_use(
     """As it did when it was released."""
     config = load(tmp_path, f"{TEXT}  {name}: 10.0.0.1:5432,10.0.0.2:5433\n")
     assert config.effective["postgresql"].get(name) is None
-    assert "all hosts have one port" in caplog.text
+    assert "all hosts share one port" in caplog.text
     config = load(tmp_path, f"{TEXT}  {name}: http://10.0.0.1:5432\n")
     assert config.effective["postgresql"].get(name) is None
     assert f"postgresql.{name}: 'http://10.0.0.1:5432' is not HOST:PORT: leave out http://." in caplog.text
@@ -278,7 +280,7 @@ def test_the_remarks_of_a_member_are_those_of_its_last_reload(tmp_path: Path) ->
     assert config.remarks({}) == []
     [text] = config.remarks({"work_mem": Parameter("work_mem", "integer", "kB", "64", "2147483647")})
     assert text.endswith("line 13, column 16: postgresql.parameters.work_mem: '64mb' is not a number, with a unit like "
-                         "64MB. It would be left out")  # fmt: skip
+                         "64MB. It would be ignored")  # fmt: skip
     (tmp_path / "m.yml").write_text("scope: [")
     config.reload_local()
     assert config.remarks({})[0].startswith("The last reload changed nothing: invalid config file")
@@ -290,9 +292,9 @@ def test_a_parameter_that_cannot_exist_is_left_out(
 ) -> None:
     config = load(tmp_path, f"{TEXT}  {section}:\n    work-mem: 8MB\n    jit: off\n    a.b: [1]\n")
     assert config.effective["postgresql"][section] == {"jit": False}
-    assert f"line 14, column 5: postgresql.{section}.work-mem: no parameter of PostgreSQL can have" in caplog.text
+    assert f"line 14, column 5: postgresql.{section}.work-mem: not a valid parameter name" in caplog.text
     assert "Did you mean work_mem?" in caplog.text
-    assert f"line 16, column 5: postgresql.{section}.a.b: a list is not a value" in caplog.text
+    assert f"line 16, column 5: postgresql.{section}.a.b: a list is not a valid parameter value" in caplog.text
 
 
 def test_a_legacy_encoding_is_told_with_its_place(tmp_path: Path) -> None:
@@ -312,7 +314,7 @@ def test_lines_are_counted_as_an_editor_counts_them(tmp_path: Path, end: str) ->
 @pytest.mark.parametrize("cut", ["#secret", "&secret", "se #cret"])
 def test_a_password_that_yaml_cuts_is_told(tmp_path: Path, cut: str, caplog: pytest.LogCaptureFixture) -> None:
     load(tmp_path, TEXT.replace("secret", cut))
-    assert "superuser.password: a part of it is not read as text" in caplog.text
+    assert "superuser.password: YAML does not read all of it as text" in caplog.text
     assert cut not in caplog.text
     caplog.clear()
     load(tmp_path, TEXT.replace("secret", "secret  # changed in May"))
@@ -321,13 +323,13 @@ def test_a_password_that_yaml_cuts_is_told(tmp_path: Path, cut: str, caplog: pyt
 
 def test_an_invisible_blank_in_a_name_is_told(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     load(tmp_path, TEXT.replace("scope: demo", "scope: demo\u00a0"))
-    assert "scope holds an invisible character (no-break space)" in caplog.text
+    assert "scope contains an invisible character (no-break space)" in caplog.text
 
 
 @pytest.mark.parametrize("tag", ["no-failover", "NoFailover", "nofailovr", "no_sync", "replicate-from", "clone_from"])
 def test_a_mistyped_tag_is_told(tmp_path: Path, tag: str, caplog: pytest.LogCaptureFixture) -> None:
     load(tmp_path, TEXT + f"tags: {{{tag}: true, zone: a, nostreaming_hint: x}}\n")
-    assert [f"tags.{tag} is a tag of your own" in message for message in caplog.messages] == [True]
+    assert [f"tags.{tag} is a custom tag" in message for message in caplog.messages] == [True]
 
 
 # ---------------------------------------------------------------- sizes

@@ -95,7 +95,7 @@ def test_what_changed_is_told(tmp_path: Path, caplog: pytest.LogCaptureFixture) 
         "Dynamic configuration changed: ttl: 30 -> 40",
         "Dynamic configuration changed: postgresql.parameters.work_mem: 4MB -> 8MB",
         "Dynamic configuration changed: pause: not set -> True",
-        "postgresql.data_dir changed, but that takes effect only with a restart of this daemon",
+        "postgresql.data_dir changed, but the change takes effect only when the daemon is restarted",
         "Configuration changed: log.level: INFO -> DEBUG",
         "Configuration changed: postgresql.listen: 127.0.0.1:5432 -> 127.0.0.1:5433 "
         "(effective after a restart of PostgreSQL: patronictl restart)",
@@ -276,7 +276,7 @@ def test_what_only_a_restart_changes_stays(tmp_path: Path, caplog: pytest.LogCap
     assert "bin_dir" not in effective["postgresql"]
     assert effective["postgresql"]["listen"] == "127.0.0.1:5433"
     for path in ("name", "postgresql.data_dir", "postgresql.bin_dir"):
-        assert f"{path} changed, but that takes effect only with a restart of this daemon" in caplog.messages
+        assert f"{path} changed, but the change takes effect only when the daemon is restarted" in caplog.messages
 
 
 def test_a_known_complaint_is_not_repeated(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -71,14 +71,14 @@ def test_document_in_the_environment_hides_the_other_variables(caplog: pytest.Lo
     environ = {"PATRONI_CONFIGURATION": yaml.safe_dump(MINIMAL), "PATRONI_NAME": "other"}
     assert Config.load(None, environ).effective["name"] == "n1"
     assert environ == {}
-    assert caplog.messages == ["PATRONI_NAME is ignored: PATRONI_CONFIGURATION is a whole configuration"]
+    assert caplog.messages == ["PATRONI_NAME is ignored: PATRONI_CONFIGURATION contains the whole configuration"]
 
 
 def test_what_stands_twice_is_told(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = write(tmp_path, yaml.safe_dump(MINIMAL) + "scope: other\n")
     assert Config.load(path, {}).effective["scope"] == "other"
     assert len(caplog.messages) == 1
-    assert caplog.messages[0].startswith(f"scope is set twice in {path}: only line ")
+    assert caplog.messages[0].startswith(f"scope is set twice in {path}. Line ")
 
 
 def test_file_hides_the_document(tmp_path: Path) -> None:
@@ -107,7 +107,7 @@ def test_environment_alone_suffices() -> None:
     ("content", "words"),
     [
         ("a: [1, 2\nb: 3\n", ["not valid YAML", "line 2"]),
-        ("log:\n\tlevel: INFO\n", ["line 2", "column 1", "Indent with blanks"]),
+        ("log:\n\tlevel: INFO\n", ["line 2", "column 1", "Indent with spaces"]),
         ("password: *S3cretWord\n", ["not valid YAML", "line 1", "!S3cret"]),
         ("- a\n- b\n", ["does not contain a dict", "a list"]),
         ("just text", ["does not contain a dict", "a str"]),

@@ -84,7 +84,9 @@ def test_a_request_with_too_many_is_refused() -> None:
     with running(node) as (_, port):
         status, lines = patch(many("app.x_{}", "work-mem{}", count=4001))
         assert (status, lines[-1], node.requests) == (422, "3902 more refusals are not shown", [])
-        assert "app.*: too many, some would be left out: at most 4000 parameters may have a dot" in lines[0]
+        assert (
+            "app.*: too many parameters, so some would be ignored (at most 4000 parameters may have a dot" in lines[0]
+        )
         assert patch(many("app.x_{}", count=4000))[0] == 200
 
 

@@ -138,13 +138,13 @@ def test_a_reload_reads_them_again_without_a_file(tmp_path: Path, secret: Path) 
         ({"password_file": "/"}, "password_file: cannot read /: Is a directory"),
         ({"password_file": "/dev/null"}, "password_file: its first line is empty"),
         ({"password_file": "a\0b"}, "password_file: cannot read a\0b: "),
-        ({"password_file": 5}, "password_file is a int, but must be a text"),
+        ({"password_file": 5}, "password_file is a int, but must be a string"),
         ({"password_command": "echo hunter2; false"}, None),
-        ({"password_command": "sh -c 'echo hunter2 >&2; exit 3'"}, "password_command: the command ended with 3"),
+        ({"password_command": "sh -c 'echo hunter2 >&2; exit 3'"}, "password_command: the command exited with code 3"),
         ({"password_command": "/nonexistent/program hunter2"}, "password_command: the command cannot be run: No such"),
         ({"password_command": "echo 'open"}, "password_command: the command cannot be run: No closing quotation"),
         ({"password_command": "true"}, "password_command: its first line is empty"),
-        ({"password_command": r"printf 'a\0b\0'"}, "password_command: its content is not text in UTF-8"),
+        ({"password_command": r"printf 'a\0b\0'"}, "password_command: its content is not valid UTF-8"),
     ],
 )
 def test_what_goes_wrong(tmp_path: Path, login: dict[str, Any], sentence: str | None) -> None:
@@ -161,7 +161,7 @@ def test_what_goes_wrong(tmp_path: Path, login: dict[str, Any], sentence: str | 
 def test_a_command_that_hangs_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(passwords, "COMMAND_SECONDS", 0.2)
     begin = time.monotonic()
-    with pytest.raises(ConfigError, match=r"did not end within 0\.2 seconds"):
+    with pytest.raises(ConfigError, match=r"did not finish within 0\.2 seconds"):
         Config.load(write(tmp_path, password_command="sh -c 'sleep 60 & sleep 60'"), {})
     assert time.monotonic() - begin < 30
 
@@ -175,7 +175,7 @@ def test_a_pipe_without_a_writer_does_not_block(tmp_path: Path) -> None:
 def test_a_file_that_everybody_may_read(tmp_path: Path, secret: Path, caplog: pytest.LogCaptureFixture) -> None:
     secret.chmod(0o644)
     assert password(Config.load(write(tmp_path, password_file=str(secret)), {})) == "hunter2"
-    assert f"everybody may read {secret}. Protect it: chmod o-rwx {secret}" in caplog.text
+    assert f"{secret} is world-readable. Protect it with: chmod o-rwx {secret}" in caplog.text
 
 
 def test_patronictl_needs_no_secret_of_the_server(

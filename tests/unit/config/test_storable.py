@@ -168,5 +168,5 @@ def test_a_tab_in_a_value_does_not_shift_the_columns() -> None:
 
 
 def test_nesting_that_would_overflow_the_stack_is_refused() -> None:
-    with pytest.raises(ConfigError, match=r"deep in each other|maximum nesting depth"):
+    with pytest.raises(ConfigError, match=r"levels deep|maximum nesting depth"):
         parse_document("[" * 300_000, "file")

@@ -252,11 +252,11 @@ def test_lists_that_tools_write_as_text_or_empty_are_taken(tmp_path: Path, caplo
     assert read_settings(Config.load(str(path), {}).effective["restapi"]).allowlist == ("10.0.0.1", "10.0.0.2")
     told = [message.partition("parameters: ")[2] for message in caplog.messages]
     assert told == [
-        "port has no effect: postgresql.listen sets it",
-        "listen_addresses has no effect: postgresql.listen sets it",
-        "hot_standby has no effect: it is always on",
-        "max_connections has no effect in the local configuration: the whole cluster shares one value. Change it with: "
-        "patronictl edit-config",
+        "port has no effect, because postgresql.listen sets it",
+        "listen_addresses has no effect, because postgresql.listen sets it",
+        "hot_standby has no effect, because it is always on",
+        "max_connections has no effect in the local configuration, because the whole cluster shares one value. "
+        "Change it with: patronictl edit-config",
     ]
     found = findings(Source(str(path), {}).read(), other_machine=True)
     assert [finding.line() for finding in found if finding.level == "error"] == []

@@ -45,7 +45,7 @@ FORMS: list[tuple[dict[str, Any], str, dict[str, Any] | str | None]] = [
     ({"ttl": 30.5}, TAKEN, {"ttl": 30}),
     ({"synchronous_node_count": "1.5"}, TAKEN, {"synchronous_node_count": 2}),
     ({"ttl": "30MB"}, REFUSED, "ttl: '30MB' is not a whole number of seconds"),
-    ({"ttl": "soon"}, REFUSED, "write, for example, ttl: 30"),
+    ({"ttl": "soon"}, REFUSED, "Write, for example, ttl: 30"),
     ({"maximum_lag_on_failover": "16MB"}, TAKEN, None),
     ({"maximum_lag_on_failover": "10M"}, TAKEN, {"maximum_lag_on_failover": "10MB"}),
     ({"maximum_lag_on_failover": "10 mb"}, TAKEN, {"maximum_lag_on_failover": "10MB"}),
@@ -65,7 +65,7 @@ FORMS: list[tuple[dict[str, Any], str, dict[str, Any] | str | None]] = [
     ({"failsafe_mode": "enabled"}, REFUSED, "is not true or false"),
     ({"failsafe_mode": "n"}, REFUSED, "is not true or false"),
     ({"failsafe_mode": 1}, TAKEN, None),
-    ({"postgresql": {"use_slots": "n"}}, REFUSED, "is not true or false. It would count as false"),
+    ({"postgresql": {"use_slots": "n"}}, REFUSED, "is not true or false. It would be treated as false"),
     ({"synchronous_mode": "enabled"}, REFUSED, "is not one of on, off"),
     ({"failsafe_mode": "yes"}, TAKEN, None),
     ({"synchronous-mode": True}, REFUSED, "Did you mean synchronous_mode?"),
@@ -91,7 +91,7 @@ FORMS: list[tuple[dict[str, Any], str, dict[str, Any] | str | None]] = [
     ({"standby_cluster": {"host": "a:b:c"}}, REFUSED, "write only the name or the address of the server"),
     ({"standby_cluster": {"host": "h", "port": "5432,5433"}}, REFUSED, "2 ports for 1 in host"),
     ({"standby_cluster": {"hosts": "10.0.0.9"}}, REFUSED, "Did you mean standby_cluster.host?"),
-    ({"standby_cluster": {"primary_slot_name": "s"}}, REFUSED, "but accept writes of its own"),
+    ({"standby_cluster": {"primary_slot_name": "s"}}, REFUSED, "would accept writes instead of following"),
     ({"standby_cluster": {"host": "h", "port": "54x"}}, REFUSED, "standby_cluster.port"),
     ({"standby_cluster": {"host": "h,i", "port": "5432,5433"}}, TAKEN, None),
     ({"standby_cluster": {"host": "h,i", "port": "5432,54x"}}, REFUSED, "standby_cluster.port"),
@@ -103,19 +103,19 @@ FORMS: list[tuple[dict[str, Any], str, dict[str, Any] | str | None]] = [
     ({"postgresql": {"parameters": {"work_mem": "8MB", "app.flag": 1}}}, TAKEN, None),
     ({"postgresql": {"parameters": {"work-mem": "8MB"}}}, REFUSED, "Did you mean work_mem?"),
     ({"postgresql": {"parameters_replica": {"work-mem": "8MB"}}}, REFUSED, "Did you mean work_mem?"),
-    ({"postgresql": {"parameters": {"a = 1\nb": "8MB"}}}, REFUSED, "no parameter of PostgreSQL can have this name"),
+    ({"postgresql": {"parameters": {"a = 1\nb": "8MB"}}}, REFUSED, "not a valid parameter name"),
     ({"postgresql": {"parameters": {"max_connections": "many"}}}, REFUSED, "is not a whole number"),
     ({"postgresql": {"parameters": {"max_connections": 10}}}, REFUSED, "from 25 to 262143"),
-    ({"postgresql": {"parameters": {"work_mem": {"a": 1}}}}, REFUSED, "Write a text or a number"),
+    ({"postgresql": {"parameters": {"work_mem": {"a": 1}}}}, REFUSED, "Write a string or a number"),
     (
         {"postgresql": {"parameters": {"shared_preload_libraries": ["pg_stat_statements", "auto_explain"]}}},
         TAKEN,
         {"postgresql": {"parameters": {"shared_preload_libraries": "pg_stat_statements, auto_explain"}}},
     ),
-    ({"postgresql": {"parameters": ["work_mem=8MB"]}}, REFUSED, "the members refuse the whole configuration"),
+    ({"postgresql": {"parameters": ["work_mem=8MB"]}}, REFUSED, "The members would reject the whole configuration"),
     ({"postgresql": {"rewind": {"sync-method": "fsync"}}}, TAKEN, None),
     ({"postgresql": {"rewind": ["debug", {"sync-method": "fsync"}]}}, TAKEN, None),
-    ({"postgresql": {"create_replica_methods": 5}}, REFUSED, "is not a list, or a text with commas"),
+    ({"postgresql": {"create_replica_methods": 5}}, REFUSED, "is not a list, or a comma-separated string"),
     ({"postgresql": {"use_pg_rewin": True}}, REFUSED, "Did you mean postgresql.use_pg_rewind?"),
     # the right name in the wrong section
     ({"max_connections": 200}, REFUSED, "Did you mean postgresql.parameters.max_connections?"),
@@ -128,7 +128,7 @@ FORMS: list[tuple[dict[str, Any], str, dict[str, Any] | str | None]] = [
     ({"postgresql": {"parameters.work_mem": "8MB"}}, REFUSED, "Write parameters: {work_mem: ...}"),
     ({"postgresql.use_slots": False}, REFUSED, "Write postgresql: {use_slots: ...}"),
     ({"ttl": 30, "restapi": {"listen": "h:1"}}, REMARK, None),
-    ({"scope": "demo", "restapi": {"listen": "h:1"}}, REFUSED, "belongs to the configuration file of each member"),
+    ({"scope": "demo", "restapi": {"listen": "h:1"}}, REFUSED, "belongs in each member's configuration file"),
     ({"postgresql": {"authentication": {"superuser": {"password": "hunter2"}}}}, REFUSED, "It holds passwords"),
 ]
 IDS = [json.dumps(form)[:70] for form, _, _ in FORMS]
@@ -350,7 +350,7 @@ def test_a_client_is_told_what_needs_a_restart(capsys: pytest.CaptureFixture[str
         got = call(port, "PATCH", "/config", json.dumps(change).encode())
         assert json.loads(got.body) == {"ttl": 30}
         assert json.loads(got.header("Patroni-Remarks") or "") == [
-            f"postgresql.parameters.{name}: takes effect with a restart of PostgreSQL: patronictl restart"
+            f"postgresql.parameters.{name}: takes effect when PostgreSQL is restarted (patronictl restart)"
             for name in ("shared_buffers", "max_connections")
         ]
         got = call(port, "PATCH", "/config", json.dumps({f"ü{n}": n for n in range(500)}).encode())

@@ -51,9 +51,11 @@ def test_two_clusters_are_refused_and_named(tmp_path: Path) -> None:
     for version in ("15", "18"):
         cluster(tmp_path / "data" / version / "main")
     path = write(tmp_path, {**load(tmp_path).local, **config(tmp_path)})
-    with pytest.raises(ConfigError, match=r"data/15/main and .*data/18/main both hold a cluster"):
+    with pytest.raises(ConfigError, match=r"data/15/main and .*data/18/main both contain a database cluster"):
         Config.load(path, {})
-    assert "both hold a cluster" in " ".join(f.line({}) for f in findings(Source(path, {}).read(), ports=False))
+    assert "both contain a database cluster" in " ".join(
+        f.line({}) for f in findings(Source(path, {}).read(), ports=False)
+    )
     assert Config.load_for_ctl(path, {}).local["scope"] == "demo"
 
 
@@ -71,7 +73,7 @@ def test_a_cluster_that_a_package_has_created_keeps_no_daemon_from_starting(tmp_
     if not used:
         assert Config.load(path, {}).effective["postgresql"]["data_dir"] == f"{tmp_path}/data/15/main"
     else:
-        with pytest.raises(ConfigError, match="both hold a cluster"):
+        with pytest.raises(ConfigError, match="both contain a database cluster"):
             Config.load(path, {})
 
 
@@ -103,7 +105,7 @@ def test_a_reload_that_leaves_two_clusters_to_choose_from_changes_nothing(
     found = load(tmp_path, postgresql(data_dir=str(tmp_path / "data" / "18" / "main")))
     write(tmp_path, {**found.local, **config(tmp_path)})
     assert not found.reload_local()
-    assert "both hold a cluster" in caplog.text
+    assert "both contain a database cluster" in caplog.text
     assert found.effective["postgresql"]["data_dir"] == f"{tmp_path}/data/18/main"
 
 
@@ -139,7 +141,7 @@ def test_putting_it_in_place_of_the_number_changes_nothing(tmp_path: Path, caplo
     assert "restart" not in caplog.text
     load(tmp_path, config(tmp_path, bin_dir="/other/{version}"))
     found.reload_local()
-    assert "postgresql.bin_dir changed, but that takes effect only with a restart" in caplog.text
+    assert "postgresql.bin_dir changed, but the change takes effect only when" in caplog.text
     found.use_version("18")
     used = found.effective["postgresql"]
     assert (used["data_dir"], used["bin_dir"]) == (f"{tmp_path}/data/18/main", "/lib/18")

@@ -69,11 +69,11 @@ def test_each_value_has_a_layer(member: str) -> None:
 
     loop_wait = found["loop_wait"]
     assert (loop_wait.used.value, loop_wait.used.origin) == (10, "default")
-    assert "a setting of the whole cluster" in loop_wait.ignored[0].refused
+    assert "a cluster-wide setting" in loop_wait.ignored[0].refused
 
     assert found["postgresql.pg_hba"].used.value == ["local all all trust"]
     assert "overrides it" in found["postgresql.pg_hba"].ignored[0].refused
-    assert found["postgresql.data_dir"].ignored[0].refused == "belongs to each member's own file"
+    assert found["postgresql.data_dir"].ignored[0].refused == "belongs in each member's configuration file"
     assert found["postgresql.parameters.max_connections"].used.value == 200
     assert found["postgresql.parameters.work_mem"].used.value == "8MB"
     pool = found["thread_pool_size"]
@@ -86,7 +86,7 @@ def test_a_stored_value_without_effect_is_not_explained_as_used(member: str) -> 
     found = rows(member, {}, dynamic)
     assert (found["failsafe_mode"].used.value, found["failsafe_mode"].used.origin) == (False, "default")
     [stored] = found["failsafe_mode"].ignored
-    assert stored.refused == "'enabled' is not true or false. It would have no effect, the default false would apply"
+    assert stored.refused == "'enabled' is not true or false. It would have no effect, so the default false would apply"
     assert found["postgresql.parameters.max_connections"].used.value is None
 
 
@@ -121,8 +121,8 @@ def test_what_is_explained_is_what_is_used(member: str) -> None:
 def test_the_command(member: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--explain-config", member]) == 0
     said = capsys.readouterr().out
-    assert said.startswith("# The store did not answer")
-    assert "# Used in its place: bootstrap.dcs, as a new cluster would" in said
+    assert said.startswith("# The DCS did not respond")
+    assert "# Using bootstrap.dcs instead, as a new cluster would" in said
     assert "hunter2" not in said
     lines = [" ".join(line.split()) for line in said.splitlines()]
     assert f"scope demo [{member}, line 1, column 1]" in lines
@@ -178,7 +178,7 @@ def test_a_sample_shows_where_the_store_goes(tmp_path: Path) -> None:
     path = tmp_path / "patroni.yml"
     assert generate(str(path), {}) == 0
     [line] = [f.line() for f in findings(Source(str(path), {}).read(), other_machine=True) if "consul or" in f.path]
-    assert "is not defined. (name the store where the members meet, for example etcd3: " in line
+    assert "is not defined. (configure a DCS, for example etcd3: " in line
     text = path.read_text()
     path.write_text(text.replace("#etcd3:", "etcd3:").replace("\n#  ", "\n  "))
     assert yaml.safe_load(path.read_text())["etcd3"]["hosts"][0] == "10.0.0.1:2379"
@@ -238,7 +238,7 @@ def test_unwritable(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 def test_no_server_to_generate_from(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--generate-config", "--dsn", "host=/nonexistent port=1 dbname=x"]) == 1
     said = capsys.readouterr().err
-    assert said.startswith("The server cannot be asked: ")
+    assert said.startswith("The server cannot be queried: ")
     assert "exception" not in said
     assert "Traceback" not in said
 

@@ -171,7 +171,7 @@ def test_a_server_that_says_goodbye_still_answers() -> None:
     pair.exchange()
     assert pair.client.goaway is None
     assert not list(pair.client.receive(b"\0\0\x0b\7\0\0\0\0\0" + b"\xff" * 4 + bytes(4) + b"old"))
-    assert pair.client.goaway == ((1 << 31) - 1, "the server ends the connection b'old'")
+    assert pair.client.goaway == ((1 << 31) - 1, "the server closed the connection with GOAWAY b'old'")
     pair.server.send_headers(stream, [(":status", "200")], end_stream=True)
     pair.exchange()
     assert answered(pair.at_client, stream) == ([{b":status": "200"}], b"", True)
@@ -185,7 +185,7 @@ def test_a_server_without_a_limit_and_the_last_number_of_a_stream() -> None:
     assert pair.client.begin(header_block(REQUEST)) == (1 << 31) - 1
     pair.exchange()
     assert pair.heard(RequestReceived)
-    with pytest.raises(ProtocolError, match="no numbers left"):
+    with pytest.raises(ProtocolError, match="run out of stream IDs"):
         pair.client.begin(header_block(REQUEST))
 
 
@@ -204,12 +204,15 @@ def test_a_call_that_the_server_gives_up() -> None:
     [
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "speaks no HTTP/2: b'HTTP/1.1 '"),
         (b"\1\0\0\0\0\0\0\0\1secret", r"speaks no HTTP/2: b'(\\x0\d){9}'$"),
-        (b"\0\0\x0c\7\0\0\0\0\0" + bytes(7) + b"\x0bbye!", r"ends the connection b'bye!' \(ENHANCE_YOUR_CALM\)"),
-        (b"\0\0\1\1\4\0\0\0\1\xff", "nobody has asked|unreadable headers"),
-        (b"\0\0\1\0\0\0\0\0\5x", "nobody has asked"),
-        (b"\0\0\1\1\0\0\0\0\1\x88\0\0\0\6\0\0\0\0\0", "in the middle of headers"),
-        (b"\0\0\1\x09\4\0\0\0\1\x88", "nobody has asked"),
-        (b"\0\0\4\5\4\0\0\0\1" + bytes(4), "nobody has asked"),
+        (
+            b"\0\0\x0c\7\0\0\0\0\0" + bytes(7) + b"\x0bbye!",
+            r"closed the connection with GOAWAY b'bye!' \(ENHANCE_YOUR_CALM\)",
+        ),
+        (b"\0\0\1\1\4\0\0\0\1\xff", "unknown stream|unreadable headers"),
+        (b"\0\0\1\0\0\0\0\0\5x", "unknown stream"),
+        (b"\0\0\1\1\0\0\0\0\1\x88\0\0\0\6\0\0\0\0\0", "in the middle of a header block"),
+        (b"\0\0\1\x09\4\0\0\0\1\x88", "unsolicited frame"),
+        (b"\0\0\4\5\4\0\0\0\1" + bytes(4), "unsolicited frame"),
         (b"\0\0\3\4\0\0\0\0\0abc", "unreadable settings"),
         (b"\0\0\2\0\x08\0\0\0\1\x09x", "more padding than content"),
     ],

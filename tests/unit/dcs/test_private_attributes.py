@@ -44,12 +44,14 @@ def test_raft_does_not_touch_its_files_with_an_unsupported_library(
 ) -> None:
     monkeypatch.delattr(SyncObj, "_SyncObj__setCurrentTerm")
     section = {"self_addr": "127.0.0.1:1", "data_dir": str(tmp_path / "raft")}
-    with pytest.raises(DcsConfigError, match=r"pysyncobj is not supported, it has no SyncObj\.__setCurrentTerm"):
+    with pytest.raises(
+        DcsConfigError, match=r"pysyncobj is not supported, because it has no SyncObj\.__setCurrentTerm"
+    ):
         create_dcs({"scope": "batman", "name": "n1", "raft": section}).start()
     assert not (tmp_path / "raft").exists()
 
 
 def test_zookeeper_is_not_created_with_an_unsupported_library(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(ConnectionHandler, "_submit")
-    with pytest.raises(DcsConfigError, match=r"kazoo is not supported, it has no ConnectionHandler\._submit"):
+    with pytest.raises(DcsConfigError, match=r"kazoo is not supported, because it has no ConnectionHandler\._submit"):
         create_dcs({"scope": "batman", "name": "n1", "zookeeper": {"hosts": "127.0.0.1:1"}})

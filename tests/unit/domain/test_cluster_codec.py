@@ -408,7 +408,7 @@ def test_failsafe() -> None:
     assert view({"failsafe": '{"n1":"http://h:8008/patroni"}'}).failsafe == {"n1": "http://h:8008/patroni"}
     broken = view({"failsafe": "[1]"})
     assert broken.failsafe is None
-    assert broken.problems == ("failsafe: not a JSON object, ignored",)
+    assert broken.problems == ("failsafe: not a JSON object, so it is ignored",)
 
 
 # ---------------------------------------------------------------- the whole

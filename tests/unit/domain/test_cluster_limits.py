@@ -22,7 +22,7 @@ GOOD = {"leader": RawKey("n1", 1), "members/n1": RawKey('{"state":"running"}', 2
     [
         (nested(DEEPEST_VALUE + 1), "nested more than"),
         (nested(900_000), "nested more than"),
-        ('{"a":"' + "x" * LONGEST_VALUE + '"}', "characters are more than"),
+        ('{"a":"' + "x" * LONGEST_VALUE + '"}', "characters exceed the limit"),
         ('{"a":"' + '\\"[' * 1_000_000, "not a JSON object"),
     ],
 )

@@ -137,7 +137,7 @@ def test_an_address_without_a_port(address: str) -> None:
     ("address", "remedy"),
     [
         ("tcp://10.0.0.1:5432", "leave out tcp://"),
-        ("10.0.0.1:5432,10.0.0.2:5433", "all hosts have one port"),
+        ("10.0.0.1:5432,10.0.0.2:5433", "all hosts share one port"),
         ("10.0.0.1:70000", "'70000' is not a port number"),
     ],
 )
@@ -228,7 +228,7 @@ def test_every_position_survives_printing(position: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "x", "0", "1/", "/1", "1/2/3"])
 def test_what_is_no_position(text: str) -> None:
-    with pytest.raises(ValueError, match="is not a position in the WAL"):
+    with pytest.raises(ValueError, match="is not a WAL position"):
         parse_lsn(text)
 
 

@@ -181,7 +181,7 @@ def test_the_api_waits_for_the_network(
     def lookup(host: Any, *arguments: Any, **more: Any) -> Any:
         if host != "db1.example":
             return system(host, *arguments, **more)
-        if f"No {missing}" not in caplog.text:
+        if ("No interface" if missing == "interface" else "cannot be resolved") not in caplog.text:
             if missing == "interface":
                 return system("192.0.2.1", *arguments, **more)  # which no machine has
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
@@ -313,7 +313,7 @@ def test_password_of_the_key(node: GivenNode, authority: Authority) -> None:
         assert parse(raw).status == 200
     for password in (None, "wrong"):
         restapi = {"listen": "127.0.0.1:1", "certfile": certfile, "keyfile": keyfile, "keyfile_password": password}
-        with pytest.raises(RestConfigError, match=r"restapi\.certfile, keyfile or keyfile_password can not be used"):
+        with pytest.raises(RestConfigError, match=r"restapi\.certfile, keyfile or keyfile_password cannot be used"):
             RestApi(node, {"restapi": restapi}).start()
 
 

@@ -399,7 +399,7 @@ def test_a_failover_from_a_dead_leader_goes_to_a_member_that_lags(api: Fixture) 
 
 
 def test_a_failover_to_the_leader_says_so(api: Fixture) -> None:
-    sentence = "failover is not possible: n0 is the leader already"
+    sentence = "failover is not possible: n0 is already the leader"
     assert api.post("/failover", {"candidate": "n0"}) == (412, sentence)
 
 
@@ -500,8 +500,12 @@ def test_unknown_outcome(api: Fixture, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("leader", "complete", "more"),
     [
-        (None, ("n0", "n1"), ". No leader yet: waiting for n0 or n1 with all WAL"),
-        (None, ("n0",), ". No leader yet: waiting for n0 with all WAL"),
+        (
+            None,
+            ("n0", "n1"),
+            ". There is no leader yet, because the cluster is waiting for n0 or n1, which has all WAL",
+        ),
+        (None, ("n0",), ". There is no leader yet, because the cluster is waiting for n0, which has all WAL"),
         (None, (), ""),
         ("n0", ("n0", "n1"), ""),  # of an earlier stop
     ],

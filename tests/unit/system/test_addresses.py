@@ -124,7 +124,7 @@ def test_a_store_whose_name_is_not_resolved_is_unavailable_in_time(
     dcs = create_dcs({**section, "scope": "batman", "name": "n1"}, Timing(20, 1, 1))
     begun = time.monotonic()
     try:
-        with pytest.raises(DcsError, match="address"):
+        with pytest.raises(DcsError, match="cannot be resolved"):
             dcs.get_cluster()
     finally:
         dcs.close()
@@ -135,7 +135,7 @@ def test_neither_does_a_connection_to_postgresql_wait_for_the_resolver(stuck_res
     for host in ("c.example", "c.example,d.example"):
         session = Connection(lambda host=host: {"host": host, "port": 5432, "dbname": "postgres"}, "test")
         begun = time.monotonic()
-        with pytest.raises(Unreachable, match=r"address of c\.example"):
+        with pytest.raises(Unreachable, match=r"host name c\.example"):
             session.query("SELECT 1", timeout=0.5)
         assert time.monotonic() - begun < BUSY
 

@@ -86,7 +86,7 @@ def test_an_oversized_response_is_refused_and_its_connection_is_not_reused(clien
     size = MAX_ANSWER_BYTES + 100
     with serving(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size + bytes(size), keep_open=True) as (url, seen):
         for _ in range(2):
-            with pytest.raises(ApiUnreachable, match="the answer is larger than"):
+            with pytest.raises(ApiUnreachable, match="the response is larger than"):
                 client.request("GET", url, timeout=60)
     assert len({port for port, _ in seen}) == 2
 

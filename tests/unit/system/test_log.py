@@ -90,7 +90,7 @@ def test_unknown_level_is_told(logs: Logs, output: Output) -> None:
     log.info("shown")
     found = lines(logs, output)
     assert found[-1] == "INFO shown"
-    assert "'LOUD' is unknown: using INFO" in found[0]
+    assert "'LOUD' is unknown, so INFO is used" in found[0]
 
 
 def test_arguments_are_formatted_when_logged(logs: Logs, output: Output) -> None:
@@ -271,7 +271,7 @@ def test_missing_directory_is_told_and_logging_goes_on(logs: Logs, output: Outpu
 def test_unusable_numbers_and_formats_give_way_to_defaults(logs: Logs, output: Output) -> None:
     logs.reload({"format": ["a", "list"], "max_queue_size": "many", "dateformat": ""})
     log.info("shown")
-    assert "log.format ['a', 'list'] cannot be used with plain lines" in output.getvalue()
+    assert "log.format ['a', 'list'] cannot be used with log.type plain" in output.getvalue()
     assert output.getvalue().endswith(" INFO: shown\n")
 
 

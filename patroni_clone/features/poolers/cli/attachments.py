@@ -43,7 +43,7 @@ def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iter
     paused = {(found.name, db.name) for found in inspections for db in found.databases if db.paused and db.routing}
     for pooler, database in sorted(paused) if not any(notes(cluster)) else ():
         text = f"pooler {pooler}: database {database} is paused, so its clients wait"
-        yield warning("poolers", text, "If that is not intended: patronictl poolers --resume")
+        yield warning("poolers", text, "If that is not intended, run: patronictl poolers --resume")
     if inspections and not paused and not any(problems.values()):
         yield ok("poolers", f"{', '.join(sorted({found.name for found in inspections}))} can hold the clients")
 
