@@ -58,8 +58,8 @@ LAYERS = {"local": "local", "dynamic": "dynamic", "both": "local or dynamic"}
 def configuration() -> Iterator[str]:
     yield from ("# Configuration", "", NOTE, "")
     yield "*Layer*: `local` is the YAML file (or directory of files) of a member and its environment; `dynamic` is"
-    yield "shared by all members, in the store, and changed with `patronictl edit-config`. *Takes effect*: how a"
-    yield "changed value does. `*` stands for a name of your choice."
+    yield "shared by all members, stored in the DCS, and changed with `patronictl edit-config`. *Takes effect* says"
+    yield "what applies a changed value. `*` stands for a name of your choice."
     yield ""
     sections = list(dict.fromkeys(map(section_of, schema.documented())))
     together = sorted(schema.documented(), key=lambda entry: sections.index(section_of(entry)))
@@ -70,8 +70,8 @@ def configuration() -> Iterator[str]:
             kind = ", ".join(filter(None, (entry.type, entry.unit, entry.range)))
             remarks = [
                 "**Required.**" if entry.required else "",
-                "Secret: never shown." if entry.secret else "",
-                "Old name, still read." if entry.old else "",
+                "The value is secret and never shown." if entry.secret else "",
+                "This old name is still accepted." if entry.old else "",
             ]
             meaning = " ".join(filter(None, (f"{entry.description}.", *remarks)))
             row = (code(entry.path), cell(kind), code(entry.default), LAYERS[entry.layer], entry.reload, cell(meaning))
@@ -87,8 +87,8 @@ def section_of(entry: schema.Entry) -> str:
 
 def environment() -> Iterator[str]:
     yield from ("# Environment variables", "", NOTE, "")
-    yield "They belong to the local layer and win over the file. Lists and mappings are YAML. A variable with an"
-    yield "unusable value is refused with its name."
+    yield "Environment variables belong to the local layer and override the file. Write lists and mappings in YAML."
+    yield "A variable with an invalid value is rejected, and the message names it."
     yield ""
     rows = [(code(e.environment), code(e.path), cell(e.type)) for e in schema.documented() if e.environment]
     yield from table(("variable", "key", "type"), *sorted(rows))
@@ -96,15 +96,16 @@ def environment() -> Iterator[str]:
 
 # ------------------------------------------------------------------------------------------------ REST
 
-LANES = {"overview": "asks the members", None: "from memory", STATUS: "asks the local server", STORE: "asks the store"}
+LANES = {"overview": "asks the members", None: "from memory", STATUS: "asks the local server", STORE: "reads the DCS"}
 
 
 def rest() -> Iterator[str]:
     yield from ("# REST API", "", NOTE, "")
-    yield "Each member serves this at `restapi.listen`, port 8008 by default. For programs: `GET /openapi.json`."
-    yield "A path ends at its first segment: what follows it does not count. Health checks also answer `HEAD` and"
-    yield "`OPTIONS`, without a body. What is *guarded* needs `restapi.authentication`, a client certificate if those"
-    yield "are asked for, and an address of `restapi.allowlist`. What can be *passed on* takes `?member=NAME`."
+    yield "Each member serves this API at `restapi.listen`, usually on port 8008. `GET /openapi.json` describes it for"
+    yield "programs. Only the first segment of a path selects the endpoint. Health checks also answer `HEAD` and"
+    yield "`OPTIONS`, without a body. A *guarded* endpoint requires the credentials of `restapi.authentication`, a"
+    yield "client certificate and an address in `restapi.allowlist`, each if it is configured. An endpoint that *can be"
+    yield "forwarded* to another member accepts `?member=NAME`."
     yield ""
     for _, same in groupby(ENDPOINTS, key=lambda e: (e.method, e.handler, e.summary)):
         yield from described(list(same))
@@ -115,7 +116,7 @@ def described(same: list[Endpoint]) -> Iterator[str]:
     yield from (f"## {endpoint.method} {paths}", "", f"{endpoint.summary}.".replace("?.", "?"), "")
     remarks = [LANES.get(endpoint.lane, "asks the loop")]
     remarks += ["guarded"] if endpoint.guarded else []
-    remarks += ["can be passed on"] if endpoint.forwarded else []
+    remarks += ["can be forwarded"] if endpoint.forwarded else []
     yield from (f"*{', '.join(remarks)}*", "")
     if endpoint.query:
         names = ((code(name), cell(schemas.PARAMETERS[name][1])) for name in endpoint.query)
@@ -129,7 +130,7 @@ def described(same: list[Endpoint]) -> Iterator[str]:
     yield from table(("status", "meaning"), *answers)
     headers = {name: meaning for answer in endpoint.answers.values() for name, meaning in answer.headers.items()}
     if headers:
-        yield from table(("header of the answer", "meaning"), *((code(n), cell(m)) for n, m in headers.items()))
+        yield from table(("response header", "meaning"), *((code(n), cell(m)) for n, m in headers.items()))
 
 
 def kind_of(part: object) -> str:

@@ -38,7 +38,7 @@ _HANDOVER = {
 
 _FOR_CLIENTS: tuple[Endpoint, ...] = (
     *_checks("Is this member the primary, and does it hold the leader lock?", "/", "/primary", "/master",
-    "/read-write"),
+             "/read-write"),
     *_checks("Does this member hold the leader lock, as the primary or as a standby leader?", "/leader"),
     *_checks("Is this the leader of a standby cluster?", "/standby-leader", "/standby_leader"),
     *_checks("Is this member a running standby that is available for load balancing?", "/replica", query=_LAG),

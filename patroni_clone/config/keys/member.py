@@ -44,8 +44,7 @@ LOG = (
     Key("log.level", "text", "INFO", "minimum level of the messages that are logged", choices=LEVELS, environment=True),
     Key("log.traceback_level", "text", "ERROR",
         "with ERROR, exceptions are logged with their traceback. With DEBUG, the traceback appears only if the "
-        "logger's level is DEBUG",
-        choices=("error", "debug"), environment=True),
+        "logger's level is DEBUG", choices=("error", "debug"), environment=True),
     Key("log.format", "format", "%(asctime)s %(levelname)s: %(message)s",
         "format of a log line. For JSON, it can also be a list of record fields, or of {field: name in the output}",
         environment=True),
@@ -53,22 +52,21 @@ LOG = (
         environment=True),
     Key("log.static_fields", "mapping", {}, "fields added to each JSON record", environment=True, open=True),
     Key("log.max_queue_size", "integer", 1000,
-        "maximum number of records waiting to be written. Further records are dropped and counted",
-        minimum=1, environment=True),
+        "maximum number of records waiting to be written. Further records are dropped and counted", minimum=1,
+        environment=True),
     Key("log.dir", "text", None, "existing directory for patroni.log. By default, the log goes to stderr",
         environment=True),
     Key("log.file_size", "integer", 25000000, "size at which the log file is rotated", minimum=1, unit="B",
         environment=True),
     Key("log.file_num", "integer", 4, "number of rotated log files to keep", minimum=0, environment=True),
-    Key("log.mode", "integer", None, "permission bits of the log files. By default, the umask applies",
-        minimum=0, maximum=511, environment=True, octal=True),
+    Key("log.mode", "integer", None, "permission bits of the log files. By default, the umask applies", minimum=0,
+        maximum=511, environment=True, octal=True),
     Key("log.loggers", "mapping", {},
         "levels of individual loggers, such as urllib3: WARNING. Patroni's names, such as patroni.ha, apply to the "
-        "corresponding loggers", environment=True,
-        open=True),
+        "corresponding loggers", environment=True, open=True),
     Key("log.loggers.*", "text", None, "level of the logger of that name", choices=LEVELS),
-    Key("log.deduplicate_heartbeat_logs", "boolean", False,
-        "do not log a heartbeat line that equals the previous line", environment=True),
+    Key("log.deduplicate_heartbeat_logs", "boolean", False, "do not log a heartbeat line that equals the previous line",
+        environment=True),
 )  # fmt: skip
 
 RESTAPI = (
@@ -76,8 +74,8 @@ RESTAPI = (
         required=True),
     Key("restapi.listen", "address", None, "address to listen on", required=True, environment=True),
     Key("restapi.connect_address", "address", None,
-        "address at which other members and patronictl reach the REST API. The default is listen",
-        required=True, environment=True),
+        "address at which other members and patronictl reach the REST API. The default is listen", required=True,
+        environment=True),
     Key("restapi.authentication", "mapping", {},
         "credentials that unsafe requests (those that change something) must present. By default, none are required"),
     Key("restapi.authentication.username", "text", None, "user name for unsafe requests (HTTP Basic authentication)",
@@ -110,8 +108,8 @@ RESTAPI = (
         "number of connections that may wait to be accepted (the kernel limits it to net.core.somaxconn). Patroni's "
         "default is 5, which a few frequent health checks can fill", reload="restart", minimum=0, maximum=4096,
         environment=True),
-    Key("restapi.thread_pool_size", "integer", 5, "number of threads for slow requests", reload="restart",
-        minimum=5, environment=True),
+    Key("restapi.thread_pool_size", "integer", 5, "number of threads for slow requests", reload="restart", minimum=5,
+        environment=True),
     Key("restapi.server_tokens", "text", "original", "content of the Server header",
         choices=("original", "minimal", "productonly"), environment=True),
 )  # fmt: skip
@@ -124,8 +122,7 @@ CTL = (
     Key("ctl.auth", "text", None, "old form of authentication: USERNAME:PASSWORD", old=True),
     Key("ctl.insecure", "boolean", False, "do not verify the members' certificates", environment=True),
     Key("ctl.cacert", "text", None,
-        f"{_PEM} with the CA certificates that verify the members. The default is restapi.cafile",
-        environment=True),
+        f"{_PEM} with the CA certificates that verify the members. The default is restapi.cafile", environment=True),
     Key("ctl.certfile", "text", None,
         f"{_PEM} with the client certificate. The default is restapi.certfile, if restapi.verify_client requires a "
         "certificate", environment=True),
@@ -138,15 +135,14 @@ WATCHDOG = (
         "the watchdog, which stops this machine's server if the daemon cannot, to prevent split brain"),
     Key("watchdog.mode", "text", "automatic",
         "off: no watchdog is used; automatic: it is used if the device is available; required: this member cannot be "
-        "the leader without it",
-        choices=("off", "false", "automatic", "auto", "required", "require")),
+        "the leader without it", choices=("off", "false", "automatic", "auto", "required", "require")),
     Key("watchdog.device", "text", "/dev/watchdog", "path of the watchdog device"),
     Key("watchdog.safety_margin", "integer", 5,
         "number of seconds before the leader lock expires at which the watchdog acts. The default is limited to a "
         "quarter of ttl. With -1, the watchdog acts after half of ttl", minimum=-1),
     Key("watchdog.driver", "text", "default",
-        "kind of watchdog. default: the kernel's device; guardian: a process that kills the server",
-        choices=("default", "testing", "guardian")),
+        "kind of watchdog. default: the kernel's device; guardian: a process that kills the server", choices=("default",
+        "testing", "guardian")),
 )  # fmt: skip
 
 TAGS = (

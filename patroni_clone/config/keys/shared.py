@@ -20,11 +20,10 @@ _INSIDE = {
     ),
     "standby_cluster": (
         Key("standby_cluster.host", "host", None,
-            "host of the remote server without its port, or several hosts separated by commas",
-            "dynamic"),
+            "host of the remote server without its port, or several hosts separated by commas", "dynamic"),
         Key("standby_cluster.port", "integer", 5432,
-            "port of the remote server, or one port for each host, separated by commas",
-            "dynamic", minimum=1, maximum=65535, several=True),
+            "port of the remote server, or one port for each host, separated by commas", "dynamic", minimum=1,
+            maximum=65535, several=True),
         Key("standby_cluster.primary_slot_name", "text", None,
             "replication slot on the remote server. By default, none is used. `Cluster-B` is read as `cluster_b`",
             "dynamic", privileged=False, single_line=True),
@@ -57,9 +56,10 @@ _POOLERS = (
         "try: it goes ahead; off: no pooler is ever paused", "both", choices=("must", "try", "off", "false")),
     Key("poolers.drain", "number", 2, "time that open transactions get after PAUSE; at most half of `poolers.hold`",
         "both", minimum=0.1, maximum=30, unit="s"),
-    Key("poolers.hold", "integer", 15, "time after which a pause ends, even if there is no primary", "both",
-        minimum=5, maximum=60, unit="s"),
-    Key("poolers.upgrade_hold", "integer", None, "replaces `poolers.hold` for a major upgrade, which pauses no pooler "
+    Key("poolers.hold", "integer", 15, "time after which a pause ends, even if there is no primary", "both", minimum=5,
+        maximum=60, unit="s"),
+    Key("poolers.upgrade_hold", "integer", None,
+        "replaces `poolers.hold` during a major upgrade. An upgrade pauses no pooler "
         "unless this is set", "both", minimum=30, maximum=3600, unit="s"),
     Key("poolers.after_failover", "text", "free",
         "what happens after an unplanned failover. reconnect: the poolers open new server connections; free: clients "

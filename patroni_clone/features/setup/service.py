@@ -27,7 +27,7 @@ from .configuration import Layout
 from .plan import Member, Plan, SetupError
 
 UNIT = "patroni.service"
-_NO_START = "To write the files only, add --no-start"
+_NO_START = "To write only the files, add --no-start"
 _LOG = "See its log: journalctl -u patroni"
 
 
@@ -123,7 +123,9 @@ def await_member(plan: Plan, member: Member, layout: Layout, seconds: float) -> 
     """Wait until the started member is the primary or streams, unless it needs the other machines first."""
     _wait_for_unit(lambda: plan.dcs != "raft" or is_listening(member.ip, plan.ports.raft), seconds)
     if missing := missing_for_majority(plan, member):
-        click.echo(f"{member.name} is waiting for a majority. Install the bundles of {', '.join(missing)} next.")
+        click.echo(
+            f"{member.name} is waiting for a majority of the members. Install the bundles of {', '.join(missing)} next."
+        )
         return
     click.echo("Waiting for PostgreSQL ...")
     api = ApiClient({"ctl": {"cacert": str(layout.ca)}})
@@ -144,7 +146,7 @@ def await_member(plan: Plan, member: Member, layout: Layout, seconds: float) -> 
     if _wait_for_unit(lambda: bool(role()), seconds):
         click.echo(f"{member.name} is {role() or 'running'}.")
     elif (get("patroni") or {}).get("state") == "creating replica" and not get("remarks"):
-        click.echo(f"{member.name} is still copying the data. Follow it with: patronictl list")
+        click.echo(f"{member.name} is still taking its base backup. Watch it with: patronictl list")
     else:
         remarks = "".join(f"\n{remark}" for remark in get("remarks") or ())
         raise SetupError(f"{member.name} is not ready after {seconds:g} seconds, and keeps trying. {_LOG}{remarks}")
@@ -175,5 +177,7 @@ def remove_former_voters(plan: Plan, config: Mapping[str, Any], seconds: float) 
         if not node.is_free(address):
             raise SetupError(f"The removed member at {address} is still running. Stop it, and repeat the command")
         if not node.remove_voter(address, Deadline(seconds)):
-            raise SetupError(f"The voter {address} could not be removed. Repeat the command when a majority runs")
+            raise SetupError(
+                f"The voter {address} could not be removed. Repeat the command when most voters are running"
+            )
         click.echo(f"Removed the raft voter {address}.")
