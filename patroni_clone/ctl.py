@@ -114,7 +114,7 @@ def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, in
 
 @ctl.command("status")
 @argument_shown_cluster
-@option_citus_group
+@option_group
 @option_formats(("pretty", "json", "yaml"), "-f", "--format")
 @pass_session
 def status(session: Session, /, cluster_name: str | None, group: int | None, output: str) -> None:

@@ -23,6 +23,14 @@ groups:
           summary: "Cluster {{ $labels.scope }} has no leader"
           description: "It accepts no writes. `patronictl explain` shows why each member is not promoted."
 
+      - alert: PatroniDegraded
+        expr: max by (scope) (patroni_cluster_state{state="degraded"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} is degraded"
+          description: "It has a primary, but may not survive a failure. `patronictl status {{ $labels.scope }}` shows the cause and the remedy."
+
       - alert: PatroniTwoPrimaries
         expr: sum by (scope) (patroni_primary) > 1
         for: 1m

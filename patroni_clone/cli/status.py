@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
-import textwrap
 from collections.abc import Mapping
 from contextlib import closing
 from datetime import datetime
@@ -17,12 +15,22 @@ from ..config.diagnosis import configuration
 from ..domain.cluster import Cluster, Member
 from ..domain.python310 import UTC
 from ..domain.values import format_size
-from ..rules.reporting.overview import Evidence, Overview, Problem, State, members_to_ask, overview
+from ..rules.reporting.overview import (
+    Evidence,
+    MemberState,
+    Overview,
+    Problem,
+    State,
+    combined,
+    members_to_ask,
+    overview,
+)
 from ..system.survey import REQUEST_SECONDS, Survey
 from ..system.worker_pool import map_in_parallel
 from . import table
 from .local_member import remembered_addresses
 from .session import ApiError, Session
+from .wrapping import wrapped
 
 UNKNOWN = 3
 """The exit status if the state cannot be determined. All four have the meanings that monitoring systems expect."""
@@ -34,7 +42,7 @@ _OBSERVER = "patronictl"
 def run(session: Session, name: str | None, group: int | None, output: str) -> int:
     """Print the overall state, and return the exit status."""
     try:
-        result = overview(collect(session, name, group))
+        result = _overview(session, name, group)
     except click.ClickException as error:
         error.show()
         return UNKNOWN
@@ -46,31 +54,44 @@ def run(session: Session, name: str | None, group: int | None, output: str) -> i
     return EXIT_STATUS[result.state]
 
 
-def collect(session: Session, name: str | None, group: int | None) -> Evidence:
-    """Read the DCS and ask the members. Raises ClickException if neither the DCS nor any member responds."""
+def _overview(session: Session, name: str | None, group: int | None) -> Overview:
+    """Read the DCS and ask the members. Raises ClickException if neither the DCS nor any member responds.
+
+    The result covers all groups of a Citus cluster, unless `group` selects one or the DCS is unreachable.
+    """
     scope = name or session.scope or ""
-    given, group = group, session.citus_group if group is None else group
-    own = (scope, group) == (session.scope, session.citus_group)
-    addresses = remembered_addresses(session.config) if own else {}
-    evidence = Evidence(scope, _OBSERVER, Cluster(), datetime.now(UTC), addresses=addresses, group=group)
-    failure = None
-    try:
-        cluster = session.own_store(name, given).read()
+
+    def evidence(number: int | None, cluster: Cluster) -> Evidence:
+        own = (scope, number) == (session.scope, session.citus_group)
+        addresses = remembered_addresses(session.config) if own else {}
         findings = tuple(configuration(cluster)) if cluster.initialized else ()
-        evidence = replace(evidence, cluster=cluster, findings=findings)
+        return Evidence(scope, _OBSERVER, cluster, datetime.now(UTC), (), "", addresses, findings, number)
+
+    default = session.citus_group if group is None else group
+    try:
+        groups = session.store(name, group).read_all() or {default: Cluster()}
     except click.ClickException as error:
-        if error.__cause__ is None:  # No cluster was named.
+        if error.__cause__ is None:  # The DCS was not even tried.
             raise
-        failure = error
-        cluster = Cluster(members=_members_without_dcs(session, scope, addresses))
-        evidence = replace(evidence, cluster=cluster, dcs_error=str(error.__cause__))
-    with closing(Survey(session.config, scope)) as survey:
-        facts = survey.ask(members_to_ask(cluster, addresses))
-    if failure is not None and not any(found.status or found.waiting for found in facts):
-        tried = "".join(f"\n  {found.name} is unreachable ({found.problem})" for found in facts)
-        advice = "\nTo ask the members instead, name the configuration file of a member with -c"
-        raise click.ClickException(failure.message + (f"\nNo member responds either:{tried}" if tried else advice))
-    return replace(evidence, facts=facts)
+        return overview(_without_dcs(session, evidence(default, Cluster()), error))
+    found = [evidence(number, cluster) for number, cluster in groups.items()]
+    return combined(map_in_parallel(lambda each: overview(_with_facts(session, each)), found))
+
+
+def _with_facts(session: Session, evidence: Evidence) -> Evidence:
+    with closing(Survey(session.config, evidence.scope)) as survey:
+        return replace(evidence, facts=survey.ask(members_to_ask(evidence.cluster, evidence.addresses)))
+
+
+def _without_dcs(session: Session, evidence: Evidence, error: click.ClickException) -> Evidence:
+    """Ask the members that are known without the DCS. Raises ClickException if none responds."""
+    cluster = Cluster(members=_members_without_dcs(session, evidence.scope, evidence.addresses))
+    evidence = _with_facts(session, replace(evidence, cluster=cluster, dcs_error=str(error.__cause__)))
+    if any(facts.status or facts.waiting for facts in evidence.facts):
+        return evidence
+    tried = "".join(f"\n  {facts.name} is unreachable ({facts.problem})" for facts in evidence.facts)
+    advice = "To ask the members instead, name the configuration file of a member with -c"
+    raise click.ClickException("\n".join([error.message, f"No member responds either:{tried}" if tried else advice]))
 
 
 def _members_without_dcs(session: Session, scope: str, addresses: Mapping[str, str]) -> tuple[Member, ...]:
@@ -105,33 +126,22 @@ def _as_members(addresses: Mapping[str, object]) -> tuple[Member, ...]:
 def as_text(result: Overview) -> str:
     """Return the state and its reason, the members, and each problem with its remedy."""
     state = click.style(result.state, fg=_COLOURS[EXIT_STATUS[result.state]], bold=True)
-    lines = [f"Cluster {result.scope}: {state}", result.reason]
-    rows = [
-        {"Member": m.name, "Role": m.role, "State": m.state, "Lag": None if m.lag is None else format_size(m.lag)}
-        | {"OK": "yes" if m.ok else "no"}
-        for m in result.members
-    ]
-    if rows:
-        lines += ["", table.draw(list(rows[0]), rows, right=("Lag",))]
+    lines = [f"Cluster {result.scope}: {state}", wrapped(result.reason)]
+    if rows := [_row(member) for member in result.members]:
+        lines += ["", table.draw(list(rows[0]), rows, right=("Group", "Lag"))]
     for problem in result.problems:
-        lines += ["", *_problem_lines(problem)]
+        lines += ["", _problem_text(problem)]
     if result.state is not State.HEALTHY:
         lines += ["", 'The page "Troubleshooting" of the manual explains these messages.']
     return "\n".join(lines)
 
 
-def _problem_lines(problem: Problem) -> list[str]:
-    """Format a problem as PostgreSQL formats an error with a hint. A command stays on one line, to be copied."""
-    width = max(60, shutil.get_terminal_size((10000, 0)).columns)
-    advice, run, command = problem.remedy.partition("run: ")
+def _row(member: MemberState) -> dict[str, object]:
+    group = {} if member.group is None else {"Group": member.group}
+    lag, ok = None if member.lag is None else format_size(member.lag), "yes" if member.ok else "no"
+    return {**group, "Member": member.name, "Role": member.role, "State": member.state, "Lag": lag, "OK": ok}
 
-    def wrap(label: str, text: str) -> list[str]:
-        wrapper = textwrap.TextWrapper(width, f"{label:9}", " " * 9, break_long_words=False, break_on_hyphens=False)
-        return wrapper.wrap(text)
 
-    hint = wrap("HINT:", advice + run)
-    if command and len(hint[-1]) + len(command) < width:
-        hint[-1] += f" {command}"
-    elif command:
-        hint.append(" " * 9 + command)
-    return [*wrap(f"{problem.severity.upper()}:", problem.message), *hint]
+def _problem_text(problem: Problem) -> str:
+    """Format a problem as PostgreSQL formats an error with a hint."""
+    return wrapped(f"{problem.severity.upper() + ':':9}{problem.message}\n{'HINT:':9}{problem.remedy}", 9)

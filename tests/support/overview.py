@@ -11,6 +11,7 @@ from typing import Any
 
 from patroni_clone.demo.members import Member
 
+from .book import TOP
 from .cluster import TestCluster
 
 EXIT_STATUS = {"healthy": 0, "degraded": 1, "paused": 1, "failing over": 2, "no primary": 2}
@@ -19,8 +20,7 @@ EXIT_STATUS = {"healthy": 0, "degraded": 1, "paused": 1, "failing over": 2, "no 
 def status(member: Member, *arguments: str, config: Path | None = None) -> subprocess.CompletedProcess[str]:
     """Run `patronictl status` on a member's machine, with its configuration file unless another is given."""
     command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(config or member.config_file), "status", *arguments]
-    environment = {**member.environment, "COLUMNS": "100"}
-    return subprocess.run(command, capture_output=True, text=True, timeout=180, env=environment)
+    return subprocess.run(command, capture_output=True, text=True, timeout=180, env=member.environment)
 
 
 def shows(document: Any, state: str, *patterns: str) -> bool:
@@ -50,3 +50,13 @@ def until_state(cluster: TestCluster, state: str, *patterns: str, via: Member) -
     except AssertionError as error:
         raise AssertionError(f"The last answer was {last[0]}\n{error}") from None
     return dict(last[0])
+
+
+def troubleshooting_section(message: str) -> str | None:
+    """Return the heading of the manual's page on troubleshooting that quotes this message."""
+    page = (TOP / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
+    for heading in re.findall(r"^### (.*)$", page, re.MULTILINE):
+        for quoted in re.findall(r"`([^`]+)`", heading):
+            if re.search(".*".join(map(re.escape, re.split(r" ?\.\.\. ?", quoted))), message):
+                return str(heading)
+    return None

@@ -171,7 +171,7 @@ def daemon_state(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]
         yield error("store", f"cannot use the DCS: {status['dcs_error']}", DCS_REMEDY, name)
     elif age > settings.timing.ttl + CLOCK_SECONDS:
         yield error("store", f"has not reached the DCS for {age:.0f} s", DCS_REMEDY, name)
-    if status.get("failsafe_mode_is_active"):
+    if status.get("failsafe_mode_is_active") and status.get("role") != "replica":
         remedy = "Repair the DCS now, because the primary is demoted if any member fails"
         yield warning("store", "is in failsafe mode, because the primary cannot reach the DCS", remedy, name)
 
@@ -194,12 +194,15 @@ def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Che
     for member in facts:
         name, status = member.name, member.status or {}
         yield from _faults(member)
-        for where, size in _numbers(status, "size").items():
-            left = free[name].get(where, size)
+        places: dict[tuple[int, int], list[str]] = {}  # Places with the same figures share a file system.
+        for place, size in _numbers(status, "size").items():
+            places.setdefault((size, free[name].get(place, size)), []).append(place)
+        for (size, left), names in places.items():
+            where = " and ".join(names)
             if size and left < size * _LOW_SPACE:
                 text = f"has {format_size(left)} ({left * 100 // size}%) of free disk space for {where}"
                 yield warning("disk", text, _DISK_REMEDY, name)
-            theirs = free.get(leader or "", {}).get(where)
+            theirs = free.get(leader or "", {}).get(names[0])
             if theirs and left < theirs / 2:
                 text = f"has {format_size(left)} free for {where}, but the leader {leader} has {format_size(theirs)}"
                 remedy = "Give all members disks of the same size, because any of them may become the primary"

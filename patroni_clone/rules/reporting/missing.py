@@ -11,6 +11,7 @@ from collections.abc import Mapping
 
 from ...domain.cluster import STRICT_SYNC_PLACEHOLDER, Cluster, Member
 from ...domain.values import slot_name
+from .checks import settings_of
 
 
 def missing_members(cluster: Cluster, addresses: Mapping[str, str]) -> list[Member]:
@@ -23,7 +24,10 @@ def missing_members(cluster: Cluster, addresses: Mapping[str, str]) -> list[Memb
     listed = [cluster.leader_name, cluster.sync.leader, *cluster.sync.voters, *(cluster.failsafe or ())]
     certain = [name for name in listed if name and name not in ("*", STRICT_SYNC_PLACEHOLDER)]
     names = {slot_name(name): name for name in (*cluster.leaders, *certain, *urls)}
-    slots = {*map(slot_name, certain), *(cluster.status.retain_slots or ())} - set(map(slot_name, cluster.by_name))
+    # A leader that finds no list assumes at first that every physical slot belongs to a member.
+    foreign = {str(matcher.get("name")) for matcher in settings_of(cluster).ignore_slots}
+    retained = (slot for slot in cluster.status.retain_slots or () if slot not in foreign)
+    slots = {*map(slot_name, certain), *retained} - set(map(slot_name, cluster.by_name))
     missing = sorted(names.get(slot) or _member_name(slot, cluster) for slot in slots)
     return [Member(name, {"api_url": urls[name]} if name in urls else {}) for name in missing]
 

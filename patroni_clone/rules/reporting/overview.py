@@ -19,13 +19,13 @@ from .problems import MISSING, UNREACHABLE, WAITING, Situation, find_problems, r
 
 
 class State(StrEnum):
-    """The overall state. The strings are public."""
+    """The overall state, from the best to the worst. The strings are public."""
 
     HEALTHY = "healthy"
+    PAUSED = "paused"
     DEGRADED = "degraded"
     FAILING_OVER = "failing over"
     NO_PRIMARY = "no primary"
-    PAUSED = "paused"
 
 
 class Evidence(Struct, frozen=True):
@@ -61,7 +61,7 @@ class Problem(Struct, frozen=True):
     """The cluster is not healthy while this problem lasts. That holds for every error and for some warnings."""
 
 
-class MemberState(Struct, frozen=True):
+class MemberState(Struct, frozen=True, omit_defaults=True):
     """One member. `lag` is in bytes. `ok` is False if one of its problems degrades the cluster."""
 
     name: str
@@ -69,9 +69,11 @@ class MemberState(Struct, frozen=True):
     state: str
     ok: bool
     lag: int | None
+    group: int | None = None
+    """The Citus group."""
 
 
-class Overview(Struct, frozen=True):
+class Overview(Struct, frozen=True, omit_defaults=True):
     """The result, which has the form of the JSON document. `reason` is one sentence."""
 
     scope: str
@@ -79,6 +81,8 @@ class Overview(Struct, frozen=True):
     reason: str
     problems: tuple[Problem, ...]
     members: tuple[MemberState, ...]
+    group: int | None = None
+    """The Citus group, if the result describes exactly one."""
 
 
 def members_to_ask(cluster: Cluster, addresses: Mapping[str, str]) -> list[Member]:
@@ -95,12 +99,30 @@ def overview(evidence: Evidence) -> Overview:
     problems = tuple(_problem(result, arguments) for result in results)
     cause = next((problem.message for problem in problems if problem.degrades), None)
     state, reason = _without_dcs(now) if now.dcs_error else _with_dcs(now, cause, evidence.wall)
+    group = evidence.group
     degraded = {problem.member for problem in problems if problem.degrades}
     members = tuple(
-        MemberState(m.name, _role(now, m), _shown_state(m), m.name not in degraded, replay_lag(now.cluster, m))
+        MemberState(m.name, _role(now, m), _shown_state(m), m.name not in degraded, replay_lag(now.cluster, m), group)
         for m in sorted((*now.cluster.members, *now.missing), key=lambda m: m.name)
     )
-    return Overview(evidence.scope, state, _sentence(reason), problems, members)
+    return Overview(evidence.scope, state, _sentence(reason), problems, members, group)
+
+
+def combined(groups: Sequence[Overview]) -> Overview:
+    """Return the state of a whole Citus cluster, which is that of its worst group."""
+    worst = max(groups, key=lambda each: list(State).index(each.state))
+    if len(groups) == 1:
+        return worst
+    problems = [
+        problem if problem.member else replace(problem, message=f"group {each.group}: {problem.message}")
+        for each in groups
+        for problem in each.problems
+    ]
+    problems.sort(key=lambda problem: (problem.severity != "error", not problem.degrades))
+    healthy = worst.state is State.HEALTHY
+    reason = f"All {len(groups)} groups are healthy." if healthy else f"Group {worst.group}: {worst.reason}"
+    members = tuple(member for each in groups for member in each.members)
+    return Overview(worst.scope, worst.state, reason, tuple(problems), members)
 
 
 def _situation(evidence: Evidence) -> Situation:
@@ -203,7 +225,7 @@ def _successors(now: Situation, wall: datetime) -> tuple[str, ...]:
 
 def _without_dcs(now: Situation) -> tuple[State, str]:
     """Return the state from the members' responses alone."""
-    what = f"{now.observer} cannot use the DCS"
+    what = now.dcs_outage
     standby_leaders = [member.name for member in now.cluster.members if member.running and member.role == _STANDBY]
     leaders = now.primaries or standby_leaders
     if not leaders:

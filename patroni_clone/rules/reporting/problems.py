@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ...domain.cluster import Cluster, Member
+from ...domain.cluster import Cluster, Member, primary_role
 from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, warning
 from ...domain.values import format_size, slot_name
 from . import checks
@@ -46,6 +46,12 @@ class Situation(Struct, frozen=True):
         return (facts.status if facts else None) or {}
 
     @property
+    def dcs_outage(self) -> str:
+        """A clause that names all who cannot use the DCS. Valid only if the observer is one of them."""
+        *others, last = dict.fromkeys([self.observer, *(n for n in self.facts if self.status(n).get("dcs_error"))])
+        return f"{', '.join(others)}{' and ' if others else ''}{last} cannot use the DCS"
+
+    @property
     def paused(self) -> bool:
         config = self.cluster.config
         if config is not None and config.valid and config.data:
@@ -60,7 +66,7 @@ class Situation(Struct, frozen=True):
     def primaries(self) -> list[str]:
         """The members that report a running primary, whether or not they have the leader lock or a member key."""
         statuses = {name: self.status(name) for name in sorted(self.facts)}
-        return [n for n, s in statuses.items() if s.get("state") == "running" and s.get("role") in _WRITABLE]
+        return [n for n, s in statuses.items() if s.get("state") == "running" and primary_role(str(s.get("role")))]
 
     @property
     def leader(self) -> Member | None:
@@ -79,9 +85,6 @@ class Situation(Struct, frozen=True):
         return leader.state in ("running", "unknown") and (self.standby_cluster or leader.role == "primary")
 
 
-_WRITABLE = ("primary", "master")
-
-
 def find_problems(now: Situation) -> Iterator[CheckResult]:
     """Yield the results of all checks. Causes come before their effects."""
     yield from _dcs(now)
@@ -98,9 +101,7 @@ def find_problems(now: Situation) -> Iterator[CheckResult]:
 
 def _dcs(now: Situation) -> Iterator[CheckResult]:
     if now.dcs_error:
-        *others, last = dict.fromkeys([now.observer, *(n for n in now.facts if now.status(n).get("dcs_error"))])
-        who = f"{', '.join(others)} and {last}" if others else last
-        yield error("store", f"{who} cannot use the DCS: {now.dcs_error}", checks.DCS_REMEDY)
+        yield error("store", f"{now.dcs_outage}: {now.dcs_error}", checks.DCS_REMEDY)
 
 
 def _primaries(now: Situation) -> Iterator[CheckResult]:
@@ -178,9 +179,9 @@ def _replay(now: Situation, member: Member) -> Iterator[CheckResult]:
 
 def replay_lag(cluster: Cluster, member: Member) -> int | None:
     """Return how far a standby's replay is behind the position that the leader last published, or None if unknown."""
-    position = member.replay_lsn or member.lsn
-    known = position and cluster.status.optime and member.running and member.name != cluster.leader_name
-    return max(0, cluster.status.optime - position) if position and known else None
+    position, leader_position = member.replay_lsn or member.lsn, cluster.status.optime
+    standby = member.running and member.name != cluster.leader_name and member.role != "primary"
+    return max(0, leader_position - position) if standby and position and leader_position else None
 
 
 def _synchronous_standbys(now: Situation) -> Iterator[CheckResult]:

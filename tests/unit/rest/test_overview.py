@@ -1,0 +1,97 @@
+"""GET /overview, GET /access and the state metric, with members that are real servers on loopback."""
+
+from __future__ import annotations
+
+import json
+import socket
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Any
+
+import pytest
+
+from patroni_clone.api import RestApi
+from patroni_clone.domain.cluster import Member
+from patroni_clone.domain.diagnosis import MemberFacts
+from patroni_clone.domain.model import Role
+from patroni_clone.rest import overview
+from patroni_clone.rest.overview import Ask, Reporter
+from patroni_clone.system import survey
+from patroni_clone.system.worker_pool import map_in_parallel
+from tests.support.api import LivingNode, call, node_status, running
+from tests.support.etcd import wait_until
+from tests.support.ports import free_ports
+
+LOGIN = {"username": "admin", "password": "right"}
+
+
+@contextmanager
+def reporting(node: LivingNode, ask: Ask) -> Iterator[int]:
+    (port,) = free_ports(1)
+    config = {"name": "n1", "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}"}}
+    with closing(RestApi(node, config, features=(), reporter=Reporter(node, ask))) as api:
+        api.start()
+        yield port
+
+
+def at(name: str, port: int) -> Member:
+    return Member(name, {"api_url": f"http://127.0.0.1:{port}/patroni"})
+
+
+def test_clients_share_one_round_and_checks_do_not_wait_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overview, "SHARED_SECONDS", 600)
+    node, release, rounds = LivingNode(node_status()), threading.Event(), list[int]()
+    node.fresh = AssertionError("the DCS must not be called")
+
+    def ask(members: Sequence[Member]) -> list[MemberFacts]:
+        rounds.append(len(members))
+        release.wait(120)
+        return [MemberFacts(member, problem="timed out") for member in members]
+
+    with reporting(node, ask) as port:
+        try:
+            assert "patroni_cluster_state{" in call(port, "GET", "/metrics").text
+            wait_until(lambda: rounds)
+            assert [call(port, "GET", path).status for path in ("/metrics", "/replica")] == [200, 200]
+        finally:
+            release.set()
+        documents = map_in_parallel(lambda _: json.loads(call(port, "GET", "/overview").text), range(8))
+        assert rounds == [3]
+        assert [member["state"] for member in documents[0]["members"]] == ["unreachable", "streaming", "unreachable"]
+        assert {document["state"] for document in documents} == {"failing over"}
+        assert 'name="n1",state="failing_over"} 1\n' in call(port, "GET", "/metrics").text
+
+
+def test_overview_while_the_dcs_is_down() -> None:
+    node = LivingNode(node_status(Role.PRIMARY, lock=True, store_silent=True, dcs_error="connection refused"))
+    with reporting(node, lambda members: [MemberFacts(member, problem="timed out") for member in members]) as port:
+        answer = call(port, "GET", "/overview")
+    document = json.loads(answer.text)
+    assert (answer.status, document["state"]) == (200, "degraded")
+    assert document["problems"][0]["message"] == "n0 cannot use the DCS: connection refused"
+
+
+@pytest.mark.parametrize(("login", "refused"), [(LOGIN, False), ({**LOGIN, "password": "wrong"}, True), ({}, False)])
+def test_survey_tests_the_password(monkeypatch: pytest.MonkeyPatch, login: dict[str, Any], refused: bool) -> None:
+    monkeypatch.setattr(survey, "REQUEST_SECONDS", 60)
+    monkeypatch.setattr(survey, "ROUND_SECONDS", 120)
+    with running(LivingNode(node_status()), authentication=LOGIN) as (api, port):
+        recorded: list[object] = []
+        api.on_operation = recorded.append
+        with closing(survey.Survey({"ctl": {"authentication": login}}, "batman")) as client:
+            own, other = client.ask([at("n1", port), at("n2", port)])
+    assert (own.password_refused, own.status and own.status["role"], recorded) == (refused, "replica", [])
+    assert (other.status, "n1" in other.problem) == (None, True), "the address belongs to another member"
+
+
+def test_survey_gives_up_on_a_silent_member_and_sends_it_no_password(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(survey, "REQUEST_SECONDS", 0.5)
+    monkeypatch.setattr(survey, "ROUND_SECONDS", 120)
+    client = survey.Survey({"ctl": {"authentication": LOGIN}}, "batman")
+    with socket.create_server(("127.0.0.1", 0)) as silent, closing(client):
+        found = client.ask([at("n1", silent.getsockname()[1]), Member("n2")])
+        assert [facts.status for facts in found] == [None, None]
+        assert "timed out" in found[0].problem
+        with silent.accept()[0] as connection:
+            assert b"authorization" not in connection.recv(65536).lower()

@@ -1,0 +1,182 @@
+"""The overall state for given keys and responses. Real clusters are in tests/acceptance/test_status.py."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+import pytest
+from msgspec.structs import replace
+
+from patroni_clone.cli.status import as_text
+from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Leader, Member, Status, SyncState
+from patroni_clone.domain.diagnosis import MemberFacts
+from patroni_clone.rules.reporting.missing import missing_members
+from patroni_clone.rules.reporting.overview import Evidence, Overview, combined, members_to_ask, overview
+from tests.support.book import fenced_blocks
+from tests.support.overview import troubleshooting_section
+
+END = 4 << 30
+NAMES = ("db1", "db2", "db3")
+DEAD = MemberFacts(Member(""), problem="timed out")
+
+
+def primary(**more: Any) -> dict[str, Any]:
+    return {"state": "running", "role": "primary", "timeline": 1, "xlog": {"location": END}, **more}
+
+
+def standby(behind: int = 0, unreplayed: int = 0, paused: bool = False, **more: Any) -> dict[str, Any]:
+    xlog = {"received_location": END - behind, "replayed_location": END - behind - unreplayed, "paused": paused}
+    return {"state": "running", "role": "replica", "timeline": 1, "replication_state": "streaming", "xlog": xlog} | more
+
+
+DETACHED = standby(replication_state=None)
+
+
+def view(names: tuple[str, ...] = NAMES, config: dict[str, Any] | None = None, **changes: Any) -> Cluster:
+    """Return the keys of a healthy cluster whose primary is db1."""
+    keys = {"api_url": "http://x/patroni", "state": "running", "timeline": 1, "xlog_location": END}
+    streaming = {"role": "replica", "replication_state": "streaming"}
+    members = tuple(Member(name, keys | ({"role": "primary"} if name == "db1" else streaming)) for name in names)
+    status = Status(END, retain_slots=NAMES)
+    cluster = Cluster("7123456789012345678", ClusterConfig(config or {"ttl": 30}, 1), Leader("db1"), status, members)
+    return replace(cluster, **changes)
+
+
+def seen(cluster: Cluster | None = None, dcs_error: str = "", group: int | None = None, **answers: Any) -> Overview:
+    """Return the overview if the members give these responses, and the others healthy ones."""
+    cluster, addresses = cluster or view(), dict.fromkeys(answers, "http://x/patroni")
+    facts = []
+    for member in members_to_ask(cluster, addresses):
+        answer = answers.get(member.name, primary() if member.name == "db1" else standby())
+        facts.append(replace(answer, member=member) if isinstance(answer, MemberFacts) else MemberFacts(member, answer))
+    wall = datetime(2030, 1, 1, tzinfo=UTC)
+    return overview(Evidence("batman", "db2", cluster, wall, facts, dcs_error, addresses, group=group))
+
+
+PAUSED, SYNC = {"pause": True}, {"synchronous_mode": True}
+REMOTE = {"standby_cluster": {"host": "far"}}
+NO_LEADER = view(NAMES[1:], leader=None)
+FULL = {"why": "data disk full", "room": True}
+CASES: list[tuple[Overview, str, str]] = [
+    (seen(), "healthy", "db1 is the primary, and 2 standbys follow it."),
+    (seen(db2=standby(pending_restart=True)), "healthy", "db1 is the primary"),
+    (seen(db2=standby(behind=1 << 20, unreplayed=8 << 20)), "healthy", "db1 is the primary"),
+    (seen(db1=DEAD), "failing over", "The primary db1 is unreachable, and db2 or db3 will be promoted"),
+    (seen(db1=DEAD, db2=standby(behind=5)), "failing over", "and db3 will be promoted"),
+    (seen(db1=DEAD, db2=standby(2 << 20), db3=standby(2 << 20)), "no primary", "and no standby can be promoted"),
+    (seen(view(config=SYNC, sync=SyncState("db1", ("db3",))), db1=DEAD), "failing over", "and db3 will be promoted"),
+    (seen(view(config=SYNC, sync=SyncState("db1")), db1=DEAD), "no primary", "no standby can be promoted"),
+    (seen(view(("db1",), status=Status(END)), db1=DEAD), "no primary", "db1 is unreachable"),
+    (seen(db1=DEAD, db2=DEAD, db3=DEAD), "degraded", "db1 holds the leader lock, but db2 cannot reach any member"),
+    (seen(NO_LEADER), "failing over", "No member holds the leader lock, and db2 or db3 is about to be promoted"),
+    (seen(replace(NO_LEADER, leader=Leader("db2"))), "failing over", "db2 holds the leader lock and is being promoted"),
+    (seen(replace(NO_LEADER, leader=Leader("db2")), db2=primary()), "degraded", "db1 is missing"),
+    (seen(replace(NO_LEADER, leader=Leader("db2")), db1=primary(), db2=primary()), "degraded", "(split brain)"),
+    (seen(NO_LEADER, db1=primary()), "degraded", "db1 is running as a primary without the leader lock"),
+    (seen(db1={"state": "crashed", "role": "primary"}), "no primary", "db1 is not running PostgreSQL (state: crashed)"),
+    (seen(db1={"state": "unknown", "role": "primary"}), "degraded", "db1 gets no response from its PostgreSQL"),
+    (seen(view(failover=Failover("db1")), db1={"state": "stopping"}), "failing over", "A requested switchover"),
+    (seen(Cluster()), "no primary", "The cluster is not initialized."),
+    (seen(db3=DEAD), "degraded", "db3 is unreachable (timed out)."),
+    (seen(db3=standby(behind=95 << 20)), "degraded", "db3 lags by 95 MB, more than maximum_lag_on_failover."),
+    (seen(db3=standby(unreplayed=95 << 20)), "degraded", "db3 lags by 95 MB in replaying WAL."),
+    (seen(db3=standby(paused=True)), "degraded", "db3 has paused WAL replay"),
+    (seen(db3=DETACHED), "degraded", "db3 does not stream"),
+    (seen(db3=standby(timeline=7)), "degraded", "db3 is on timeline 7"),
+    (seen(db1=primary(doubtful=FULL)), "degraded", "db1 may be unable to write: data disk full."),
+    (seen(db3={"state": "start failed", "unable": FULL}), "degraded", "db3 cannot write: data disk full."),
+    (seen(db3=MemberFacts(Member(""), standby(), password_refused=True)), "degraded", "REST API password of db2"),
+    (seen(view(NAMES[:2]), db3=MemberFacts(Member(""), waiting=True)), "degraded", "db3 has not reached the DCS"),
+    (seen(view(NAMES[:2]), db3=standby(dcs_error="denied")), "degraded", "db3 cannot use the DCS: denied."),
+    (seen(view(("db1",), status=Status(END))), "degraded", "No running standby could be promoted."),
+    (seen(view(config=SYNC)), "degraded", "Synchronous mode has no synchronous standby"),
+    (seen(view(config=SYNC | {"synchronous_mode_strict": True})), "degraded", "Commits wait"),
+    (seen(dcs_error="refused"), "degraded", "db2 cannot use the DCS, but db1 is still the primary."),
+    (seen(dcs_error="refused", db1=standby(dcs_error="refused")), "no primary", "db2 and db1 cannot use the DCS"),
+    (seen(dcs_error="refused", db1=primary(pause=True)), "paused", "and the cluster is paused"),
+    (seen(view(config=PAUSED)), "paused", "The cluster is paused, so no standby is promoted if the primary fails."),
+    (seen(view(config=PAUSED), db1=DEAD), "paused", "and db1 is unreachable"),
+    (seen(view(config=PAUSED), db1=DEAD, db2=DETACHED, db3=DETACHED), "no primary", "because the cluster is paused"),
+    (seen(view(config=REMOTE), db1=standby(role="standby_leader")), "healthy", "db1 is the standby leader"),
+    (seen(view(config=REMOTE), db1=DETACHED), "degraded", "db1 does not stream from the primary cluster at far."),
+    (seen(view(config=REMOTE), db1=DEAD), "failing over", "The standby leader db1 is unreachable"),
+]
+
+
+@pytest.mark.parametrize(("result", "state", "reason"), CASES, ids=[reason for _, _, reason in CASES])
+def test_state_and_reason(result: Overview, state: str, reason: str) -> None:
+    assert (result.state, reason in result.reason) == (state, True), result.reason
+    assert result.reason.endswith(".")
+    assert ". " not in result.reason, "it is one sentence"
+    for problem in result.problems:
+        assert problem.remedy
+        assert "CLUSTER" not in problem.remedy
+        assert troubleshooting_section(problem.message), f"the manual does not explain: {problem.message}"
+
+
+def test_member_rows() -> None:
+    cluster = view(NAMES[:2], SYNC, sync=SyncState("db1", ("db2",)))
+    assert [(m.name, m.role, m.state, m.ok, m.lag) for m in seen(cluster, db2=standby(3, 4)).members] == [
+        ("db1", "primary", "running", True, None),
+        ("db2", "sync_standby", "streaming", True, 7),
+        ("db3", "unknown", "missing", False, None),
+    ]
+
+
+def test_standbys_are_not_blamed_for_a_dead_primary() -> None:
+    assert [problem.member for problem in seen(db1=DEAD, db2=DETACHED, db3=DETACHED).problems] == ["db1"]
+
+
+def test_warnings_that_leave_the_cluster_healthy() -> None:
+    cluster = view(status=Status(END, {"db2": 1, "cdc": 1 << 30}))
+    disk = {"free": {"data": 5, "wal": 5}, "size": {"data": 100, "wal": 100}}
+    result = seen(cluster, db1=primary(**disk), db2=MemberFacts(Member(""), standby(), remarks=["log.level is wrong"]))
+    assert result.state == "healthy"
+    assert [problem.message for problem in result.problems] == [
+        "db1 has 5 bytes (5%) of free disk space for data and wal",
+        "db2 reports: log.level is wrong",
+        "replication slot cdc retains 3072 MB of WAL",
+    ]
+
+
+def test_delayed_standby_may_replay_late() -> None:
+    *others, delayed = view().members
+    delayed = replace(delayed, data={**delayed.data, "tags": {"nofailover": True, "noloadbalance": True}})
+    assert seen(view(members=(*others, delayed)), db3=standby(unreplayed=1 << 30)).state == "healthy"
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, []),
+        ({"status": Status(retain_slots=("pg_1", "pg_2"))}, ["pg-2"]),
+        ({"status": Status(retain_slots=("east",)), "history": History(((1, 2, "", "", "East"),))}, ["East"]),
+        ({"history": History(((1, 2, "", "", "retired"),))}, []),
+        ({"sync": SyncState("pg-1", ("pg-3",))}, ["pg-3"]),
+        ({"failsafe": {"pg-1": "u", "pg.4": "u"}}, ["pg.4"]),
+        (
+            {"status": Status(retain_slots=("wal",)), "config": ClusterConfig({"ignore_slots": [{"name": "wal"}]}, 1)},
+            [],
+        ),
+    ],
+)
+def test_missing_members(changes: dict[str, Any], expected: list[str]) -> None:
+    cluster = replace(Cluster(members=(Member("pg-1"),)), **changes)
+    assert [member.name for member in missing_members(cluster, {"removed": "http://x"})] == expected
+
+
+def test_citus_cluster_has_the_state_of_its_worst_group() -> None:
+    assert combined([seen(group=0), seen(group=1)]).reason == "All 2 groups are healthy."
+    result = combined([seen(view(config=PAUSED), group=0), seen(db1=DEAD, group=1)])
+    assert (result.state, result.reason[:35]) == ("failing over", "Group 1: The primary db1 is unreach")
+    assert [member.group for member in result.members] == [0, 0, 0, 1, 1, 1]
+    assert result.problems[1].message.startswith("group 0: the cluster is paused")
+    assert result.problems[1].remedy.endswith("patronictl resume batman --group 0")
+    assert "| Group | Member |" in as_text(result)
+
+
+def test_manual_shows_the_real_output() -> None:
+    [(_, sample)] = fenced_blocks("monitoring.md", "Overall state", "text")
+    assert click.unstyle(as_text(seen(db3=standby(behind=31 << 20)))).startswith(sample)
