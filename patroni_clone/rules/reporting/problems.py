@@ -122,6 +122,8 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
     if upgrade is not None and upgrade.kept_by == name and not member.running:
         text = f"is stopped, because it keeps the data of PostgreSQL {upgrade.from_version} for a rollback"
         yield degrading("members", text, "When you need no rollback, run: patronictl upgrade CLUSTER --finish", name)
+    elif now.status(name).get("unable"):
+        pass  # `checks.disk_space` reports the fault, and the remedies for its effects would mislead.
     elif now.leader_serves:
         yield from checks.server_state(now.cluster, member)
         yield from _source(now, member) if name == now.cluster.leader_name else _replay(now, member)

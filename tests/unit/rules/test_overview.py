@@ -129,6 +129,11 @@ def test_standbys_are_not_blamed_for_a_dead_primary() -> None:
     assert [problem.member for problem in seen(db1=DEAD, db2=DETACHED, db3=DETACHED).problems] == ["db1"]
 
 
+def test_full_disk_is_not_mistaken_for_a_replication_problem() -> None:
+    [problem] = seen(db3=standby(replication_state=None, timeline=7, unable=FULL)).problems
+    assert problem.remedy.startswith("Enlarge the file system")
+
+
 def test_warnings_that_leave_the_cluster_healthy() -> None:
     cluster = view(status=Status(END, {"db2": 1, "cdc": 1 << 30}))
     disk = {"free": {"data": 5, "wal": 5}, "size": {"data": 100, "wal": 100}}
