@@ -17,7 +17,7 @@ from .domain.node import Node
 from .domain.parameter import Catalogue
 from .rest import manual
 from .rest.access import Access
-from .rest.endpoint import ALL_EVENTS, EVENTS, FORWARD, OPERATION, OVERVIEW, STATUS, STORE, Endpoint, Handler
+from .rest.endpoint import ACCESS, ALL_EVENTS, EVENTS, FORWARD, OPERATION, OVERVIEW, STATUS, STORE, Endpoint, Handler
 from .rest.events import NO_EVENTS, EventSource, asks_all
 from .rest.feature import RestFeature
 from .rest.forward import Forwarder
@@ -99,6 +99,7 @@ class RestApi:
             EVENTS: WorkerPool("api-events", 1, limit=16, rare=True),
             ALL_EVENTS: WorkerPool("api-all-events", 2, limit=8, rare=True),
             OVERVIEW: self._handlers.reporter.pool,
+            ACCESS: WorkerPool("api-access", 1, limit=32, rare=True),
         }
         self._server: HttpServer | None = None
         self._bound_host = ""
@@ -212,7 +213,7 @@ class RestApi:
 
         def respond() -> Response:
             response = self._respond(endpoint, request, elsewhere)
-            if endpoint.guarded and not elsewhere:
+            if endpoint.guarded and not elsewhere and method not in _READING:
                 self._record_operation(endpoint, request, response)
             return Response(response.status, bare=True) if status_only and not response.bare else response
 

@@ -21,7 +21,7 @@ from patroni_clone.config import schema
 from patroni_clone.features.poolers import rest as poolers_rest
 from patroni_clone.features.upgrade import rest as upgrade_rest
 from patroni_clone.rest import schemas
-from patroni_clone.rest.endpoint import STATUS, STORE, Endpoint
+from patroni_clone.rest.endpoint import ACCESS, STATUS, STORE, Endpoint
 from patroni_clone.rest.routes import endpoints
 from patroni_clone.scripts import raft_controller
 from patroni_clone.simulate import __main__ as simulate
@@ -96,7 +96,13 @@ def environment() -> Iterator[str]:
 
 # ------------------------------------------------------------------------------------------------ REST
 
-LANES = {"overview": "asks the members", None: "from memory", STATUS: "asks the local server", STORE: "reads the DCS"}
+LANES = {
+    ACCESS: "from memory",
+    "overview": "asks the members",
+    None: "from memory",
+    STATUS: "asks the local server",
+    STORE: "reads the DCS",
+}
 
 
 def rest() -> Iterator[str]:

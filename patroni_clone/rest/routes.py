@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 
 from . import schemas as s
-from .endpoint import EVENTS, OPERATION, OVERVIEW, STATUS, STORE, Answer, Body, Endpoint, text
+from .endpoint import ACCESS, EVENTS, OPERATION, OVERVIEW, STATUS, STORE, Answer, Body, Endpoint, text
 from .handlers import Handlers
 from .http import Response, json_response
 from .manual import REMARKS
@@ -69,7 +69,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "GET", "/access", Handlers.access, "Test the client's password and address without changing anything",
-        guarded=True, members_allowed=False, answers={200: text("the client has passed the access checks")},
+        ACCESS, guarded=True, answers={200: text("the client has passed the access checks")},
     ),
     Endpoint(
         "GET", "/cluster", Handlers.cluster, "The members, as currently recorded in the DCS", STORE,

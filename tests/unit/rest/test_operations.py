@@ -216,6 +216,7 @@ def test_who_changed_what_is_told_without_secrets() -> None:
         body = {"pause": True, "standby_cluster": {"restore_command": "fetch --key t0k3n"}}
         assert call(port, "PATCH", "/config", json.dumps(body).encode()).status == 200
         assert call(port, "GET", "/config").status == 200
+        assert call(port, "GET", "/access").status == 200
     (config,) = told
     assert config.message == "granted PATCH /config from 127.0.0.1"
     assert [r.text for r in config.reasons] == ["pause: true, standby_cluster"]
