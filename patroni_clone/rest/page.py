@@ -7,12 +7,11 @@ from pathlib import Path
 
 from .http import Response, error_page
 
+_MODULES = ("page", "view", "members", "operations", "dialog", "requests", "dom", "format")
 FILES: Mapping[str, tuple[str, str]] = {
     "/ui": ("index.html", "text/html;charset=utf-8"),
     "/ui/": ("index.html", "text/html;charset=utf-8"),
-    "/ui/page.js": ("page.js", "text/javascript;charset=utf-8"),
-    "/ui/view.js": ("view.js", "text/javascript;charset=utf-8"),
-    "/ui/operations.js": ("operations.js", "text/javascript;charset=utf-8"),
+    **{f"/ui/{name}.js": (f"{name}.js", "text/javascript;charset=utf-8") for name in _MODULES},
     "/ui/page.css": ("page.css", "text/css;charset=utf-8"),
     "/ui/icon.svg": ("icon.svg", "image/svg+xml"),
 }

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import socket
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any
@@ -13,47 +14,45 @@ import pytest
 from msgspec.structs import replace
 from selenium import webdriver
 from selenium.webdriver.common.by import By
+from selenium.webdriver.common.keys import Keys
 
+from patroni_clone import RELEASE
 from patroni_clone.dcs import DcsError
 from patroni_clone.demo.members import wait_until
-from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, SyncState
+from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Member, Status, SyncState
+from patroni_clone.domain.diagnosis import MemberFacts
+from patroni_clone.domain.events import Event
 from patroni_clone.domain.health import Ability, Fault, Health, Probe
 from patroni_clone.domain.model import PgState, Progress, Role
 from patroni_clone.domain.node import Answer
 from patroni_clone.rest import forward
-from tests.support.api import GivenNode, LivingNode, member, node_status, running, snapshot, view
+from patroni_clone.rest.events import EventSource
+from patroni_clone.rest.overview import Reporter
+from tests.support.api import GivenNode, LivingNode, call, member, node_status, running, snapshot, view
 from tests.support.browser import browser
 from tests.support.login_proxy import login_proxy
+from tests.support.page import LAPTOP, PHONE, Page, row
 
 EVIL = "<img src=x onerror=alert(1)>"
 
 
-class Shown:
+class Shown(Page):
     """The page of n0, the leader; `node` is what it shows."""
 
     def __init__(self, driver: webdriver.Chrome, node: GivenNode, port: int) -> None:
-        self.driver, self.node, self.port = driver, node, port
-
-    def text(self, selector: str = "body") -> str:
-        script = "return [...document.querySelectorAll(arguments[0])].map((e) => e.innerText).join('\\n')"
-        return str(self.driver.execute_script(script, selector))
-
-    def hidden(self, selector: str) -> str:
-        """Also what is folded."""
-        return str(self.driver.execute_script("return document.querySelector(arguments[0]).textContent", selector))
-
-    def has(self, wanted: str, selector: str = "body") -> None:
-        wait_until(lambda: wanted in self.text(selector), 60, f"{wanted!r} in {selector}: {self.text()}")
+        super().__init__(driver, port)
+        self.node = node
 
     def show(self, cluster: Cluster, **dynamic: Any) -> None:
         """A cluster of which only n0 has an API."""
         here = f"http://127.0.0.1:{self.port}/patroni"
+        own = {"api_url": here, "role": "primary" if cluster.leader else "replica"}
         members = tuple(
-            replace(m, data={**m.data, "api_url": here if m.name == "n0" else None}) for m in cluster.members
+            replace(m, data={**m.data, **(own if m.name == "n0" else {"api_url": None})}) for m in cluster.members
         )
         cluster = replace(cluster, members=members)
         self.node.current = node_status(Role.PRIMARY, lock=cluster.leader is not None, cluster=cluster, dynamic=dynamic)
-        self.driver.get(f"http://127.0.0.1:{self.port}/ui")
+        self.open()
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +70,10 @@ def shown(driver: webdriver.Chrome) -> Iterator[Shown]:
 
 def test_names_and_states_are_texts(shown: Shown) -> None:
     shown.show(view(members=(member("n0"), member(EVIL, state=EVIL, tags={EVIL: EVIL}))))
-    shown.has(EVIL, ".member h3")
+    shown.has(EVIL, ".member .name")
+    shown.press(".member:last-child .toggle button")
+    shown.has(f"Reinitialize {EVIL}", ".details")
+    shown.has(EVIL, "#findings")
     assert shown.driver.find_elements(By.TAG_NAME, "img") == []
 
 
@@ -86,26 +88,34 @@ def test_a_cascade_and_roles(shown: Shown) -> None:
     config = ClusterConfig({"synchronous_mode": True}, 1)
     shown.show(view(members=members, sync=SyncState("n0", ("n1",), 0, 1), config=config), synchronous_mode=True)
     shown.has("synchronous standby", '[data-member="n1"] .role')
-    shown.has("2.0 MB", '[data-member="n2"]')
-    assert len(shown.driver.find_elements(By.CSS_SELECTOR, 'li:has(> [data-member="n1"]) li [data-member="n2"]')) == 1
-    shown.has("n3", '[data-member="n3"] h3')  # also those that follow each other
-    shown.has("n4", '[data-member="n4"] h3')
+    shown.has("2.0 MB", row("n2"))
+    shown.element(f'{row("n1")} + {row("n2")}[data-upstream="n1"]')
+    shown.has("n3", f"{row('n3')} .name")  # also those that follow each other
+    shown.has("n4", f"{row('n4')} .name")
 
 
 def test_nobody_leads(shown: Shown) -> None:
     shown.show(view(None))
-    shown.has("Nobody leads: the cluster takes no writes.", "#notices")
-    shown.has("no member holds the leader lock", "#leading")
+    shown.element(".banner.bad")
+    overview = json.loads(call(shown.port, "GET", "/overview").body)
+    shown.has(overview["state"].capitalize(), "#state")
+    shown.has("No member holds the leader lock", "#why")
+    assert overview["state"].capitalize() in shown.driver.title
     assert not shown.driver.find_element(By.ID, "switchover").is_enabled()
 
 
-def test_what_happened_while_nobody_looked_has_no_wrong_time(shown: Shown) -> None:
-    shown.show(view())
-    shown.has("every 2 seconds", "#freshness")
-    later = "constructor(...given) { given.length ? super(...given) : super(Real.now() + 3600000); }"
-    shown.driver.execute_script(f"const Real = Date; window.Date = class extends Real {{ {later} }}")
-    shown.node.current = node_status(Role.PRIMARY, cluster=view(None))
-    shown.has("nobody leads (some time after ", "#events")
+def test_what_happened_while_nobody_looked_has_no_wrong_time(driver: webdriver.Chrome) -> None:
+    at = datetime.now(UTC).replace(microsecond=0) - timedelta(hours=3, minutes=5)
+    logged = [Event(at, "n0", "failover", EVIL), Event(at + timedelta(hours=1), "n0", "pause", "The later event")]
+    logged.append(replace(logged[-1], member="n1"))
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    with running(node, events=EventSource(lambda _selection: (logged, ""))) as (_api, port):
+        shown = Shown(driver, node, port)
+        shown.show(view())
+        shown.has(f"{at:%Y-%m-%d %H:%M:%S} · 3 h ", "#events li:last-child")
+        shown.has(EVIL, "#events li:last-child")
+        shown.has("n0, n1\n\nThe later event", "#events li:first-child")
+        shown.has("The events of n1, n2 are not available.", "#events")
 
 
 def test_what_is_scheduled_can_be_cancelled(shown: Shown) -> None:
@@ -114,14 +124,14 @@ def test_what_is_scheduled_can_be_cancelled(shown: Shown) -> None:
     cluster = view(members=members, failover=Failover("n0", "n1", at), config=ClusterConfig({"pause": True}, 1))
     shown.node.answer = lambda _request: Answer(200)
     shown.show(cluster, pause=True)
-    shown.has("Switchover to n1 at 2040-01-01", "#notices")
-    shown.has("Restart scheduled at 2040-01-01", '[data-member="n0"]')
-    shown.has("Paused", "#notices")
-    shown.driver.find_element(By.CSS_SELECTOR, "#notices button").click()
-    shown.driver.find_element(By.ID, "confirm").click()
+    shown.has("A switchover to n1 is scheduled for 2040-01-01 00:00:00", "#notices")
+    shown.has("Restart scheduled for 2040-01-01", row("n0"))
+    shown.has("Resume", "#pause")
+    shown.press("#notices button")
+    shown.confirm("Cancel the scheduled switchover")
     shown.has("Done: scheduled switchover deleted", "#outcome")
-    shown.driver.find_element(By.CSS_SELECTOR, '[aria-label="Cancel restart of n0"]').click()
-    shown.driver.find_element(By.ID, "confirm").click()
+    shown.act("Cancel restart of", "n0")
+    shown.confirm("Cancel")
     shown.has("Done: scheduled restart deleted", "#outcome")
     assert [type(request).__name__ for request in shown.node.requests] == ["CancelSwitchover", "CancelRestart"]
 
@@ -129,24 +139,25 @@ def test_what_is_scheduled_can_be_cancelled(shown: Shown) -> None:
 def test_trouble_is_told(shown: Shown) -> None:
     history = History(((1, 67197376, "no recovery target specified", "2030-01-01T10:00:00+00:00", "n1"),))
     shown.show(view(members=(member("n0"), member("n1", state="creating replica")), history=history))
-    shown.has("Needs attention: creating replica", '[data-member="n1"]')
-    shown.has("1 of 2 members need attention: n1 (creating replica)", "#notices")  # also if it is the last of thirty
+    shown.has("creating replica", f"{row('n1')}:is(.warning, .bad)")
+    shown.has("n1", "#reason")  # also if it is the last of thirty
+    shown.has("0/40159C0\t2030-01-01 10:00:00", "#history")
     shown.has("no recovery target specified", "#history")
     shown.node.answer = lambda _request: Answer(503, "reinitialize already in progress")
-    shown.driver.find_element(By.CSS_SELECTOR, '[aria-label="Restart n0"]').click()
-    shown.driver.find_element(By.ID, "confirm").click()
-    shown.has("Not done: reinitialize already in progress", "#outcome")
+    shown.act("Restart", "n0")
+    shown.confirm("Restart")
+    shown.has("The restart of n0 did not succeed: reinitialize already in progress", "#outcome")
     shown.node.fresh = DcsError("no endpoint answers")
-    shown.has("The store does not answer", "#freshness")
-    shown.has("n1", ".member h3")  # what was seen last stays, with its time
+    shown.has("cannot reach the DCS", "#notices")
+    shown.has("n1", ".member .name")  # what was seen last stays, with its time
 
 
 def test_opened_while_the_store_is_away(shown: Shown) -> None:
     shown.node.fresh = DcsError("no endpoint answers")
-    shown.show(view(members=(member("n0"), member("n1", state="streaming"))))
-    shown.has("This is what this member saw last", "#notices")
-    shown.has("This member last reached it at 11/14/2023", "#freshness")
-    shown.has("streaming", '[data-member="n1"]')
+    shown.show(view(members=(member("n0"), member("n1", replication_state="streaming"))))
+    shown.has("The roles below may be out of date", "#notices")
+    shown.has("It last reached the DCS at 2023-11-14 22:13:20", "#notices")
+    shown.has("streaming", row("n1"))
     shown.has('"ttl": 30', "#configuration")
     assert not shown.driver.find_element(By.ID, "switchover").is_enabled()
 
@@ -154,9 +165,9 @@ def test_opened_while_the_store_is_away(shown: Shown) -> None:
 def test_opened_on_a_member_that_has_never_seen_the_store(shown: Shown) -> None:
     shown.node.fresh = DcsError("no endpoint answers")
     shown.node.current = node_status(Role.PRIMARY, seen=False)
-    shown.driver.get(f"http://127.0.0.1:{shown.port}/ui")
-    shown.has("The store does not answer", "#notices")
-    shown.has("running", '[data-member="n1"]')
+    shown.open()
+    shown.has("cannot reach the DCS", "#notices")
+    shown.has("running", row("n1"))
 
 
 BROKEN_WORDS = """
@@ -176,19 +187,19 @@ def test_tables_break_no_words(shown: Shown, width: int) -> None:
     shown.driver.set_window_size(width, 1700)
     shown.show(view(history=history))
     shown.has("no recovery target specified", "#history")
-    shown.has("Could take over", "#leading")
-    assert shown.driver.execute_script(BROKEN_WORDS) == []
-    assert shown.driver.execute_script("return document.body.scrollWidth <= window.innerWidth")
+    shown.has("Can be promoted", "#candidates")
+    assert shown.script(BROKEN_WORDS) == []
+    assert shown.script("return document.body.scrollWidth <= window.innerWidth")
 
 
 def test_the_status_of_a_member(shown: Shown) -> None:
     copying = Progress("pg_basebackup from n1", "copying", 50 << 20, 200 << 20)
     shown.node.live = snapshot(Role.PRIMARY, state=PgState.CREATING_REPLICA, progress=copying)
     shown.show(view(members=(member("n0"),)))
-    shown.has("Status of this member", '[data-member="n0"]')
-    shown.has("50.0 MB", '[data-member="n0"] .progress')
+    shown.has("50.0 MB of 200.0 MB", '[data-member="n0"] .progress')
     assert shown.driver.find_element(By.CSS_SELECTOR, ".progress progress").get_attribute("value") == "25"
-    shown.driver.find_element(By.CSS_SELECTOR, '[data-member="n0"] summary').click()
+    shown.expand("n0")
+    shown.press(f"{row('n0')} summary")
     shown.has("creating replica", '[data-member="n0"] details')
     shown.node.live = snapshot(Role.PRIMARY)
     shown.has('"location"', '[data-member="n0"] details')
@@ -196,35 +207,40 @@ def test_the_status_of_a_member(shown: Shown) -> None:
     assert len(opened) == 1, "it stays open when it is drawn again"
 
 
-def test_a_leader_that_cannot_write_is_marked(shown: Shown) -> None:
-    shown.show(view())
-    shown.has("running", '[data-member="n0"]')
-    full = Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM)
-    shown.node.current = replace(shown.node.current, health=full, serial=2)
-    shown.has("Cannot serve, although it runs: data disk full", '[data-member="n0"] .notice')
-    shown.has("n0 is unable to serve: data disk full", "#leading")
-    shown.has("members need attention: n0 (cannot serve)", "#notices")
+def test_a_leader_that_cannot_write_is_marked(driver: webdriver.Chrome) -> None:
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    # A member that does not reach its own address uses its published status.
+    with running(node, reporter=Reporter(node, lambda members: [MemberFacts(members[0])])) as (_api, port):
+        shown = Shown(driver, node, port)
+        shown.show(view(members=(member("n0"), member("n1", replication_state="streaming"))))
+        shown.has("running", row("n0"))
+        node.publish(health=Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM))
+        shown.has("Cannot serve: data disk full", f"{row('n0')}.bad .notes")
+        shown.has("data disk full", "#candidates")
+        shown.has("data disk full", "#findings")
+        shown.has("n0", "#reason")
 
 
 def test_what_is_the_same_stays_while_something_else_changes(shown: Shown) -> None:
     """Else a click that has begun gets lost with its button, and a text that somebody copies with its selection."""
     shown.show(view())
-    shown.has("Status of this member", '[data-member="n0"]')
-    shown.driver.find_element(By.CSS_SELECTOR, '[data-member="n0"] summary').click()
+    shown.has(RELEASE, row("n0"))
+    shown.expand("n0")
+    shown.press(f"{row('n0')} summary")
     shown.has("location", '[data-member="n0"] details')
-    shown.driver.execute_script(
+    shown.script(
         "window.kept = document.querySelector('[aria-label=\"Restart n0\"]');"
-        "getSelection().selectAllChildren(document.querySelector('[data-member=\"n0\"] h3'))"
+        "getSelection().selectAllChildren(document.querySelector('[data-member=\"n0\"] .name'))"
     )
     shown.node.live = snapshot(Role.PRIMARY, flush_lsn=7654321)
     shown.has("7654321", '[data-member="n0"] details')
-    assert shown.driver.execute_script("return kept.isConnected && String(getSelection()).includes('n0')")
+    assert shown.script("return kept.isConnected && String(getSelection()).includes('n0')")
 
 
 def test_a_screen_reader_is_told_only_what_changes(shown: Shown) -> None:
     shown.show(view())
-    shown.has("every 2 seconds", "#freshness")
-    shown.driver.execute_script(
+    shown.has("Updated at", "#freshness")
+    shown.script(
         "window.told = []; new MutationObserver((all) => all.forEach(({ target }) => {"
         " const near = (target.nodeType === 1 ? target : target.parentElement)"
         "  ?.closest('[role=status], [role=alert], [aria-live]');"
@@ -233,12 +249,12 @@ def test_a_screen_reader_is_told_only_what_changes(shown: Shown) -> None:
     )
     seen = shown.text("#freshness")
     wait_until(lambda: shown.text("#freshness") != seen, 60, "another look")
-    assert shown.driver.execute_script("return told") == []
+    assert shown.script("return told") == []
     cluster = view(None)
     shown.node.current = node_status(Role.PRIMARY, cluster=cluster)
-    shown.has("Nobody leads", "#notices")
-    assert {*shown.driver.execute_script("return told")} == {"notices", "events"}
-    assert str(datetime.now(UTC).year) in shown.text("#events"), "the page may have been open for weeks"
+    shown.element(".banner.bad")
+    assert {*shown.script("return told")} == {"announcement"}
+    assert str(datetime.now(UTC).year) in shown.text("#freshness"), "the page may have been open for weeks"
 
 
 def test_the_forecast_is_that_of_the_chosen_member(shown: Shown) -> None:
@@ -246,23 +262,24 @@ def test_the_forecast_is_that_of_the_chosen_member(shown: Shown) -> None:
     here = f"http://127.0.0.1:{shown.port}/patroni"
     cluster = view(members=tuple(member(name, api_url=here) for name in ("n0", "n1", "n2")))
     shown.node.current = node_status(Role.PRIMARY, lock=True, cluster=cluster)
-    shown.has("Status of this member", '[data-member="n0"]')
-    shown.driver.execute_script(
+    shown.has(RELEASE, row("n0"))
+    shown.script(
         "const real = fetch; window.fetch = (path, options) => !path.includes('candidate=n1') ? real(path, options)"
         " : new Promise((resolve) => { window.late = () => resolve(real(path, options)); })"
     )
-    shown.driver.find_element(By.ID, "switchover").click()
+    shown.press("#switchover")
+    shown.dialog("Switch over")
     chosen = (
         "const list = document.querySelector('#dialog select');"
         "list.value = arguments[0]; list.onchange({ target: list })"
     )
-    shown.driver.execute_script(chosen, "n1")
-    shown.driver.execute_script(chosen, "n2")
-    shown.has("Could take over: n2", "#forecast")
+    shown.script(chosen, "n1")
+    shown.script(chosen, "n2")
+    shown.has("n2 would be promoted", "#forecast")
     done = "return performance.getEntriesByType('resource').some((one) => one.name.includes('candidate=n1'))"
-    shown.driver.execute_script("late()")
-    wait_until(lambda: shown.driver.execute_script(done), 60, "the late answer")
-    assert "Could take over: n2" in shown.text("#forecast")
+    shown.script("late()")
+    wait_until(lambda: shown.script(done), 60, "the late answer")
+    assert "n2 would be promoted" in shown.text("#forecast")
 
 
 def test_a_member_that_stays_silent_holds_up_no_news(shown: Shown, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -275,9 +292,9 @@ def test_a_member_that_stays_silent_holds_up_no_news(shown: Shown, monkeypatch: 
         silent.settimeout(60)
         connection = silent.accept()[0]
         shown.node.current = node_status(Role.PRIMARY, cluster=replace(cluster, leader=None))
-        shown.has("Nobody leads", "#notices")
+        shown.element(".banner.bad")
         ended = "return performance.getEntriesByType('resource').some((one) => one.name.includes('member=n9'))"
-        assert not shown.driver.execute_script(ended)
+        assert not shown.script(ended)
         connection.close()
 
 
@@ -292,27 +309,30 @@ def test_a_member_of_patroni_has_no_page(shown: Shown) -> None:
     with ThreadingHTTPServer(("127.0.0.1", 0), Patroni) as server:
         Thread(target=server.serve_forever, daemon=True).start()
         shown.show(view())
-        shown.has("Page of n0", '[data-member="n0"]')
+        shown.expand("n0")
+        shown.has("Open the page of n0", row("n0"))
         other = member("n1", api_url=f"http://127.0.0.1:{server.server_port}/patroni")
         here = f"http://127.0.0.1:{shown.port}/patroni"
         cluster = view(members=(member("n0", api_url=here), other))
         shown.node.current = node_status(Role.PRIMARY, lock=True, cluster=cluster)
-        wait_until(lambda: '"version":"4.1.0"' in shown.hidden('[data-member="n1"] details'), 60, "its status")
-        assert "Page of n1" not in shown.text('[data-member="n1"]')
-        assert "Page of n0" in shown.text('[data-member="n0"]')
+        shown.has("Patroni 4.1.0", f"{row('n1')} .release")
+        shown.expand("n1")
+        shown.has("Reload n1", row("n1"))
+        assert "Open the page of n1" not in shown.text(row("n1"))
+        assert "Open the page of n0" in shown.text(row("n0"))
         server.shutdown()
 
 
 def test_a_certificate_that_is_wanted_for_changes_only_is_presented(shown: Shown) -> None:
     """A browser presents none with a request that omits credentials."""
     shown.show(view())
-    shown.has("Status of this member", '[data-member="n0"]')
-    shown.driver.execute_script(
+    shown.has(RELEASE, row("n0"))
+    shown.script(
         "const real = fetch; window.fetch = (path, options) => options.method && options.credentials === 'omit'"
         " ? Promise.resolve(new Response('client certificate required', { status: 403 })) : real(path, options)"
     )
-    shown.driver.find_element(By.CSS_SELECTOR, '[aria-label="Restart n0"]').click()
-    shown.driver.find_element(By.ID, "confirm").click()
+    shown.act("Restart", "n0")
+    shown.confirm("Restart")
     shown.has("Done: restarted successfully", "#outcome")
 
 
@@ -321,7 +341,94 @@ def test_behind_a_proxy_that_asks_for_a_login(shown: Shown, kind: str) -> None:
     shown.show(view())
     with login_proxy(shown.port, kind) as address:
         shown.driver.get(address)
-        shown.has("every 2 seconds", "#freshness")
-        shown.driver.find_element(By.CSS_SELECTOR, '[aria-label="Restart n0"]').click()
-        shown.driver.find_element(By.ID, "confirm").click()
+        shown.has("Updated at", "#freshness")
+        shown.act("Restart", "n0")
+        shown.confirm("Restart")
         shown.has("Done: restarted successfully", "#outcome")
+
+
+def test_the_password_is_asked_before_the_action(driver: webdriver.Chrome) -> None:
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    with running(node, authentication={"username": "admin", "password": " sécret "}) as (_api, port):
+        shown = Shown(driver, node, port)
+        shown.show(view())
+        shown.act("Restart", "n0")
+        shown.enter_password("admin", "wrong")
+        shown.has("The user name or the password is wrong.", "dialog[open]")
+        shown.enter_password("admin", " sécret ")
+        shown.has("n0 is the primary", "dialog.danger #risk")
+        driver.switch_to.active_element.send_keys(Keys.ENTER)
+        shown.wait(lambda: not shown.text("dialog[open]"), "a closed dialog")
+        assert node.requests == [], "Enter cancels a dangerous action"
+        shown.act("Restart", "n0")
+        shown.confirm("Restart")
+        shown.has("Done: restarted successfully", "#outcome")
+        assert len(node.requests) == 1
+        assert shown.script("return [localStorage.length, sessionStorage.length, document.cookie]") == [0, 0, ""]
+
+
+def test_a_client_that_is_not_on_the_allowlist_is_told_before_the_action(driver: webdriver.Chrome) -> None:
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    with running(node, allowlist=["127.0.0.2"]) as (_api, port):
+        shown = Shown(driver, node, port)
+        shown.show(view())
+        shown.press("#pause")
+        shown.has("Check restapi.allowlist", "#outcome")
+        assert not shown.text("dialog[open]")
+
+
+def test_a_failover_needs_consent_and_the_configuration_an_object(shown: Shown) -> None:
+    shown.show(view())
+    shown.press("#failover.danger")
+    shown.has("are lost", "dialog.danger #risk")
+    shown.confirm("Fail over")
+    shown.cancel("Fail over")  # It is still open, because the box is not ticked.
+    shown.press("#edit")
+    shown.script("arguments[0].value = '[]'", shown.element("textarea"))  # As a difference, this removes every key.
+    shown.confirm("Edit")
+    shown.has("must be a JSON object", "dialog[open]")
+    assert shown.node.requests == []
+
+
+def test_seven_members_fit_and_absent_ones_stand_out(driver: webdriver.Chrome) -> None:
+    def standby(number: int) -> Member:
+        tags = {"replicatefrom": f"n{number - 1}"} if number > 3 else {}
+        address = f"postgres://orders-{number}.postgres.eu-central.example.com:5432/postgres"
+        return member(f"n{number}", site=f"dc{number // 3}", tags=tags, replication_state="streaming", conn_url=address)
+
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    reporter = Reporter(node, lambda members: [MemberFacts(m, problem="timed out") for m in members if m.name == "n2"])
+    with running(node, reporter=reporter) as (_api, port):
+        shown = Shown(driver, node, port)
+        members = (member("n0", role="primary", site="dc0"), *map(standby, range(1, 6)))
+        shown.show(view(members=members, status=Status(100 << 20, retain_slots=("n6",))))
+        shown.element(f'{row("n5")}[data-upstream="n4"]')
+        shown.has("UNREACHABLE", f"{row('n2')}.bad .state")
+        shown.has("MISSING", f"{row('n6')}.bad .state")
+        shown.has("Degraded", "#state")
+        shown.has("Remedy: ", "#findings")
+        with shown.screen(LAPTOP):
+            assert shown.members_fit()
+        with shown.screen(PHONE):
+            assert not shown.scrolls_sideways()
+        assert shown.accessibility_faults() == []
+
+
+def test_the_member_that_serves_the_page_stops_responding(driver: webdriver.Chrome) -> None:
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    with running(node) as (_api, other_port):
+        other = member("n1", api_url=f"http://127.0.0.1:{other_port}/patroni")
+        node.publish(cluster=view(members=(member("n0"), other, member("n2", api_url="javascript:alert(1)"))))
+        with running(node) as (_api, port):
+            page = Page(driver, port)
+            page.open()
+            page.has("served by n0", "#footer")
+            page.has("Updated at", "#freshness")
+            page.element(f"{row('n1')}[data-role=replica]")
+            page.element("#pause:enabled")
+        page.has("n0, which serves this page, is not responding", "#reason")
+        page.has(" s old.", "#reason")
+        page.has("n1", "#data.stale")
+        assert not page.element("#pause").is_enabled()
+        links = page.script("return [...document.querySelectorAll('#other-pages a')].map((a) => a.href)")
+        assert links == [f"http://127.0.0.1:{other_port}/ui"]

@@ -1,192 +1,162 @@
-// Operations that change the cluster. Each one asks for confirmation and is sent with the entered credentials.
+// The actions that change the cluster. Each one checks the password, states its risk and asks for confirmation.
 
-import { el, leads } from "./view.js";
+import { authorize, confirm, field, report, sendWithPassword } from "./dialog.js";
+import { el, message } from "./dom.js";
+import { sentence, timeZone } from "./format.js";
+import { isLeader } from "./members.js";
+import { forMember, read } from "./requests.js";
 
-const $ = (id) => document.getElementById(id);
-let authorization = null;  // Kept only in memory, so it is lost when the page is closed.
 let forecasts = 0;
 
-export function signIn(user, password) {
-  const raw = new TextEncoder().encode(`${user}:${password}`);
-  authorization = user ? `Basic ${btoa(String.fromCharCode(...raw))}` : null;
-}
-
-// Use an absolute URL, because the page's URL may contain a user and a password, which fetch() refuses.
-const here = (path) => location.origin + path;
-
-export async function ask(path) {
-  const answer = await fetch(here(path), { cache: "no-store", signal: AbortSignal.timeout(10000) });
-  if (!answer.ok) throw new Error(`${path}: ${answer.status} ${answer.statusText}`);
-  return answer.json();
-}
-
-// Send the browser's own credentials (login, cookies, certificates) only if a proxy or TLS requires them for reading.
-// Otherwise the browser would prompt for the API's password, and remember it after this page is closed.
-async function credentials() {
+// Run an action if the access check passes.
+export async function run(action) {
   try {
-    const { status } = await fetch(here("/patroni"), { credentials: "omit", cache: "no-store", redirect: "manual" });
-    return status === 200 || status === 503 ? "omit" : "same-origin";
-  } catch {
-    return "same-origin";
-  }
-}
-
-// Return the status and the message of a response. An error page has its message in its paragraphs.
-async function send(method, path, body) {
-  const headers = authorization ? { Authorization: authorization } : {};
-  const options = { method, headers, body: body === undefined ? undefined : JSON.stringify(body) };
-  let answer = await fetch(here(path), { ...options, credentials: await credentials() });
-  let text = await answer.text();
-  if (answer.status === 403 && text === "client certificate required") {  // Only changes require one.
-    answer = await fetch(here(path), { ...options, credentials: "same-origin" });
-    text = await answer.text();
-  }
-  const html = (answer.headers.get("Content-Type") ?? "").includes("charset");
-  const page = html ? new DOMParser().parseFromString(text, "text/html") : null;
-  const sentence = page ? [...page.querySelectorAll("p")].map((one) => one.textContent.trim()).join(" ") : text;
-  const remarks = JSON.parse(answer.headers.get("Patroni-Remarks") ?? "[]");
-  return { ok: answer.ok, status: answer.status, text: sentence, remarks };
-}
-
-function tell(good, text, prefix = good ? "Done: " : "Not done: ") {
-  const outcome = $("outcome");
-  outcome.className = good ? "notice good" : "notice";
-  outcome.textContent = prefix + text;
-  outcome.hidden = false;
-}
-
-// Show a dialog with fields. Return their values, or null if the user cancels.
-function confirm(title, button, ...content) {
-  const dialog = $("dialog");
-  $("dialog-title").textContent = title;
-  $("dialog-body").replaceChildren(...content);
-  $("confirm").textContent = button;
-  dialog.returnValue = "cancel";
-  dialog.showModal();
-  return new Promise((resolve) => {
-    dialog.addEventListener("close", () => {
-      const fields = [...dialog.querySelectorAll("input, select, textarea")];
-      const values = fields.map((field) => [field.name, field.type === "checkbox" ? field.checked : field.value.trim()]);
-      resolve(dialog.returnValue === "confirm" ? Object.fromEntries(values) : null);
-    }, { once: true });
-  });
-}
-
-async function perform(what, method, path, body) {
-  tell(true, `${what} is under way …`, "");
-  try {
-    const answer = await send(method, path, body);
-    const short = path !== "/config" ? answer.text : answer.ok
-      ? ["the configuration is changed", ...answer.remarks].join(". ") : answer.text;
-    const hint = answer.status === 401 ? ". Enter user and password above" : "";
-    tell(answer.ok, `${short || `${what}: status ${answer.status}`}${hint}`);
+    if (await authorize()) await action();
   } catch (error) {
-    tell(false, `${what}: no answer (${error.message}). It may have begun; look at the members`);
+    report("bad", `Nothing was changed, because a request to this member failed: ${sentence(error.message)}`);
   }
 }
 
-function field(label, name, attributes = {}) {
-  return el("label", {}, `${label} `, el("input", { name, ...attributes }));
+// Send the request of a confirmed action, and report its outcome. `success` replaces the text of the response.
+async function perform(what, method, path, body, success) {
+  report("busy", `${what} is in progress.`);
+  try {
+    const answer = await sendWithPassword(method, path, body);
+    if (!answer) report("bad", `${what} was not started, because it requires a password.`);
+    else if (answer.ok) report("good", `Done: ${[success ?? answer.text, ...answer.remarks].map(sentence).join(" ")}`);
+    else report("bad", `${what} did not succeed: ${sentence(answer.text || `status ${answer.status}`)}`);
+  } catch {
+    report("warning", `${what} got no response, but it may have started. Check the members before you try again.`);
+  }
 }
 
-function choice(label, name, options, chosen, change = null) {
-  const list = el("select", { name, ...(change ? { change } : {}) },
-    ...options.map(([value, text]) => el("option", { value, selected: value === chosen }, text)));
-  return el("label", {}, `${label} `, list);
-}
+const schedule = (name) => field(`Time in ${timeZone()} (leave empty to start now)`, name, { type: "datetime-local" });
 
-const to = (member) => `?member=${encodeURIComponent(member.name)}`;
-
-// Show the cluster's own prediction of what the operation would do.
+// Show the cluster's own prediction of what a switchover or failover would do.
 async function forecast(place, action, leader, candidate) {
   const query = new URLSearchParams({ action, ...(leader ? { leader } : {}), ...(candidate ? { candidate } : {}) });
   const mine = forecasts += 1;
-  place.textContent = "Asking what would happen …";
+  place.textContent = "Checking what would happen …";
+  let text;
   try {
-    const told = await ask(`/explain?${query}`);
-    if (mine !== forecasts) return;  // The user has since chosen another member.
-    const refused = told.refusal.map((reason) => reason.text).join("; ");
-    place.textContent = refused ? `It would be refused: ${refused}` : told.able.length
-      ? `Could take over: ${told.able.join(", ")}. ${told.guarantees.texts.join(". ")}.` : "Nobody could take over.";
+    const { refusal, able, guarantees } = await read(`/explain?${query}`);
+    if (refusal.length) text = `The cluster would refuse this: ${sentence(refusal.map((reason) => reason.text).join("; "))}`;
+    else if (able.length) text = `${able.join(" or ")} would be promoted: ${sentence(guarantees.texts.join("; "))}`;
+    else text = "No member can be promoted at the moment.";
   } catch (error) {
-    if (mine === forecasts) place.textContent = `What would happen is not known (${error.message}).`;
+    text = `The outcome cannot be predicted: ${sentence(error.message)}`;
+  }
+  if (mine === forecasts) place.replaceChildren(...message(text));  // Otherwise the user has chosen another member.
+}
+
+// Return the list of candidates and the forecast for the chosen one. `first` is an optional entry before the members.
+function candidateFields(action, leader, members, chosen, first) {
+  const note = el("p", { role: "status", id: "forecast" });
+  const options = members.filter((member) => member.registered && !isLeader(member))
+    .map(({ name, state, site }) => [name, `${name} (${[state, site].filter(Boolean).join(", ")})`]);
+  const list = el("select", { name: "candidate", required: !first, change: () => forecast(note, action, leader, list.value) },
+    ...[...(first ? [["", first]] : []), ...options].map(([value, text]) => el("option", { value, selected: value === chosen }, text)));
+  forecast(note, action, leader, list.value);
+  return [el("label", {}, "New primary", list), note];
+}
+
+export async function switchover({ members, paused }, candidate) {
+  const leader = members.find(isLeader)?.name;
+  const risk = `${leader} stops and disconnects its clients. Writes fail until the new primary has been promoted.`;
+  const given = await confirm({ title: "Switch over", button: "Switch over", risk },
+    ...candidateFields("switchover", leader, members, candidate, paused ? null : "The best standby"),
+    !paused && schedule("scheduled_at"));
+  if (!given) return;
+  const body = { leader, candidate: given.candidate || undefined };
+  if (given.scheduled_at) body.scheduled_at = new Date(given.scheduled_at).toISOString();
+  await perform("The switchover", "POST", "/switchover", body);
+}
+
+export async function failover({ members, successor }) {
+  const risk = "Committed transactions that the new primary has not received are lost. "
+    + "If the current primary is healthy, use a switchover instead.";
+  const chosen = successor ?? members.find((member) => member.ok && !isLeader(member))?.name;
+  const given = await confirm({ title: "Fail over", button: "Fail over", risk, dangerous: true },
+    ...candidateFields("failover", null, members, chosen),
+    field("I accept that committed transactions can be lost", "accept", { type: "checkbox", required: true }));
+  if (given) await perform("The failover", "POST", "/failover", { candidate: given.candidate });
+}
+
+export async function cancelSwitchover() {
+  if (await confirm({ title: "Cancel the scheduled switchover", button: "Cancel the switchover" })) {
+    await perform("The cancellation", "DELETE", "/switchover");
   }
 }
 
-async function handOver(action, cluster, target) {
-  const leader = cluster.members.find(leads);
-  const others = cluster.members.filter((member) => member !== leader);
-  const anyone = action === "switchover" && !cluster.pause ? [["", "the best standby"]] : [];
-  const note = el("p", { role: "status", id: "forecast" });
-  const look = (candidate) => forecast(note, action, action === "switchover" ? leader?.name : null, candidate);
-  const options = [...anyone, ...others.map((member) => [member.name, `${member.name} (${member.state})`])];
-  const chosen = target?.name ?? options[0]?.[0] ?? "";
-  const fields = [choice("To", "candidate", options, chosen, (event) => look(event.target.value))];
-  if (action === "switchover" && !cluster.pause) fields.push(field("At (empty: now)", "scheduled_at", { type: "datetime-local" }));
-  if (action === "switchover" || chosen) look(chosen);
-  const about = action === "switchover"
-    ? `${leader?.name ?? "The leader"} stops taking writes, and another member becomes the leader. Clients are disconnected.`
-    : "The named member becomes the leader even where a switchover is not possible. Rows that it has not received are lost.";
-  const title = action === "switchover" ? "Switch over" : "Fail over";
-  const given = await confirm(title, title, el("p", {}, about), ...fields, note);
-  if (!given) return;
-  const body = { ...(action === "switchover" ? { leader: leader?.name } : {}) };
-  if (given.candidate) body.candidate = given.candidate;
-  if (given.scheduled_at) body.scheduled_at = new Date(given.scheduled_at).toISOString();
-  await perform(title, "POST", `/${action}`, body);
+export async function pause() {
+  const risk = "Automatic failover is disabled until you resume the cluster. If the primary fails, no standby is promoted.";
+  if (await confirm({ title: "Pause the cluster", button: "Pause", risk })) {
+    await perform("Pausing", "PATCH", "/config", { pause: true }, "The cluster is paused");
+  }
+}
+
+export async function resume() {
+  const effect = el("p", {}, "Automatic failover is enabled again, and the daemons start any server that is stopped.");
+  if (await confirm({ title: "Resume the cluster", button: "Resume" }, effect)) {
+    await perform("Resuming", "PATCH", "/config", { pause: null }, "The cluster is resumed");
+  }
 }
 
 async function restart(member) {
-  const given = await confirm(`Restart PostgreSQL of ${member.name}`, "Restart",
-    el("p", {}, `Clients of ${member.name} are disconnected${leads(member) ? ", and nobody takes writes meanwhile" : ""}.`),
-    field("Only if a restart is pending", "pending", { type: "checkbox", checked: Boolean(member.pending_restart) }),
-    field("At (empty: now)", "schedule", { type: "datetime-local" }));
+  const { name } = member, dangerous = member.role === "primary";
+  const risk = dangerous ? `${name} is the primary. Its clients are disconnected, and all writes fail until it has started again.`
+    : `The clients of ${name} are disconnected, and it serves no queries until it has started again.`;
+  const given = await confirm({ title: `Restart PostgreSQL on ${name}`, button: "Restart", risk, dangerous },
+    field("Restart only if a changed parameter requires it", "pending", { type: "checkbox", checked: Boolean(member.pending_restart) }),
+    schedule("schedule"));
   if (!given) return;
-  const body = { ...(given.pending ? { restart_pending: true } : {}) };
+  const body = given.pending ? { restart_pending: true } : {};
   if (given.schedule) body.schedule = new Date(given.schedule).toISOString();
-  await perform(`Restart of ${member.name}`, "POST", `/restart${to(member)}`, body);
+  await perform(`The restart of ${name}`, "POST", forMember("/restart", name), body);
 }
 
-async function reload(member) {
-  if (await confirm(`Reload ${member.name}`, "Reload", el("p", {}, "It reads its configuration file again."))) {
-    await perform(`Reload of ${member.name}`, "POST", `/reload${to(member)}`);
+async function reload({ name }) {
+  const effect = el("p", {}, `The daemon of ${name} reads its configuration file again. Clients stay connected.`);
+  if (await confirm({ title: `Reload ${name}`, button: "Reload" }, effect)) {
+    await perform(`The reload of ${name}`, "POST", forMember("/reload", name));
   }
 }
 
-async function reinitialize(member) {
-  const given = await confirm(`Reinitialize ${member.name}`, "Remove and copy",
-    el("p", {}, `The data directory of ${member.name} is removed, and copied from another member.`),
-    field("Also if something else is in progress", "force", { type: "checkbox" }),
-    field("Copy from the leader", "from_leader", { type: "checkbox" }),
-    field(`To confirm, enter its name (${member.name})`, "name", { required: true, pattern: member.name.replace(/[\^$\\.*+?()[\]{}|/]/g, "\\$&"),
-      autocomplete: "off" }));
-  if (!given || given.name !== member.name) return;
-  await perform(`Copy of ${member.name}`, "POST", `/reinitialize${to(member)}`, { force: given.force, from_leader: given.from_leader });
+async function reinitialize({ name }) {
+  const risk = `The data directory of ${name} is deleted and replaced with a new base backup. `
+    + `Until that has finished, ${name} serves no queries and cannot be promoted.`;
+  const pattern = name.replace(/[\^$\\.*+?()[\]{}|/]/g, "\\$&");
+  const given = await confirm({ title: `Reinitialize ${name}`, button: "Delete and clone", risk, dangerous: true },
+    field("Cancel any operation that is running on this member", "force", { type: "checkbox" }),
+    field("Take the base backup from the primary", "from_leader", { type: "checkbox" }),
+    field(`To confirm, enter the member's name (${name})`, "name", { required: true, pattern, autocomplete: "off", autocapitalize: "none" }));
+  if (given?.name !== name) return;
+  const { force, from_leader } = given;
+  await perform(`The reinitialization of ${name}`, "POST", forMember("/reinitialize", name), { force, from_leader });
 }
 
-async function cancelRestart(member) {
-  if (await confirm(`Cancel the scheduled restart of ${member.name}`, "Cancel the restart")) {
-    await perform("Cancelling", "DELETE", `/restart${to(member)}`);
+async function cancelRestart({ name }) {
+  if (await confirm({ title: `Cancel the scheduled restart of ${name}`, button: "Cancel the restart" })) {
+    await perform("The cancellation", "DELETE", forMember("/restart", name));
   }
 }
 
-export function actionsOf(cluster, member, after) {
-  const list = [["Restart", restart], ["Reload", reload]];
-  if (!leads(member)) list.push(["Reinitialize", reinitialize], ["Switch over to", (to_) => handOver("switchover", cluster, to_)]);
-  if (member.scheduled_restart) list.push(["Cancel restart of", cancelRestart]);
-  return list.map(([label, act]) => [label, async () => { await act(member); after(); }]);
+// Return the actions for one member. `act` takes the current view of the cluster and the member's entry in it.
+export function memberActions(member, canSwitchOver) {
+  const standby = !isLeader(member), own = (action) => (_view, current) => action(current);
+  return [
+    { label: "Reload", act: own(reload) },
+    standby && canSwitchOver && { label: "Switch over to", act: (view, { name }) => switchover(view, name) },
+    member.scheduled_restart && { label: "Cancel restart of", act: own(cancelRestart) },
+    { label: "Restart", act: own(restart), dangerous: member.role === "primary" },
+    standby && { label: "Reinitialize", act: own(reinitialize), dangerous: true },
+  ].filter(Boolean);
 }
 
-async function pause(cluster) {
-  const given = await confirm(cluster.pause ? "Resume" : "Pause", cluster.pause ? "Resume" : "Pause",
-    el("p", {}, cluster.pause ? "Automatic failover is enabled again."
-      : "Automatic failover is disabled: no member takes over if the leader fails, until somebody resumes the cluster."));
-  if (given) await perform(cluster.pause ? "Resume" : "Pause", "PATCH", "/config", { pause: cluster.pause ? null : true });
-}
+const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
 
 // Return the body for PATCH /config that turns one object into the other. A null removes a key.
-export function difference(before, after) {
-  const isObject = (value) => value !== null && typeof value === "object" && !Array.isArray(value);
+function difference(before, after) {
   const found = {};
   for (const key of new Set([...Object.keys(before), ...Object.keys(after)])) {
     const [old, now] = [before[key], after[key]];
@@ -199,54 +169,31 @@ export function difference(before, after) {
   return found;
 }
 
-async function edit() {
-  const before = await ask("/config");
-  let text = JSON.stringify(before, null, 2), problem = "";
-  for (;;) {
-    const given = await confirm("Configuration of the cluster", "Show the changes", el("p", { role: "alert" }, problem),
-      el("label", {}, "As JSON", el("textarea", { name: "text", spellcheck: "false" }, text)));
-    if (!given) return;
-    text = given.text;
-    try {
-      const change = difference(before, JSON.parse(text));
-      if (!Object.keys(change).length) return tell(true, "nothing was changed");
-      const agreed = await confirm("Apply these changes?", "Apply", el("pre", {}, JSON.stringify(change, null, 2)),
-        el("p", {}, "null removes a key."));
-      return agreed ? await perform("Change", "PATCH", "/config", change) : undefined;
-    } catch (error) {
-      problem = `This is not JSON: ${error.message}`;
-    }
+// Let the user edit the text until it is a JSON object. Return that object, or null if the user cancels.
+async function editObject(text, problem) {
+  const given = await confirm({ title: "Edit the dynamic configuration", button: "Review the changes" },
+    problem && el("p", { class: "notice bad", role: "alert" }, problem),
+    el("label", {}, "Configuration as JSON", el("textarea", { name: "text", spellcheck: "false" }, text)));
+  if (!given) return null;
+  try {
+    const value = JSON.parse(given.text);
+    return isObject(value) ? value : editObject(given.text, "The configuration must be a JSON object, enclosed in { and }.");
+  } catch (error) {
+    return editObject(given.text, `The text is not valid JSON: ${sentence(error.message)}`);
   }
 }
 
-async function cancelSwitchover() {
-  if (await confirm("Cancel the scheduled switchover", "Cancel the switchover")) {
-    await perform("Cancelling", "DELETE", "/switchover");
+export async function editConfiguration() {
+  const before = await read("/config");
+  const after = await editObject(JSON.stringify(before, null, 2));
+  if (!after) return;
+  const change = difference(before, after);
+  if (!Object.keys(change).length) {
+    report("good", "The configuration is unchanged.");
+    return;
   }
-}
-
-// `current` returns the last known cluster state, and `after` refreshes it.
-export function connect(current, after) {
-  const on = (id, act) => $(id).addEventListener("click", async () => {
-    const cluster = current();
-    if (!cluster) return;
-    try { await act(cluster); } catch (error) { tell(false, error.message); }
-    after();
-  });
-  on("switchover", (cluster) => handOver("switchover", cluster));
-  on("failover", (cluster) => handOver("failover", cluster));
-  on("pause", pause);
-  on("edit", edit);
-  $("sign-in").addEventListener("submit", (event) => {
-    event.preventDefault();
-    signIn($("user").value, $("password").value);
-    $("password").value = "";
-    $("signed-in").textContent = $("user").value ? `(operations are done as ${$("user").value})` : "";
-    $("credentials").open = false;
-  });
-}
-
-export function cancelButton(after) {
-  return el("button", { type: "button", "data-key": "cancel switchover", click: async () => { await cancelSwitchover(); after(); } },
-    "Cancel it …");
+  const risk = "All members apply these changes within seconds. A value of null removes the key.";
+  if (await confirm({ title: "Apply these changes?", button: "Apply", risk }, el("pre", {}, JSON.stringify(change, null, 2)))) {
+    await perform("The configuration change", "PATCH", "/config", change, "The configuration has been changed");
+  }
 }

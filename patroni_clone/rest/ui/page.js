@@ -1,156 +1,188 @@
-// Polls the member that served the page for the cluster state, every two seconds while the page is visible.
+// Polls the member that served the page while the page is visible, and draws what it has received.
 
-import { actionsOf, ask, cancelButton, connect } from "./operations.js";
-import { el, healthy, leadership, leads, show, timelines, topology } from "./view.js";
+import { $, el, show, symbol } from "./dom.js";
+import { duration, relative, sentence, time, timeZone } from "./format.js";
+import { isAbsent, isLeader, memberTable, mergeMembers } from "./members.js";
+import * as operations from "./operations.js";
+import { forMember, read } from "./requests.js";
+import * as view from "./view.js";
 
-const LIVE_SECONDS = 2, SLOW_SECONDS = 5, EVENTS = 50;
-const $ = (id) => document.getElementById(id);
-let cluster = null, statuses = {}, slowAt = 0, looking = false, seenAt = null;
-let own = null;  // Why the DCS cannot be read. The page then shows this member's own view.
-let noted = false, asking = false, reached = "";
+const FAST_SECONDS = 2, SLOW_SECONDS = 5;
+const OVERVIEW_SECONDS = 8;  // The member needs up to 3 s to ask the others, and may first finish an earlier round.
+const STALE_SECONDS = 12;  // Older data are marked, for example when a hidden page becomes visible again.
 
-function note(text) {
-  const now = new Date(), list = $("events");
-  // A hidden page does not poll, so it can only report between which two polls a change has happened.
-  const unseen = now - seenAt > 5000 * LIVE_SECONDS ? ` (some time after ${seenAt.toLocaleString()})` : "";
-  if (!noted) list.replaceChildren();
-  noted = true;
-  list.prepend(el("li", {}, el("time", { datetime: now.toISOString() }, now.toLocaleString()), ` ${text}${unseen}`));
-  if (list.children.length > EVENTS) list.lastElementChild.remove();
+// A document that is read repeatedly. It keeps its last value when a request fails. Each source has its own request,
+// so a slow one does not delay the others.
+class Source {
+  value = null;
+  error = null;
+  at = null;
+  #due = 0;
+  #busy = false;
+
+  constructor(seconds, load) {
+    Object.assign(this, { seconds, load });
+  }
+
+  expire() {
+    this.#due = 0;
+  }
+
+  async poll() {
+    if (this.#busy || performance.now() < this.#due) return;
+    this.#busy = true;
+    this.#due = performance.now() + this.seconds * 1000 - 100;
+    try {
+      Object.assign(this, { value: await this.load(), error: null, at: Date.now() });
+    } catch (error) {
+      this.error = error;
+    }
+    this.#busy = false;
+    draw();
+  }
 }
 
-function compare(before, after) {
-  if (!before) return;
-  const leader = (seen) => seen.members.find(leads)?.name;
-  if (leader(before) !== leader(after)) note(leader(after) ? `${leader(after)} leads` : "nobody leads");
-  if (Boolean(before.pause) !== Boolean(after.pause)) note(after.pause ? "paused" : "resumed");
-  const old = new Map(before.members.map((member) => [member.name, member]));
-  for (const member of after.members) {
-    const was = old.get(member.name);
-    old.delete(member.name);
-    if (!was) note(`${member.name} has joined`);
-    else if (was.state !== member.state) note(`${member.name}: ${was.state} → ${member.state}`);
-    if (was && Boolean(was.pending_restart) !== Boolean(member.pending_restart)) {
-      note(`${member.name}: ${member.pending_restart ? "a restart is pending" : "no restart is pending any more"}`);
+const statuses = new Map(), expanded = new Set();
+let dcsDown = false, announced = null;
+
+// Read the members from the DCS. If it is unreachable, use this member's last view, or at least its own status.
+async function readCluster() {
+  if (!cluster.value) cluster.value = await read("/cluster?view=last").catch(() => null);  // This does not wait for the DCS.
+  try {
+    const current = await read("/cluster");
+    dcsDown = false;
+    return current;
+  } catch {
+    const last = await read("/cluster?view=last").catch(async () => {
+      const { patroni, role, state, timeline, tags } = await read("/patroni");
+      return { scope: patroni.scope, members: [{ name: patroni.name, role, state, timeline, tags }] };
+    });
+    dcsDown = true;
+    return last;
+  }
+}
+
+// Ask one member at a time. A browser opens only six connections to a server, and a member that is down would occupy
+// one of them for seconds.
+async function readStatuses() {
+  const present = snapshot().members.filter((member) => member.registered && !isAbsent(member));
+  if (!present.length) memberStatuses.expire();
+  for (const { name } of present) {
+    try {
+      statuses.set(name, await read(forMember("/patroni", name)));
+    } catch (error) {
+      if (error.status) statuses.delete(name);
     }
   }
-  for (const name of old.keys()) note(`${name} has left`);
 }
 
-function notices() {
-  const found = [];
-  if (own) {
-    found.push(el("p", { class: "notice" }, `The store does not answer (${own}). This is what this member saw last, `
-      + "with what the members say now. Another member may lead by now."));
-  } else if (!cluster.members.some(leads)) found.push(el("p", { class: "notice" }, "Nobody leads: the cluster takes no writes."));
-  const troubled = cluster.members.filter((member) => !healthy(member, statuses[member.name]));
-  if (troubled.length) {
-    const trouble = (member) => (statuses[member.name]?.unable ? "cannot serve" : member.state);
-    const names = troubled.map((member) => `${member.name} (${trouble(member)})`).join(", ");
-    found.push(el("p", { class: "notice" }, `${troubled.length} of ${cluster.members.length} members need attention: ${names}`));
-  }
-  if (cluster.pause) found.push(el("p", { class: "notice" }, "Paused: nobody takes over if the leader fails."));
-  const planned = cluster.scheduled_switchover;
-  if (planned) {
-    const to = planned.to ? ` to ${planned.to}` : "";
-    found.push(el("p", { class: "notice good" }, `Switchover${to} at ${planned.at} `, cancelButton(look)));
-  }
-  return found;
-}
+const lastIfDcsDown = (path) => read(dcsDown ? `${path}?view=last` : path);
+const overview = new Source(FAST_SECONDS, () => read("/overview", OVERVIEW_SECONDS));
+const cluster = new Source(FAST_SECONDS, readCluster);
+const own = new Source(SLOW_SECONDS, () => read("/patroni"));
+const memberStatuses = new Source(SLOW_SECONDS, readStatuses);
+const events = new Source(SLOW_SECONDS, () => read("/events?all=true&limit=100"));
+const explanation = new Source(SLOW_SECONDS, () => read("/explain"));
+const history = new Source(SLOW_SECONDS, () => lastIfDcsDown("/history"));
+const configuration = new Source(SLOW_SECONDS, () => lastIfDcsDown("/config"));
+const SOURCES = [overview, cluster, own, memberStatuses, events, explanation, history, configuration];
 
-function draw() {
-  document.title = `${cluster.scope}: PostgreSQL cluster`;
-  $("scope").textContent = cluster.scope;
-  $("pause").textContent = cluster.pause ? "Resume …" : "Pause …";
-  $("pause").disabled = Boolean(own);
-  $("switchover").disabled = Boolean(own) || !cluster.members.some(leads) || cluster.members.length < 2;
-  $("failover").disabled = Boolean(own) || cluster.members.length < 2;
-  const told = notices();
-  show("notices", [own, ...told.map((notice) => notice.textContent)], ...told);
-  show("members", [cluster, statuses], ...topology(cluster.members, statuses, (member) => actionsOf(cluster, member, look)));
-}
-
-async function lookSlowly() {
-  slowAt = Date.now();
-  whoAmI().catch(() => {});
-  const view = own ? "?view=last" : "";
-  const [explanation, history, config] = await Promise.allSettled(
-    [ask("/explain"), ask(`/history${view}`), ask(`/config${view}`)]);
-  const or = (answer, good, id) => (answer.status === "fulfilled" ? good(answer.value)
-    : show(id, String(answer.reason), el("p", { class: "notice" }, `Not known: ${answer.reason.message}`)));
-  or(explanation, (value) => show("leading", { ...value, view_age_seconds: 0 }, ...leadership(value)), "leading");
-  or(history, (value) => show("history", value, timelines(value)), "history");
-  or(config, (value) => show("configuration", value, JSON.stringify(value, null, 2)), "configuration");
-}
-
-// Nothing else waits for this request, because it takes seconds if a member is down.
-async function lookAtMembers() {
-  if (asking) return;
-  asking = true;
-  const { members } = cluster;
-  const answers = await Promise.allSettled(members.map((member) =>
-    ask(`/patroni?member=${encodeURIComponent(member.name)}`)));
-  statuses = Object.fromEntries(members.flatMap((member, at) =>
-    (answers[at].status === "fulfilled" ? [[member.name, answers[at].value]] : [])));
-  asking = false;
+function poll() {
+  if (!document.hidden) for (const source of SOURCES) source.poll();
   draw();
 }
 
-// A screen reader announces a stable message, but not one that changes with every poll.
-function say(text, aloud) {
-  $("freshness").setAttribute("aria-live", aloud ? "polite" : "off");
-  if ($("freshness").textContent !== text) $("freshness").textContent = text;
+function refresh() {
+  for (const source of SOURCES) source.expire();
+  poll();
 }
 
-// Read the cluster state from the DCS. If it is down, use this member's last view, or at least its own status.
-async function currentView() {
-  try {
-    const seen = await ask("/cluster");
-    own = null;
-    return seen;
-  } catch (error) {
-    own = error.message;
-    try {
-      return await ask("/cluster?view=last");
-    } catch {
-      const { patroni, role, state, timeline, tags } = await ask("/patroni");
-      return { scope: patroni.scope, members: [{ name: patroni.name, role, state, timeline, tags, api_url: location.href }] };
-    }
+function snapshot() {
+  const members = mergeMembers(cluster.value, overview.value, statuses);
+  return { members, paused: Boolean(cluster.value?.pause), successor: explanation.value?.able[0] };
+}
+
+// The action receives the view of the moment at which the password has been accepted.
+function button(label, act, { id, name, dangerous = false, enabled = true } = {}) {
+  const click = async () => {
+    await operations.run(() => act(snapshot()));
+    refresh();
+  };
+  const text = name ? `${label} ${name}` : label;
+  return el("button", {
+    type: "button", id, "data-key": id ?? text, "aria-label": text, class: dangerous && "danger",
+    disabled: !enabled || Boolean(overview.error), click,
+  }, dangerous ? symbol("⚠") : null, `${text}…`);
+}
+
+function drawBanner(members) {
+  const { value, error, at } = overview, scope = value?.scope ?? cluster.value?.scope ?? "…";
+  const age = at ? (Date.now() - at) / 1000 : 0;
+  const headline = error ? view.outageHeadline(own.value?.patroni.name, error, at, members)
+    : value && age < STALE_SECONDS ? view.stateHeadline(value) : view.LOADING;
+  show("banner", view.banner(headline));
+  show("scope", scope);
+  show("freshness", at && `Updated at ${time(at)}${age < STALE_SECONDS ? "" : `, ${duration(age)} ago`}`);
+  $("data").classList.toggle("stale", Boolean(error) || age >= STALE_SECONDS);
+  // A hidden page does not poll, so its title must not keep showing a state.
+  document.title = document.hidden ? `Cluster ${scope}` : `${headline.mark} ${headline.title}: ${scope}`;
+  // A screen reader announces a new state, but not the figures in the reason, which change with every poll.
+  if (headline !== view.LOADING && headline.title !== announced) {
+    announced = headline.title;
+    show("announcement", `${headline.title}. ${headline.reason}`);
+    for (const source of [events, explanation, history]) if (source.at) source.expire();
   }
 }
 
-async function look() {
-  if (looking) return;
-  looking = true;
-  try {
-    const before = cluster;
-    cluster = await currentView();
-    if (!own) compare(before, cluster);
-    seenAt = new Date();
-    const changed = !before || before.members.find(leads)?.name !== cluster.members.find(leads)?.name;
+function drawNotices() {
+  const planned = cluster.value?.scheduled_switchover, seen = own.value?.dcs_last_seen * 1000;
+  const contact = seen ? `It last reached the DCS at ${time(seen)} (${relative(seen)}). ` : "";
+  show("notices",
+    dcsDown && !overview.error && view.notice("warning", `This member cannot reach the DCS. ${contact}`
+      + "The roles below may be out of date, and actions that need the DCS are disabled."),
+    planned && view.notice("busy",
+      `A switchover${planned.to ? ` to ${planned.to}` : ""} is scheduled for ${time(planned.at)} (${relative(planned.at)}).`,
+      button("Cancel the switchover", operations.cancelSwitchover, { enabled: !dcsDown })));
+}
+
+function drawMembers({ members, paused }) {
+  const writable = Boolean(cluster.value) && !dcsDown;
+  const hasStandby = members.some((member) => member.registered && !isLeader(member));
+  const canSwitchOver = writable && hasStandby && members.some(isLeader);
+  show("actions",
+    button("Switch over", (now) => operations.switchover(now), { id: "switchover", enabled: canSwitchOver }),
+    button(paused ? "Resume" : "Pause", paused ? operations.resume : operations.pause, { id: "pause", enabled: writable }),
+    button("Fail over", operations.failover, { id: "failover", dangerous: true, enabled: writable && hasStandby }));
+  show("configuration-actions", button("Edit", operations.editConfiguration, { id: "edit", enabled: writable }));
+  const buttonsOf = (member) => (member.registered ? operations.memberActions(member, canSwitchOver) : [])
+    .map(({ label, act, dangerous }) => button(label,
+      (now) => act(now, now.members.find(({ name }) => name === member.name) ?? member), { name: member.name, dangerous }));
+  const toggle = (name) => {
+    if (!expanded.delete(name)) expanded.add(name);
     draw();
-    if (changed || Date.now() - slowAt >= SLOW_SECONDS * 1000) {
-      lookAtMembers();
-      await lookSlowly();
-    }
-    say(own ? `⚠ The store does not answer. ${reached}`
-      : `Seen at ${seenAt.toLocaleTimeString()}, every ${LIVE_SECONDS} seconds`, Boolean(own));
-  } catch (error) {
-    const since = seenAt ? ` What is shown is of ${seenAt.toLocaleString()}.` : "";
-    say(`⚠ This member does not answer (${error.message}).${since}`, true);
-  } finally {
-    looking = false;
-  }
+  };
+  if (members.length) show("members", memberTable(members, { expanded, toggle, buttonsOf }));
 }
 
-async function whoAmI() {
-  const { patroni, dcs_last_seen: last } = await ask("/patroni");
-  reached = last ? `This member last reached it at ${new Date(last * 1000).toLocaleString()}` : "";
-  $("member").textContent = patroni.name;
-  $("version").textContent = patroni.version;
+// While the banner says that all data are old, a section keeps its last value without an error of its own.
+function drawSection(id, { value, error }, build) {
+  if (error && !(overview.error && value)) show(id, el("span", { class: "faint" }, `This is not available: ${sentence(error.message)}`));
+  else if (value) show(id, ...build(value));
 }
 
-connect(() => cluster, look);
-look();
-setInterval(() => { if (!document.hidden) look(); }, LIVE_SECONDS * 1000);
-document.addEventListener("visibilitychange", () => { if (!document.hidden) look(); });
+function draw() {
+  const now = snapshot(), self = own.value?.patroni;
+  drawBanner(now.members);
+  drawNotices();
+  drawMembers(now);
+  drawSection("findings", overview, view.findings);
+  drawSection("events", events, view.events);
+  drawSection("candidates", explanation, view.candidates);
+  drawSection("history", history, view.timelines);
+  drawSection("configuration", configuration, (value) => [JSON.stringify(value, null, 2)]);
+  show("footer", self && `This page is served by ${self.name}, release ${self.release}. Times are in ${timeZone()}.`);
+}
+
+poll();
+setInterval(poll, 1000);
+document.addEventListener("visibilitychange", poll);
