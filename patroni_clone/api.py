@@ -74,7 +74,7 @@ class RestApi:
         """
         features = tuple(features)
         self._routes = routes([endpoint for feature in features for endpoint in feature.endpoints])
-        self._node, self._session_lost = node, session_lost
+        self._node, self._session_lost, self._features = node, session_lost, features
         self._settings = read_settings(_section(config))
         self._access = Access(self._settings)
         self._waiter = manual.Waiter(node)
@@ -249,7 +249,9 @@ class RestApi:
         try:
             if endpoint.guarded:
                 view = self._node.status().view(time.monotonic())
-                refusal = self._access.check(request, view, members_allowed=endpoint.members_allowed)
+                others = [member for feature in self._features for member in feature.members()]
+                known = replace(view, members=(*view.members, *others)) if view and others else view
+                refusal = self._access.check(request, known, members_allowed=endpoint.members_allowed)
                 if refusal is None and endpoint.commands:
                     refusal = self._access.check_commands(request, view or self._node.status().cluster)
                 if refusal is None and not elsewhere:

@@ -56,6 +56,7 @@ from .watchdog import Watchdog
 from .watchdog.guardian_client import Guard
 
 if TYPE_CHECKING:
+    from .features.citus.attachments import Citus
     from .postgresql import PgSettings, Postgresql
 
 logger = logging.getLogger(__name__)
@@ -138,6 +139,8 @@ class _Daemon:
         self._reload_failed = False
         self._reload_listener = ReloadListener()
         self._own_remarks = Remarks()
+        self._optional: list[Citus] = []
+        """The features that are loaded only if the configuration has their section."""
         self._claims: list[Claim] = []
         """Of the directories that the data have got since the start, with `{version}` in their path."""
 
@@ -315,6 +318,10 @@ class _Daemon:
             place_of=self._config.place_of_parameter,
             features=(remove_expired,),
         )
+        if self._config.effective.get("citus"):
+            from .features.citus.attachments import Citus
+
+            self._optional.append(Citus(self._config, self._server.runtime))
         if runs_as_primary(settings):
             self._dcs.inherit_lock()
         previous = view.member(self._config.effective["name"])
@@ -368,11 +375,11 @@ class _Daemon:
             fitness=self._fitness,
             fellows=self._known_peers,
             verdict=NotedVerdict(lambda: self._server.settings.data_dir),
-            hooks=(self._poolers.hooks,),
+            hooks=(*(feature.hooks for feature in self._optional), self._poolers.hooks),
         )
         self._loop = HaLoop(
             parts,
-            features=(UPGRADE, self._poolers.loop),
+            features=(UPGRADE, self._poolers.loop, *(feature.loop for feature in self._optional)),
             on_reload=self._reload,
             on_cycle=self._after_cycle,
             on_decision=self._recorder.decided,
@@ -394,7 +401,7 @@ class _Daemon:
             self._recorder.noted,
             self._remarks,
             self._server.runtime.heartbeat.is_lost,
-            features=(upgrade_rest.UPGRADE, self._poolers.rest),
+            features=(upgrade_rest.UPGRADE, self._poolers.rest, *(feature.rest for feature in self._optional)),
             events=EventSource(self._recorder.events, lambda: self._known_peers.addresses),
             reporter=Reporter(self._loop, self._survey.ask, addresses, self._dcs.settings.group),
         )

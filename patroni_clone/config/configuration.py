@@ -237,7 +237,10 @@ class Config:
             )
         self._warn_once([self._bootstrap_message(finding) for finding in result.problems])
         self._logged.update(finding.text for finding in result.problems)
-        return "bootstrap.dcs" if self._use_dynamic(without_unstorable(result.data)) else "defaults"
+        initial = dict(without_unstorable(result.data))
+        if self.local.get("citus") and initial.get("synchronous_mode") is None:
+            initial["synchronous_mode"] = "quorum"  # otherwise a failover could lose half of a two-phase commit
+        return "bootstrap.dcs" if self._use_dynamic(initial) else "defaults"
 
     def _has_data(self) -> bool:
         """Return True if a cluster exists, so that its roles and members depend on the current names and passwords."""

@@ -100,8 +100,10 @@ def read(variables: Mapping[str, str]) -> Variables:
         try:
             value = _parse(key, text)
         except ValueError as error:
-            result.complaints.append(str(error).format(f"{PREFIX}{name}"))
-            continue
+            if key.path != "citus.group":
+                result.complaints.append(str(error).format(f"{PREFIX}{name}"))
+                continue
+            value = text  # The daemon refuses it later. If it were ignored, the member could join another group.
         if path[:2] == ("bootstrap", "users") and (meant := _login_variable(name)):
             variable = f"{PREFIX}{name}"
             result.doubts[variable] = f"it creates the role {path[2]} in a new cluster. Did you mean {PREFIX}{meant}?"

@@ -53,6 +53,8 @@ def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
     ]
     if isinstance(local.get("bootstrap"), Mapping):
         required.append("bootstrap.dcs")
+    if local.get("citus"):
+        required += ["citus.group", "citus.database"]
     for path in required:
         parent = path.rpartition(".")[0]
         inside = not parent or schema.lookup(local, parent) is not None or parent.startswith("postgresql.auth")
@@ -63,9 +65,6 @@ def _missing_keys(local: Mapping[str, Any]) -> Iterator[Finding]:
     for store in foreign:
         hint = "it has no effect" if served else f"the daemon would exit. Use one of {', '.join(schema.STORES)}"
         yield report("warning" if served else "error", store, local[store], "is not a supported DCS", hint)
-    if schema.lookup(local, "citus.group") is not None:
-        hint = "a Citus cluster stays with Patroni. Else all members of one scope are one cluster"
-        yield warning("citus.group", local["citus"]["group"], "is not used by the daemon", hint)
     if not served and not foreign:
         yield error(" or ".join(schema.STORES), None, "is not defined.", _STORE_HINT)
 

@@ -17,7 +17,8 @@ class Plan(Struct, frozen=True, kw_only=True):
     name: str
     """The name of its `Policy`."""
     planned: bool
-    """True if an operator wants to stop a healthy primary. Otherwise no hook may delay the stop."""
+    """True if an operator wants to stop a healthy primary. Otherwise no hook may delay the stop, except for a
+    moment in a manual failover."""
     may_refuse: bool
     """True if a `Refusal` cancels the hand-over. A daemon that is shutting down goes ahead regardless."""
     hold: str
@@ -42,3 +43,5 @@ class Hooks(Struct, frozen=True, kw_only=True):
     `before_stop`, and more than once."""
     after_promote: Callable[[], object] = lambda: None
     """Called when a long action has promoted this member's server, or has started it as the primary."""
+    before_promote: Callable[[], object] = lambda: None
+    """Called directly before a promotion. It must return at once, because the cluster has no primary meanwhile."""

@@ -47,7 +47,7 @@ from .feature import Feature
 from .following import follow_current_leader, forget_sync_names, leave_sync, remember_clean_stop, start_after_demotion
 from .handover import RESTART, HandOver, report_promoted
 from .hooks import Refusal
-from .log import logger
+from .log import logged, logger
 from .state import LoopState
 from .stepping_down import run_step_down
 
@@ -239,6 +239,9 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
 
 
 def _promote(procedure: Promote, state: LoopState, task: CriticalTask) -> bool:
+    for hooks in state.parts.hooks:
+        with logged:
+            hooks.before_promote()
     try:
         if procedure.taken:
             state.parts.server.reserve_timelines(procedure.taken)

@@ -189,8 +189,9 @@ _FOR_MEMBERS: tuple[Endpoint, ...] = (
     ),
     *(
         Endpoint(
-            "POST", path, Handlers.group_event, "An event of another group of a distributed database", STATUS,
-            guarded=True, body=Body(s.GROUP_EVENT), answers={200: text("accepted")},
+            "POST", path, Handlers.group_event, "A Citus worker reports a change of its primary", STATUS,
+            guarded=True, body=Body(s.GROUP_EVENT),
+            answers={200: text("accepted, or ignored"), 400: text("the event is invalid")},
         )
         for path in ("/citus", "/mpp")
     ),
@@ -216,7 +217,9 @@ def endpoints(features: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
     openapi = Endpoint(
         "GET", "/openapi.json", lambda _handlers, _request: document(), "This OpenAPI description", answers=answers
     )
-    table: tuple[Endpoint, ...] = (*_FOR_CLIENTS, *features, *_FOR_MEMBERS, openapi)
+    added = {(e.method, e.path): e for e in features}
+    others = [e for e in _FOR_MEMBERS if (e.method, e.path) not in added]
+    table: tuple[Endpoint, ...] = (*_FOR_CLIENTS, *added.values(), *others, openapi)
     return table
 
 

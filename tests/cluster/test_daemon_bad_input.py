@@ -239,6 +239,18 @@ def test_a_citus_group_is_not_created_beside_a_running_cluster_without_groups(fo
         assert cluster.stored("0/initialize").value == ""
 
 
+def test_a_citus_section_without_the_extension() -> None:
+    shared = subprocess.run([str(Path(bin_dir()) / "pg_config"), "--sharedir"], capture_output=True, text=True).stdout
+    if Path(shared.strip(), "extension", "citus.control").exists():
+        pytest.skip("this PostgreSQL has Citus")
+    section = {"group": 0, "database": "citus"}
+    with running_cluster(etcd=True, count=1, plain=True, change=lambda config: config.update(citus=section)) as cluster:
+        refused(cluster.members[0], "the Citus extension is not installed", "Install the Citus package")
+        assert cluster.etcd is not None
+        assert not etcdctl(cluster.etcd, "get", "--prefix", "/service").strip()
+        assert not cluster.members[0].data_dir.exists()
+
+
 def test_data_directory_of_another_major_version(single: TestCluster, foreign_data: Path) -> None:
     member = single.members[0]
     shutil.copytree(foreign_data, member.data_dir)

@@ -53,10 +53,24 @@ def _errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield path, f"{path} contains a NUL character. Remove that character."
     if "site" in local and (problem := _site_problem(local["site"])):
         yield "site", problem
+    yield from _citus_errors(local)
     path = "postgresql.authentication.replication.username"
     role = schema.lookup(local, path)
     if isinstance(schema.lookup(local, "postgresql.authentication"), Mapping) and role in (None, "", {}, []):
         yield path, f"{path} is not defined. Set it to the role that the members use for replication."
+
+
+def _citus_errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Report half a `citus` section. Without it, members of different groups would form one cluster."""
+    section = local.get("citus")
+    for name in ("group", "database") if isinstance(section, Mapping) and section else ():
+        key = schema.LOCAL[f"citus.{name}"]
+        value = schema.lookup(local, key.path)
+        if value is None or not str(value).strip():
+            yield key.path, _missing_key_message(key)
+        elif not key.is_valid(value):
+            remedy = " Use 0 for the coordinator, and 1, 2 and so on for the workers." if name == "group" else ""
+            yield key.path, f"{key.path} is {describe_value(value, key.path)}, but must be {key.expected}.{remedy}"
 
 
 def _site_problem(value: object) -> str | None:

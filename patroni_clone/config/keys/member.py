@@ -166,7 +166,7 @@ TAGS = (
 )  # fmt: skip
 
 CITUS = (
-    Key("citus", "mapping", None, "this cluster is a part of a Citus database", reload="restart"),
+    Key("citus", "mapping", None, "makes this cluster a Citus group; both keys are required", reload="restart"),
     Key("citus.group", "integer", None, "number of the group; 0 is the coordinator", reload="restart", minimum=0,
         environment=True),
     Key("citus.database", "text", None, "database that is distributed", reload="restart", environment=True),

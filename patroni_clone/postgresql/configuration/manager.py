@@ -85,6 +85,7 @@ class Configuration:
             synchronous_standby_names=self.synchronous_standby_names,
             hot_standby_feedback=self.hot_standby_feedback,
             hot_standby=self.hot_standby,
+            adjust=self.runtime.adjust_parameters,
         )
 
     def adopt_standby_names(self, text: str) -> None:

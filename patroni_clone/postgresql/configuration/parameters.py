@@ -173,14 +173,15 @@ def server_parameters(
     synchronous_standby_names: str | None = None,
     hot_standby_feedback: bool = False,
     hot_standby: bool = True,
+    adjust: Callable[[PgSettings, dict[str, str]], dict[str, str]] = lambda _, given: given,
 ) -> dict[str, str]:
     """Return the parameters for postgresql.conf, spelled as configured and not yet checked by `guc.GucCheck`.
 
     `role` selects the role-specific section: primary, replica or standby_leader. `synchronous_standby_names` is the
     value that the loop requires. It applies until the loop withdraws it, even if the mode has changed. If it is None,
-    the user's own value applies, except in synchronous mode.
+    the user's own value applies, except in synchronous mode. For `adjust`, see `Runtime.adjust_parameters`.
     """
-    result = {**_local_parameters(settings, role), **_protected(settings, major, hot_standby)}
+    result = adjust(settings, {**_local_parameters(settings, role), **_protected(settings, major, hot_standby)})
     if settings.dynamic.synchronous_mode != "off" or synchronous_standby_names is not None:
         result = {name: value for name, value in result.items() if name.lower() != "synchronous_standby_names"}
         if synchronous_standby_names is not None:

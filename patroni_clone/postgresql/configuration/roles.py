@@ -28,22 +28,22 @@ REWIND_FUNCTIONS = (
 _SECONDS = 60.0  # per statement; the new server may still be writing its first checkpoint
 
 
-def _identifier(name: str) -> str:
+def identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def _literal(text: str) -> str:
+def literal(text: str) -> str:
     escaped = text.replace("'", "''")
     return " E'" + escaped.replace("\\", "\\\\") + "'" if "\\" in escaped else f"'{escaped}'"
 
 
 def role_statement(name: str, password: str | None, attributes: Iterable[str]) -> str:
     """Return a statement that creates a role, or gives an existing one these attributes and this password."""
-    options = " ".join(attributes) + (f" PASSWORD {_literal(password)}" if password else "")
+    options = " ".join(attributes) + (f" PASSWORD {literal(password)}" if password else "")
     body = (
-        f"BEGIN IF EXISTS (SELECT 1 FROM pg_catalog.pg_roles WHERE rolname = {_literal(name)}) "
-        f"THEN ALTER ROLE {_identifier(name)} WITH {options}; "
-        f"ELSE CREATE ROLE {_identifier(name)} WITH {options}; END IF; END"
+        f"BEGIN IF EXISTS (SELECT 1 FROM pg_catalog.pg_roles WHERE rolname = {literal(name)}) "
+        f"THEN ALTER ROLE {identifier(name)} WITH {options}; "
+        f"ELSE CREATE ROLE {identifier(name)} WITH {options}; END IF; END"
     )
     tag = "$role$"
     while tag in body:
@@ -59,7 +59,7 @@ def _wanted(settings: PgSettings, major: int) -> Iterable[str]:
     if major >= 110000 and rewind.username and rewind.username != superuser.username:
         yield role_statement(rewind.username, rewind.password, _rewind_attributes(rewind, replication))
         for function in REWIND_FUNCTIONS:
-            yield f"GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {_identifier(rewind.username)}"
+            yield f"GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {identifier(rewind.username)}"
 
 
 def _rewind_attributes(rewind: Credentials, replication: Credentials) -> tuple[str, ...]:

@@ -190,7 +190,7 @@ class Bootstrapper:
                 return False
             others = [*roles.needed_statements(settings, runtime.major), *self._application_roles()]
             roles.execute_silently(runtime.conn_kwargs(), others)
-            if self._custom and not self._finish_custom():
+            if not (self._finish_custom() if self._custom else runtime.after_initdb()):
                 return False
         except (QueryError, ValueError) as error:
             logger.error("The roles of the new cluster could not be created: %s", error)

@@ -71,6 +71,10 @@ class Runtime:
         """Returns True if a disk was full at its last probe."""
         self.ask_disk: Callable[[], None] = lambda: None
         """Updates `disk_silent` within a second. A thread that must not hang calls this before it accesses the disk."""
+        self.adjust_parameters: Callable[[PgSettings, dict[str, str]], dict[str, str]] = lambda _, given: given
+        """Lets a feature override the configured parameters, including the protected ones."""
+        self.after_initdb: Callable[[], bool] = lambda: True
+        """Lets a feature set up a cluster that initdb has created. If it returns False, the bootstrap fails."""
         self.remarks = Remarks()
         self.callbacks = Callbacks(lambda: self.settings.callbacks, settings.scope, self.remarks)
         self.commands = Commands()

@@ -1,0 +1,9 @@
+"""High availability for a Citus formation: several clusters, its *groups*, that share one scope.
+
+Citus finds its servers in the table `pg_dist_node`. The leader of group 0, the coordinator, keeps that table equal to
+the DCS. A *hold* is an open transaction there that makes writes to a worker wait while its primary changes.
+
+* `rules` plans the changes of the table, and `table` runs their SQL.
+* `coordinator` decides when to do that, and `worker` sends it the `events` of a worker's leader.
+* `server` has the parameters, the bootstrap and the checks of the local server.
+"""

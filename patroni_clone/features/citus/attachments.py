@@ -1,0 +1,80 @@
+"""What this feature attaches to the daemon of a member that has a `citus` section."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from ...config import Config
+from ...domain.timing import Deadline
+from ...loop.feature import Feature, RequestHandlers
+from ...loop.hooks import Hooks
+from ...loop.long_action import LongAction
+from ...loop.state import LoopState
+from ...postgresql.server.connection import QueryError
+from ...postgresql.server.runtime import Runtime
+from ...rest.feature import RestFeature
+from ...rules.cycle import FeatureRules
+from . import events, server
+from .context import Context, Task, logger
+from .coordinator import Coordinator
+from .rules import COORDINATOR
+from .worker import Worker
+
+_CHECK_SECONDS = 60.0
+
+
+class Citus:
+    """The feature on one member. The daemon passes on `hooks`, `loop` and `rest`."""
+
+    def __init__(self, config: Config, runtime: Runtime) -> None:
+        """Raises ValueError if the extension is not installed."""
+        if problem := server.missing_extension(runtime.settings):
+            raise ValueError(problem)
+        self._context = context = Context(config, runtime)
+        runtime.adjust_parameters = server.required_parameters
+        runtime.after_initdb = partial(server.set_up_group, context)
+        self._checker = Task("citus check", self._check)
+        self._checked: tuple[object, Deadline] = None, Deadline(0)
+        fields: Callable[[], dict[str, object]] = dict
+        if context.group == COORDINATOR:
+            coordinator = Coordinator(context)
+            self._wake = coordinator.wake
+            self.hooks = Hooks(prepare=lambda plan: False)
+            self.rest = RestFeature(endpoints=events.endpoints(coordinator.receive), members=coordinator.members)
+        else:
+            worker = Worker(context)
+            self._wake, self.hooks, fields = worker.wake, worker.hooks, worker.member_fields
+            self.rest = RestFeature(endpoints=events.endpoints(lambda event: None))
+        self.loop = Feature(
+            rules=FeatureRules(lambda obs: None),
+            requests=self._attach,
+            after_cycle=self._after_cycle,
+            member_fields=lambda obs: fields(),
+        )
+
+    def _attach(self, state: LoopState, action: LongAction, wake: Callable[[], None]) -> RequestHandlers:
+        """Receive the loop's state. No request of this feature runs on the loop's thread."""
+        self._context.state = state
+        return {}
+
+    def _after_cycle(self, state: LoopState, action: LongAction) -> None:
+        self._wake()
+        self._checker.wake()
+
+    def _check(self) -> None:
+        """Publish a primary's warnings as remarks. They are checked once a minute, and after each reload."""
+        runtime = self._context.server
+        settings, (checked, valid) = runtime.settings, self._checked
+        if not self._context.is_primary():
+            runtime.remarks.put("citus")
+            self._checked = None, valid
+        elif checked is not settings or not valid.remaining():
+            with suppress(QueryError):  # the core reports a server that does not answer
+                found = list(server.warnings(self._context))
+                for text in found:
+                    if text not in runtime.remarks.get("citus"):
+                        logger.warning("%s", text)
+                runtime.remarks.put("citus", *found)
+                self._checked = settings, Deadline(_CHECK_SECONDS)

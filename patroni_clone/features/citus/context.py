@@ -1,0 +1,65 @@
+"""The parts of the daemon that this feature uses, and its background threads."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from ...config import Config
+from ...config.section import Section
+from ...domain.model import PgState, Role
+from ...loop.log import logged
+from ...loop.state import LoopState
+from ...postgresql.server.runtime import Runtime
+from ...system.threads import try_start_thread
+
+logger = logging.getLogger("patroni_clone.citus")
+
+
+class Context:
+    """Any thread may use it. `state` is set when the loop is created."""
+
+    state: LoopState
+
+    def __init__(self, config: Config, server: Runtime) -> None:
+        section = Section("citus", config.effective["citus"])
+        self.config, self.server = config, server
+        self.name = str(config.effective["name"])
+        self.group: int = section["group"]
+        self.database: str = section["database"]
+
+    def is_primary(self) -> bool:
+        """Return True if this member holds the leader lock and its server is running as the primary."""
+        server = self.server
+        running = server.state is PgState.RUNNING and server.role is Role.PRIMARY and not server.bootstrapping
+        return running and self.state.lease.left > 0
+
+    def conn_kwargs(self) -> dict[str, Any]:
+        """Return the parameters of a superuser session in the distributed database, without the users' timeouts."""
+        return {**self.server.long_conn_kwargs(), "dbname": self.database}
+
+
+class Task:
+    """Runs `work` on a thread of its own after each `wake`. `work` may return the seconds until it must run again."""
+
+    def __init__(self, name: str, work: Callable[[], float | None]) -> None:
+        self._name, self._work = name, work
+        self._alarm, self._lock = threading.Event(), threading.Lock()
+        self._started = False
+
+    def wake(self) -> None:
+        """Return at once. If the system cannot start the thread now, the next call tries again."""
+        self._alarm.set()
+        with self._lock:
+            self._started = self._started or try_start_thread(self._name, self._run) is not None
+
+    def _run(self) -> None:
+        seconds = None
+        while True:
+            self._alarm.wait(seconds)
+            self._alarm.clear()
+            seconds = None
+            with logged:
+                seconds = self._work()

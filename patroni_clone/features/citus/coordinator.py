@@ -1,0 +1,275 @@
+"""Keeps pg_dist_node equal to the DCS, and holds the writes to a worker while its primary changes.
+
+One thread does all of this, so at most one transaction is open, and the HA loop never waits for it.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from ...config.section import Section
+from ...dcs import DcsError
+from ...domain.cluster import Cluster, Member
+from ...domain.timing import Deadline
+from ...postgresql.server.connection import QueryError
+from ...system.log_once import LogOnce
+from . import rules
+from .context import Context, Task, logger
+from .events import STOP_ENDED, Event
+from .rules import Address, Change, Move, Row
+from .table import NodeTable
+
+_POLL_SECONDS = 0.25
+"""During a hold, the worker's keys are read this often, in case its last event is lost."""
+_RETRY_SECONDS = 1.0
+_ATTEMPTS = 3
+"""For one event. A change can collide with the Citus process that copies the table to the workers."""
+
+
+@dataclass
+class _Request:
+    """An event that waits for its turn."""
+
+    event: Event
+    timeout: float
+    cooldown: float
+    deadline: Deadline
+    attempts: int = 0
+    handled: threading.Event = field(default_factory=threading.Event)
+
+
+@dataclass
+class _Hold:
+    """The open transaction. `row` is the group's primary as other sessions see it."""
+
+    row: Row
+    cooldown: float
+    deadline: Deadline
+    stopping: Event | None
+    """The announcement of a stop, for as long as the DCS still shows its sender as a running primary."""
+
+    def awaits_stop(self, leader: Member | None) -> bool:
+        """Return True if this leader has announced a stop that may not have happened yet."""
+        event = self.stopping
+        return bool(event and leader and leader.name == event.leader and leader.data.get(STOP_ENDED) != event.stop)
+
+
+class Coordinator:
+    """Runs on each member of group 0, and acts while that member is the primary."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._table = NodeTable(context.conn_kwargs, lambda: not context.is_primary())
+        self._task = Task("citus", self._work)
+        self.wake = self._task.wake
+        self._lock = threading.Lock()
+        self._requests: dict[int, _Request] = {}  # the newest of each group
+        self._hold: _Hold | None = None
+        self._members: tuple[tuple[Member, ...], Deadline] = (), Deadline(0)
+        self._log = LogOnce(logger)
+        self._failed: set[Change] = set()
+
+    # ------------------------------------------------------------------------------------ for other threads
+
+    def receive(self, event: Event) -> None:
+        """Queue an event. For `before_demote`, wait until the writes are held or the event's timeout has passed.
+
+        Raises DcsError."""
+        if event.group <= rules.COORDINATOR or not self._context.is_primary():
+            return
+        timing = self._context.config.timing
+        timeout = event.timeout or timing.ttl
+        cooldown = timing.retry_timeout if event.cooldown is None else event.cooldown
+        request = _Request(event, timeout, cooldown, Deadline(timeout))
+        # The check comes first, because an event of a former leader must not displace that of the current one.
+        if self._read_group(event.group).leader_name != event.leader:
+            logger.info("Ignoring %s of %r, which is not the leader of group %d", event.type, event.leader, event.group)
+            return
+        with self._lock:
+            if earlier := self._requests.get(event.group):
+                earlier.handled.set()
+            self._requests[event.group] = request
+        self.wake()
+        if event.type == "before_demote":
+            request.handled.wait(timeout)
+
+    def members(self) -> Sequence[Member]:
+        """Return the members of all groups, if they were read within `ttl`."""
+        members, valid = self._members
+        return members if valid.remaining() else ()
+
+    # ------------------------------------------------------------------------------------ the thread
+
+    def _work(self) -> float | None:
+        if not self._context.is_primary():
+            self._step_down()
+            return None
+        while (request := self._next_request()) is not None:
+            self._handle(request)
+        if self._hold is not None:
+            self._check_hold(self._hold)
+        if self._hold is not None:
+            if self._members[1].remaining() < self._context.config.timing.ttl / 2:
+                self._read_groups()  # for the allowlist
+            return _POLL_SECONDS
+        return 0 if self._requests else self._reconcile()
+
+    def _step_down(self) -> None:
+        self._roll_back()
+        with self._lock:
+            requests, self._requests = self._requests, {}
+        for request in requests.values():
+            request.handled.set()
+        if Section("restapi", self._context.config.effective["restapi"])["allowlist_include_members"]:
+            self._read_groups()
+
+    def _roll_back(self) -> None:
+        self._hold = None
+        self._table.roll_back()
+
+    def _read_group(self, group: int) -> Cluster:
+        """Raises DcsError."""
+        return self._context.state.parts.dcs.read_group(group)
+
+    def _read_groups(self) -> dict[int, Cluster]:
+        """Return all groups, or none if the DCS is unreachable."""
+        try:
+            groups = self._context.state.parts.dcs.read_groups()
+        except DcsError as error:
+            self._log.log(logging.WARNING, "Could not read the Citus groups: %s", error, topic="DCS", key="")
+            return {}
+        self._log.forget("DCS")
+        members = tuple(member for cluster in groups.values() for member in cluster.members)
+        self._members = members, Deadline(self._context.config.timing.ttl)
+        return groups
+
+    # ------------------------------------------------------------------------------------ events
+
+    def _next_request(self) -> _Request | None:
+        """Return the oldest event. During a hold, the events of other groups wait."""
+        with self._lock:
+            waiting = (r for group, r in self._requests.items() if self._hold is None or self._hold.row.group == group)
+            return next(waiting, None)
+
+    def _handle(self, request: _Request) -> None:
+        """Act on an event. After a failure, it stays in the queue for another attempt."""
+        event = request.event
+        request.attempts += 1
+        try:
+            if request.deadline.remaining() and request.attempts <= _ATTEMPTS:
+                self._act_on(request)
+        except QueryError as error:
+            logger.warning("Could not apply %s of %s to pg_dist_node: %s", event.type, event.leader, error)
+            self._roll_back()
+            return
+        except DcsError as error:
+            logger.warning("Could not apply %s of %s to pg_dist_node: %s", event.type, event.leader, error)
+        with self._lock:
+            if self._requests.get(event.group) is request:
+                del self._requests[event.group]
+        request.handled.set()
+
+    def _act_on(self, request: _Request) -> None:
+        event, hold = request.event, self._hold
+        leader = self._read_group(event.group).leader_member
+        address = rules.address_of(leader)
+        if leader is None or leader.name != event.leader or address is None:
+            return
+        stopping = event if event.type == "before_demote" else None
+        if hold is not None and event.type == "after_promote":
+            self._end_hold(hold, address)
+        elif hold is not None:
+            hold.stopping = stopping
+        elif (row := rules.primary_row(rows := self._table.rows(), event.group)) is None:
+            return
+        elif event.type != "after_promote":
+            self._table.begin(request.cooldown, idle=request.timeout)
+            self._table.update(Move(row, row.address.demoted), request.cooldown)
+            self._hold = _Hold(row, request.cooldown, Deadline(request.timeout), stopping)
+            logger.info("Holding the writes to group %d for at most %g seconds", event.group, request.timeout)
+        elif row.address != address:
+            self._apply(rules.move_to(rows, row, address), request.cooldown)
+
+    def _check_hold(self, hold: _Hold) -> None:
+        """End the hold if its time is over, or if the DCS shows that the group has a primary again."""
+        group = hold.row.group
+        if not hold.deadline.remaining():
+            logger.warning("Group %d has no primary within the timeout, so its writes are no longer held", group)
+            self._roll_back()
+            return
+        try:
+            cluster = self._context.state.parts.dcs.read_group(group, max(hold.deadline.remaining(), _POLL_SECONDS))
+            address = rules.running_primary(cluster)
+            if address is None:
+                hold.stopping = None
+            elif not hold.awaits_stop(cluster.leader_member):
+                self._end_hold(hold, address)
+        except DcsError as error:
+            self._log.log(logging.WARNING, "Could not read the Citus groups: %s", error, topic="DCS", key="")
+        except QueryError as error:
+            logger.warning("Could not enter the primary of group %d in pg_dist_node: %s", group, error)
+            self._roll_back()
+
+    def _end_hold(self, hold: _Hold, address: Address) -> None:
+        """Give the primary's row its final address, and commit. Raises QueryError."""
+        self._table.update(rules.move_to(self._table.rows(), hold.row, address), hold.cooldown)
+        self._table.commit()
+        self._hold = None
+        logger.info("The primary of group %d is %s, and its writes are no longer held", hold.row.group, address)
+
+    # ------------------------------------------------------------------------------------ comparing with the DCS
+
+    def _reconcile(self) -> float | None:
+        """Try each planned change once. Return the seconds until the next attempt, if that cannot wait for a cycle."""
+        tried: set[Change] = set()
+        failed: set[Change] = set()
+        while not self._requests and self._context.is_primary():
+            change = next((change for change in self._plan() if change not in tried), None)
+            if change is None:
+                break
+            tried.add(change)
+            if not self._try(change):
+                failed.add(change)
+        urgent = any(isinstance(change, Move) for change in failed - self._failed)
+        self._failed = failed
+        return _RETRY_SECONDS if urgent else None
+
+    def _plan(self) -> list[Change]:
+        wanted = rules.wanted_rows(self._read_groups())
+        try:
+            rows = self._table.rows()
+        except QueryError as error:
+            self._log.log(logging.WARNING, "Could not read pg_dist_node: %s", error, topic="table")
+            return []
+        self._log.forget("table")
+        return rules.plan(rows, wanted)
+
+    def _try(self, change: Change) -> bool:
+        topic = change.group if isinstance(change, rules.Add) else change.row.group, type(change)
+        try:
+            self._apply(change, self._context.config.timing.retry_timeout)
+        except QueryError as error:
+            self._log.log(
+                logging.WARNING, "Could not %s in pg_dist_node, trying again later: %s", change, error, topic=topic
+            )
+            self._roll_back()
+            return False
+        self._log.forget(topic)
+        return True
+
+    def _apply(self, change: Change, cooldown: float) -> None:
+        """Make one change in a transaction of its own. Raises QueryError."""
+        if isinstance(change, Move):
+            self._table.begin(cooldown)
+            self._table.update(change, cooldown)
+            self._table.commit()
+        else:
+            self._table.add_or_remove(change, cooldown, self._primary_is_changing)
+        logger.info("Changed pg_dist_node: %s", change)
+
+    def _primary_is_changing(self) -> bool:
+        with self._lock:
+            return any(request.event.type != "after_promote" for request in self._requests.values())

@@ -1,0 +1,128 @@
+"""Reads and changes pg_dist_node on the coordinator. Every statement has a time limit."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
+from typing import Any
+
+from ...postgresql.server.connection import Connection, QueryError
+from ...system.log_once import LogOnce
+from ...system.threads import try_start_thread
+from .context import logger
+from .rules import PRIMARY, Add, Address, Move, Remove, Row
+
+_ROWS = """
+SELECT nodeid, groupid, CASE WHEN nodecluster = 'default' THEN noderole::text ELSE '' END, nodename, nodeport,
+       metadatasynced OR NOT (hasmetadata AND isactive AND noderole = 'primary' AND groupid <> 0)
+FROM pg_catalog.pg_dist_node ORDER BY nodeid
+"""
+_BLOCKERS = """
+SELECT CASE WHEN pid = 0 THEN 'a prepared transaction (see pg_prepared_xacts)'
+            ELSE format('process %%s (user %%s, application "%%s")', pid, usename, application_name) END
+FROM unnest(pg_blocking_pids(%s)) AS blocker (pid) LEFT JOIN pg_stat_activity USING (pid) GROUP BY 1 ORDER BY 1
+"""
+"""Leaves out the statements, which may contain secrets."""
+_LIMITS = """
+SELECT set_config('statement_timeout', %s, false), set_config('lock_timeout', %s, false),
+       set_config('idle_in_transaction_session_timeout', %s, false)
+"""
+_CANCELLED = "57014"
+_MARGIN_SECONDS = 10.0
+"""The time for a statement that waits for nothing, and by which each outer limit exceeds the inner one."""
+_WATCH_SECONDS = 0.5
+_FIRST_ADD_SECONDS = 60.0
+
+
+class NodeTable:
+    """One session in the distributed database, for one thread. All methods but `roll_back` raise QueryError."""
+
+    def __init__(self, conn_kwargs: Callable[[], Mapping[str, Any]], stepped_down: Callable[[], bool]) -> None:
+        """A running statement is cancelled as soon as `stepped_down` returns True."""
+        self._conn_kwargs, self._stepped_down = conn_kwargs, stepped_down
+        self._session = Connection(conn_kwargs, "Patroni citus")
+        self._in_transaction = False
+        self._seconds = _MARGIN_SECONDS
+        self._add_seconds = _FIRST_ADD_SECONDS
+        self._log = LogOnce(logger)
+
+    def rows(self) -> list[Row]:
+        found = self._query(_ROWS)
+        return [Row(node, group, role, Address(host, port), synced) for node, group, role, host, port, synced in found]
+
+    def begin(self, cooldown: float, idle: float = 0.0) -> None:
+        """Begin a transaction. The server ends it if the daemon hangs for longer than `idle` seconds and a margin."""
+        self._set_limits(cooldown + _MARGIN_SECONDS, 0, idle + _MARGIN_SECONDS)
+        self._query("BEGIN")
+        self._in_transaction = True
+
+    def update(self, move: Move, cooldown: float) -> None:
+        """Change addresses in the open transaction. Citus terminates sessions that block this beyond `cooldown`."""
+        for node, address in move.updates:
+            arguments = node, address.host, address.port, round(cooldown * 1000)
+            self._watched(str(move), "SELECT pg_catalog.citus_update_node(%s, %s, %s, true, %s)", arguments)
+
+    def commit(self) -> None:
+        self._query("COMMIT")
+        self._in_transaction = False
+
+    def roll_back(self) -> None:
+        """Close the session, which ends its transaction whatever state that is in."""
+        self._session.close()
+        self._in_transaction = False
+
+    def add_or_remove(self, change: Add | Remove, cooldown: float, give_way: Callable[[], bool]) -> None:
+        """Add or remove a row. The statement is cancelled as soon as `give_way` returns True.
+
+        A new primary receives the definitions of all distributed objects, which can take long. Its time limit
+        therefore doubles each time that it was too short."""
+        slow = isinstance(change, Add) and change.role == PRIMARY
+        self._set_limits(self._add_seconds if slow else cooldown + _MARGIN_SECONDS, cooldown, 0)
+        arguments: tuple[object, ...]
+        if isinstance(change, Add):
+            statement = "SELECT pg_catalog.citus_add_node(%s, %s, %s, %s, 'default')"
+            arguments = change.address.host, change.address.port, change.group, change.role
+        else:
+            statement = "SELECT pg_catalog.citus_remove_node(%s, %s)"
+            arguments = change.row.address.host, change.row.address.port
+        began = time.monotonic()
+        try:
+            self._watched(str(change), statement, arguments, give_way)
+        except QueryError as error:
+            if slow and error.sqlstate == _CANCELLED and time.monotonic() >= began + self._add_seconds:
+                self._add_seconds = min(2 * self._add_seconds, 86400)
+            raise
+
+    def _set_limits(self, statement: float, lock: float, idle: float) -> None:
+        self._query(_LIMITS, [str(round(seconds * 1000)) for seconds in (statement, lock, idle)])
+        self._seconds = statement + _MARGIN_SECONDS
+
+    def _query(self, statement: str, arguments: Sequence[object] | None = None) -> list[tuple[Any, ...]]:
+        # A new session would run the rest of a transaction in autocommit mode.
+        return self._session.query(statement, arguments, timeout=self._seconds, connect=not self._in_transaction)
+
+    def _watched(
+        self, what: str, statement: str, arguments: Sequence[object], give_way: Callable[[], bool] = lambda: False
+    ) -> None:
+        """Run a statement. If it is slow, another session logs what blocks it, and cancels it if necessary."""
+        done, pid = threading.Event(), self._session.backend_pid
+
+        def watch() -> None:
+            with closing(Connection(self._conn_kwargs, "Patroni citus watch")) as session:
+                while not done.wait(_WATCH_SECONDS):
+                    with suppress(QueryError):
+                        found = session.query(_BLOCKERS, (pid,), timeout=_MARGIN_SECONDS)
+                        if blockers := ", ".join(row[0] for row in found):
+                            self._log.log(logging.WARNING, "Waiting to %s: blocked by %s", what, blockers)
+                        if not done.is_set() and (give_way() or self._stepped_down()):
+                            session.query("SELECT pg_cancel_backend(%s)", (pid,), timeout=_MARGIN_SECONDS)
+
+        try_start_thread("citus watch", watch)
+        try:
+            self._query(statement, arguments)
+        finally:
+            done.set()
+        self._log.forget()

@@ -1,0 +1,22 @@
+"""Formations in which one group runs the Patroni in the directory PATRONI_TEST_OTHER."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.citus import running_formation
+from tests.support.kubernetes import patroni_program
+
+from . import scenarios
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("group", [0, 1], ids=["Patroni as coordinator", "Patroni as worker"])
+def test_planned_changes(group: int) -> None:
+    patroni = patroni_program("patroni")
+    with running_formation({0: 2, 1: 2}) as formation:
+        formation[group].use_program(patroni)
+        formation.bootstrap()
+        scenarios.change_coordinator(formation)
+        scenarios.switch_worker_twice(formation)
+        scenarios.restart_worker(formation)
