@@ -24,6 +24,7 @@ nav:
       - Replication modes: replication.md
       - Member roles: member-roles.md
       - Several data centers: sites.md
+      - Citus: citus.md
       - Standby clusters: standby-cluster.md
       - Security: security.md
       - Monitoring: monitoring.md
