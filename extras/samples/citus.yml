@@ -1,6 +1,7 @@
-# One member of a Citus formation, with etcd as the DCS. Copy it to /etc/patroni/patroni.yml on every machine,
-# readable only by its owner (chown postgres: ... && chmod 600 ...), and change what is marked with <--.
-# Check it:  patroni --validate-config /etc/patroni/patroni.yml
+# One member of a Citus formation whose DCS is etcd (v3 API).
+# Copy this file to /etc/patroni/patroni.yml on every machine, make it readable only by its owner
+# (chown postgres: ... && chmod 600 ...), and change the values that are marked with <--.
+# Check it with: patroni --validate-config /etc/patroni/patroni.yml
 
 scope: batman                  # <-- name of the formation, the same in all groups
 name: coordinator1             # <-- name of this member, unique in the formation
@@ -10,14 +11,14 @@ citus:
   database: citus              # <-- the distributed database, the same in all groups
 
 log:
-  dir: /var/log/patroni        # without it: the journal of systemd
+  dir: /var/log/patroni        # by default, the systemd journal
 
 restapi:
   listen: 10.0.0.1:8008             # <-- this machine's address
   connect_address: 10.0.0.1:8008    # <--
   authentication:
     username: patroni
-    password_file: /etc/patroni/secrets/restapi   # first line of the file; read again at each reload
+    password_file: /etc/patroni/secrets/restapi   # its first line is the password; re-read at each reload
 
 etcd3:
   hosts: [10.0.0.11:2379, 10.0.0.12:2379, 10.0.0.13:2379]   # <-- all members of the etcd cluster
@@ -28,7 +29,7 @@ etcd3:
   #username: patroni
   #password_file: /etc/patroni/secrets/etcd
 
-# Used once in each group, by the member that creates it. Afterwards: patronictl edit-config
+# Used once in each group, by the member that creates it. Afterwards, use patronictl edit-config
 bootstrap:
   dcs:
     ttl: 30
@@ -64,7 +65,7 @@ postgresql:
   pg_hba:                           # every member must let every other one replicate
     - local all all scram-sha-256
     - host replication replicator 10.0.0.0/24 scram-sha-256    # <-- the network of the members
-    - host all all 10.0.0.0/24 scram-sha-256                   # <-- and of all groups and the clients
+    - host all all 10.0.0.0/24 scram-sha-256                   # <-- the network of all groups and the clients
 
 watchdog:
   mode: automatic
