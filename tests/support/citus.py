@@ -27,14 +27,14 @@ Row = tuple[int, str, str, int]
 """The group, role, host and port of a row of pg_dist_node."""
 Change = Callable[[dict[str, Any]], None]
 DATABASE = "citus"
+_BIN = os.environ.get("PATRONI_TEST_CITUS", "")  # read at import, because other tests remove the PATRONI_* variables
 
 
 def citus_bin() -> str:
     """Return the directory of a PostgreSQL that has Citus, or skip the test."""
-    directory = os.environ.get("PATRONI_TEST_CITUS", "")
-    if not shutil.which("postgres", path=directory or os.devnull):
+    if not shutil.which("postgres", path=_BIN or os.devnull):
         pytest.skip("PATRONI_TEST_CITUS does not name the bin directory of a PostgreSQL with Citus")
-    return directory
+    return _BIN
 
 
 def connect(member: Member, **options: Any) -> Any:

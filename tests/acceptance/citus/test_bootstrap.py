@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from tests.support.citus import running_formation
+from tests.support.etcd import etcdctl
 
 PASSWORD = 'it\'s a \\ "hidden" %s word'
 
@@ -39,3 +41,17 @@ def test_a_failed_setup_fails_the_bootstrap() -> None:
         assert member.wait(120) == 1
         assert "Could not set up Citus in database template0" in member.log_text()
         assert formation[0].stored("initialize").created == 0
+
+
+def test_a_refusal_of_citus_is_logged_once() -> None:
+    """The DCS names the coordinator's own server as a worker, which Citus takes for a copy of the coordinator."""
+    with running_formation({0: 1}) as formation:
+        formation.bootstrap()
+        (member,) = formation.members
+        key = {"conn_url": f"postgres://localhost:{member.pg_port}/postgres", "state": "running", "role": "primary"}
+        etcdctl(formation.etcd, "put", "/service/batman/1/members/copy", json.dumps(key))
+        etcdctl(formation.etcd, "put", "/service/batman/1/leader", "copy")
+        refusal = "cannot add itself as a worker"
+        formation.wait(lambda: member.log_text().count(f"ERROR:  Node {refusal}") >= 3, 120, "three attempts")
+        formation[0].until_logged(member, "WARNING: Could not add localhost", refusal)
+        assert member.log_text().count("WARNING: Could not add") == 1
