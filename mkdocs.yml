@@ -51,7 +51,8 @@ nav:
       - Troubleshooting by message: troubleshooting.md
   - Tools:
       - patronictl: patronictl.md
-      - Explain and the decision log: explain.md
+      - Explain: explain.md
+      - Events and the decision log: events.md
       - REST API: rest-api.md
       - Web page: ui.md
   - Reference:

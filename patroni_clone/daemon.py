@@ -40,7 +40,7 @@ from .rest.settings import read_settings
 from .rules.memory.rewind_memory import Rewind
 from .rules.replication import slots
 from .rules.reporting.member_key import Identity
-from .rules.steps import Reason, done
+from .rules.steps import Decision, Reason, done
 from .system import foreign_unit, helper
 from .system.claim import Claim
 from .system.journal import print_fatal
@@ -133,6 +133,7 @@ class _Daemon:
         """`scripts` holds the environment variables that only the user's scripts get."""
         self._config, self._logs, self._notifier, self._scripts = config, logs, notifier, scripts
         self._stopping = False
+        self._stop_cause = ""
         self._serving = False
         self._settled = False
         self._reload_wanted = False
@@ -479,6 +480,7 @@ class _Daemon:
 
     def _serve(self) -> int:
         self._rest.start()
+        self._recorder.noted(Decision(message=f"The daemon has started (patroni_clone {RELEASE})", kind="daemon"))
         self._serving = True
         if self._reload_wanted:
             self._loop.request_reload()
@@ -524,7 +526,9 @@ class _Daemon:
         while not self._stop_alarm.wait(3600):
             pass
         if not self._serving:  # nothing runs yet that would have to be stopped
+            logger.info("The daemon is stopping because %s", self._stop_cause)
             os._exit(0 if self._logs.close() else EXIT_LOG_LOST)
+        self._loop.report_stop(self._stop_cause)
         self._loop.stop()
         self._notifier.stopping()
         while True:  # until the process exits, because the shutdown checkpoint has no time limit
@@ -582,7 +586,7 @@ class _Daemon:
 
     def _store_changed(self, key: str, kind: ChangeKind) -> None:
         if kind == "evicted":
-            self._on_stop_signal(signal.SIGTERM, None)
+            self._request_stop("its pod has been deleted or replaced")
         elif self._serving:
             self._loop.store_changed(key, kind)
 
@@ -601,6 +605,10 @@ class _Daemon:
     # ---------------------------------------------------------------- signal handlers: they take no locks
 
     def _on_stop_signal(self, number: int, frame: FrameType | None) -> None:
+        self._request_stop(f"it received {signal.Signals(number).name}")
+
+    def _request_stop(self, cause: str) -> None:
+        self._stop_cause = self._stop_cause or cause
         self._stopping = True
         self._stop_alarm.set()
 

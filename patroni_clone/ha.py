@@ -47,7 +47,7 @@ from .rules.memory.election_memory import VoteRequest
 from .rules.memory.rewind_memory import Rewind
 from .rules.model import Observation
 from .rules.replication import slots
-from .rules.reporting import status
+from .rules.reporting import status, story
 from .rules.reporting.member_key import record
 from .rules.steps import Decision, Demote, Reason, done
 
@@ -133,6 +133,13 @@ class HaLoop:
         """End the loop. A signal handler may call this."""
         self._stop = True
         self._alarm.set()
+
+    def report_stop(self, cause: str) -> None:
+        """Log and record why the daemon is about to stop. This never raises."""
+        with logged:
+            text = f"The daemon is stopping because {cause}"
+            logger.info("%s", text)
+            self._state.note(Decision(message=text, kind="daemon"))
 
     @property
     def stopping(self) -> bool:
@@ -287,6 +294,7 @@ class HaLoop:
                 self._scheduler.sleep()
         if self._state.fatal is not None:
             logger.critical("%s", self._state.fatal)
+            self.report_stop("of the error that it has just logged")
         Shutdown(self._state, self._action, self._touch, self.on_silence).leave(pause=self._dynamic.pause)
         self._enforcer.end()
         self._requests.close()
@@ -377,6 +385,8 @@ class HaLoop:
         for _ in range(20):
             decision = cycle.decide(obs, features=self._rules)
             self.on_decision(obs, decision)
+            with logged:
+                self._tell_story(obs, decision)
             self._report(decision)
             obs = self._executor.carry_out(decision.steps, obs)
             if decision.message is not None:
@@ -480,6 +490,15 @@ class HaLoop:
     @property
     def _dynamic(self) -> Dynamic:
         return self._state.dynamic(self._state.view)
+
+    def _tell_story(self, obs: Observation, decision: Decision) -> None:
+        """Log and record what the decision adds to the story of a failover or switchover."""
+        state = self._state
+        before, state.story = state.story, story.Story()  # a story that raises an exception is dropped, not retried
+        state.story, sentences = story.advance(before, obs, decision)
+        for sentence in sentences:
+            (logger.warning if sentence.warning else logger.info)("%s", sentence.text)
+            state.note(Decision(message=sentence.text, kind=sentence.kind))
 
     @staticmethod
     def _report(decision: Decision) -> None:

@@ -19,6 +19,7 @@ except ModuleNotFoundError as missing:
     print(f"error: {missing.name} is not installed. In a checkout: pip install .", file=sys.stderr)
     sys.exit(2)
 
+from . import RELEASE
 from .features.upgrade import attachments as upgrade
 from .loop.recorder import ROUTINE
 from .loop.wire import WireError, decode, encode
@@ -31,6 +32,7 @@ from .system.arguments import Parser
 
 _RULES = (upgrade.UPGRADE.rules,)
 _TYPES = (upgrade.RECORDED_TYPES,)
+_SENTENCES = ("message", "text", "why")
 
 
 class Replayed(Struct, frozen=True):
@@ -41,10 +43,18 @@ class Replayed(Struct, frozen=True):
     decision: Decision
     recorded: Any
     now: Any
+    reworded: bool = False
+    """Another release has made the recording, so its messages may be worded differently."""
 
     @property
     def same(self) -> bool:
-        return bool(_comparable(self.recorded) == _comparable(self.now))
+        return bool(self._wording(_comparable(self.recorded)) == self._wording(_comparable(self.now)))
+
+    def _wording(self, value: Any) -> Any:
+        """Return the encoded value, with its sentences blanked if they may have been reworded."""
+        if self.reworded and isinstance(value, dict):
+            return {k: "" if k in _SENTENCES and isinstance(v, str) else self._wording(v) for k, v in value.items()}
+        return [self._wording(item) for item in value] if self.reworded and isinstance(value, list) else value
 
 
 def _comparable(decision: Any) -> Any:
@@ -61,18 +71,18 @@ def replay(path: Path, damaged: Callable[[str], None] | None = None) -> Iterator
         for number, text in enumerate(file, 1):
             place = f"{path}:{number}"
             try:
-                obs, recorded = _parse_line(place, text)
+                obs, recorded, release = _parse_line(place, text)
             except WireError as error:
                 if damaged is None:
                     raise
                 damaged(str(error))
                 continue
             decision = cycle.decide(obs, features=_RULES)
-            yield Replayed(place, obs, decision, recorded, json.loads(json.dumps(encode(decision))))
+            yield Replayed(place, obs, decision, recorded, json.loads(json.dumps(encode(decision))), release != RELEASE)
 
 
-def _parse_line(place: str, text: str) -> tuple[Observation, Any]:
-    """Return the observation and the recorded decision of one line."""
+def _parse_line(place: str, text: str) -> tuple[Observation, Any, object]:
+    """Return the observation and the recorded decision of one line, and the release that has written it."""
     try:
         entry = json.loads(text)
         journal = "observation" not in entry and "reasons" in entry
@@ -87,7 +97,7 @@ def _parse_line(place: str, text: str) -> tuple[Observation, Any]:
         raise WireError(f"{place}: this is a journal; what can be replayed is in the file *.flight.jsonl beside it")
     if not isinstance(obs, Observation):
         raise WireError(f"{place}: the observation is missing")
-    return obs, recorded
+    return obs, recorded, entry.get("release")
 
 
 def _as_written_now(decision: Any) -> Any:

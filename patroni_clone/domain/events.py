@@ -45,7 +45,8 @@ class Selection(Struct, frozen=True):
     def apply(self, events: Iterable[Event]) -> list[Event]:
         """Return the selected events without duplicates, oldest first."""
         wanted = (e for e in dict.fromkeys(events) if self.covers(e.time) and (not self.kinds or e.kind in self.kinds))
-        return sorted(wanted, key=lambda event: event.time)[-self.limit :]
+        # A sentence of a story has the time of its cycle, and introduces that cycle's entry.
+        return sorted(wanted, key=lambda e: (e.time, e.kind not in ("failover", "switchover")))[-self.limit :]
 
     @property
     def path(self) -> str:

@@ -25,6 +25,8 @@ _KIND_OF_STEP = {
 }
 _KIND_OF_REASON = {
     "request": "request",
+    "checkpoint": "promotion",
+    "busy": "server",
     "store": "dcs",
     **dict.fromkeys(("server", "data directory", "able", "guardian", "bootstrap"), "server"),
 }

@@ -23,7 +23,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from .. import __version__
+from .. import RELEASE, __version__
 from ..domain.events import Event, Selection
 from ..domain.health import Vitals
 from ..domain.python310 import UTC
@@ -163,6 +163,7 @@ class Recorder:
         self._resting: tuple[m.Observation, s.Decision] | None = None  # the last idle cycle
         self._repeated = False  # whether the last two idle cycles were equal
         self._leader: str | None = None
+        self._cycle_time: datetime | None = None
         self._paused = False
         self._written: tuple[str | None, tuple[str, ...]] | None = None
         self._waiting: queue.Queue[tuple[list[Any], _Entry | None] | None] = queue.Queue(_BACKLOG)
@@ -189,7 +190,7 @@ class Recorder:
     def decided(self, obs: m.Observation, decision: s.Decision) -> None:
         """Record an observation and the decision that the rules made for it."""
         self._recent.append((obs, decision))
-        self._member, self._leader = obs.name, obs.cluster.leader_name
+        self._member, self._leader, self._cycle_time = obs.name, obs.cluster.leader_name, obs.wall
         if obs.pause is not self._paused:
             self._paused = obs.pause
             self.noted(_PAUSED if obs.pause else _RESUMED)
@@ -235,9 +236,11 @@ class Recorder:
     def noted(self, decision: s.Decision) -> None:
         """Record an action or a refusal outside the cycles. It appears only in the decision log, because the rules did
         not produce it and could not replay it."""
-        if self._is_new(decision):
+        if decision.kind or self._is_new(decision):
             self._on_entry(decision)
-            entry = _Entry(datetime.now(UTC), self._member, self._leader, decision)
+            # A sentence of a story gets the time of its cycle, so that it sorts before the entry of that cycle.
+            at = self._cycle_time if decision.kind not in ("", "daemon") else None
+            entry = _Entry(at or datetime.now(UTC), self._member, self._leader, decision)
             self._entries.append(entry)
             with suppress(queue.Full):
                 self._waiting.put_nowait(([], entry))
@@ -354,5 +357,6 @@ def line(obs: m.Observation, decision: s.Decision, known: dict[int, Any] | None 
         "recorded": datetime.now(UTC).isoformat(),
         "observation": encode(obs, known),
         "decision": encode(decision, known),
+        "release": RELEASE,
     }
     return json.dumps(content, separators=(",", ":"))

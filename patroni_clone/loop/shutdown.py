@@ -8,7 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from ..domain.cluster import Status
-from ..domain.model import Role, ShutdownLsns, StopMode
+from ..domain.model import PgState, Role, ShutdownLsns, StopMode
 from ..rules.failover import candidates
 from ..rules.health import assessment, step_down
 from ..rules.memory import handover_memory, health_memory
@@ -225,6 +225,10 @@ class Shutdown:
         parts, state = self._parts, self._state
         if state.lease.renew_while_stopping(state.view.leader):
             return
-        if parts.server.current()[1] in (Role.PRIMARY, Role.PROMOTED) and not state.drained:
-            logger.error("The leader key was lost before PostgreSQL had stopped: stopping it immediately")
+        pg_state, role = parts.server.current()
+        if role in (Role.PRIMARY, Role.PROMOTED) and not state.drained:
+            if pg_state not in (PgState.STOPPED, PgState.CRASHED):  # it may have stopped while the DCS was being asked
+                logger.error(
+                    "The leader lock could not be renewed during the shutdown. Stopping PostgreSQL immediately"
+                )
             parts.server.stop(StopMode.IMMEDIATE, timeout=_KILL_SECONDS)

@@ -17,6 +17,7 @@ from ..domain.node import ScheduledRestart
 from ..rules.failover.failsafe import led_by
 from ..rules.memory import LoopMemory, promotion_memory, rewind_memory
 from ..rules.model import Answers, Observation
+from ..rules.reporting.story import Story
 from ..rules.steps import Decision, UpdateMemory
 from .consent_poller import ConsentPoller
 from .failsafe import FailsafeState
@@ -70,6 +71,7 @@ class LoopState:
         self.failsafe = FailsafeState(self.parts.name, self.parts.runtime.monotonic)
         self.lease = Lease(self.parts, self.failsafe, self.publish, self.clean_end)
         self.consent_poller = ConsentPoller(self.parts, self.lease)
+        self.story = Story()
         self._dynamic = Dynamic()
 
     def dynamic(self, view: Cluster) -> Dynamic:

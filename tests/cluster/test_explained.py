@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from patroni_clone.demo.members import Member
 from patroni_clone.replay import replay
 from tests.support.cluster import REPLICATION, REST_LOGIN, REWIND, SUPERUSER, TestCluster, running_cluster
 
@@ -56,12 +57,40 @@ def test_a_dry_run_writes_nothing(cluster: TestCluster) -> None:
     assert cluster.leader() is leader
 
 
+def check_story(cluster: TestCluster, former: Member, new: Member) -> None:
+    """The log, the events and the history tell the switchover, and a restart of the new leader's daemon is quiet."""
+    cluster.until_logged(new, "Switchover: no commit was lost")
+    story = [line.partition(": ")[2] for line in new.log_text().splitlines() if ": Switchover: " in line]
+    assert f"promoting {new.name}, because it is the requested candidate" in " ".join(story)
+    assert "Writes stopped for" in story[-2]
+
+    def events() -> list[dict[str, str]]:
+        document = json.loads(cluster.ctl("events", "--kind", "switchover", "--since", "1h", "-f", "json"))
+        return [] if document["unreachable"] else list(document["events"])
+
+    told = cluster.wait(events, 60, "the events of all members")
+    assert [event["message"] for event in told if event["member"] == new.name] == story
+    assert any(event["member"] == former.name for event in told)
+    cluster.wait(lambda: f"switchover from {former.name}" in cluster.ctl("history"), 60, "the reason in the history")
+    cluster.pause()
+    assert cluster.stop_daemon(new) == 0
+    since = new.log_size()
+    new.start()
+    cluster.until_logged(new, "the leader with the lock", since=since)
+    cluster.resume()
+    cluster.settle()
+    assert "recovery_target" not in new.log_text(since)
+
+
 def test_a_switchover_replays_identically(cluster: TestCluster) -> None:
     leader, candidate = cluster.settle(), cluster.replicas()[-1]
     cluster.ctl("switchover", "--force", "--candidate", candidate.name)
     cluster.settle()
+    check_story(cluster, leader, candidate)
     for member in cluster.members:
         assert cluster.stop_daemon(member) == 0
+        assert "The daemon is stopping because it received SIGTERM" in member.log_text()
+        assert "could not be renewed" not in member.log_text()
     messages: dict[str, list[str]] = {}
     reasons: list[str] = []
     for member in cluster.members:

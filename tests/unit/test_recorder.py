@@ -350,7 +350,7 @@ def test_the_fence_tells_why_it_stopped_the_server() -> None:
     world.run(2 * world.ttl)
     leader.thaw()
     world.kernel.run_until(world.kernel.now + 1.0)
-    (fence,) = seen
+    (fence,) = (decision for decision in seen if not decision.kind)
     (reason,) = fence.reasons
     assert (fence.message, reason.test, reason.limit) == ("fenced myself", "lock", 30)
     assert reason.age is not None

@@ -75,6 +75,7 @@ def test_a_flight_recording_replays_alike(files: Path, name: str, tmp_path: Path
         if then != now and f"{files.parent.name}/{name}:{count}" not in DECIDES_OTHERWISE:
             differing.append((f"{name}:{count}", found.recorded, found.now))
     assert differing == []
+    assert all(found.reworded for found in replay(tmp_path / f"{name}.jsonl"))
     assert count == len((tmp_path / f"{name}.jsonl").read_text().splitlines()) > 0
 
 

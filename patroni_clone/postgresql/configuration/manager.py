@@ -52,6 +52,7 @@ class Configuration:
         self.outdated = False
         self.recovery: dict[str, str] | None = None
         self._rejected_recovery: dict[str, str] = {}
+        self._left_by_promotion: dict[str, str] = {}
         self.synchronous_standby_names: str | None = None
         self.hot_standby_feedback = False
         self.hot_standby = True
@@ -103,7 +104,7 @@ class Configuration:
             self.files.prepare()
             self.files.write_postgresql_conf(
                 wanted,
-                self._accepted_recovery(),
+                self._accepted_recovery() or self._left_by_promotion,
                 self.runtime.major,
                 strip_auto=not self.keep_recovery,
                 own_hba=self.trusting,
@@ -143,7 +144,7 @@ class Configuration:
         `control` is empty for a primary, which needs no minimum values from pg_control.
         """
         wanted = self.wanted()
-        self.runtime.pending_restart = {}
+        self.runtime.pending_restart, self._left_by_promotion = {}, {}
         if control.labels:
             wanted, self.runtime.pending_restart = parameters.raised_for_standby(wanted, control, self.runtime.major)
         wanted, more = raised_for_data(wanted, control, self.runtime.settings, self.runtime.major)
@@ -425,6 +426,8 @@ class Configuration:
             self.written = {name: value for name, value in rows if name not in _PER_MEMBER}
             if in_recovery:
                 self.recovery = {**self._recovery_in_force(), "standby_mode": "on"}
+            else:
+                self._left_by_promotion = recovery.fixed_until_restart(self.written, runtime.major)
             former = self.files.hba_content()
             new_hba = self._write_checked_hba(former)
             self.files.write_ident(runtime.config_role)

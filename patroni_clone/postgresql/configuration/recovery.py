@@ -335,6 +335,16 @@ def values_in_force(rows: Sequence[SettingRow]) -> dict[str, str]:
     return values
 
 
+def fixed_until_restart(written: Mapping[str, str], major: int) -> dict[str, str]:
+    """Return the recovery settings that must stay in the file of a promoted primary until it restarts.
+
+    They have no effect there, but PostgreSQL reports an error at every reload if they are removed. A real recovery
+    target is never kept.
+    """
+    names = (name for name in RECOVERY_PARAMETERS if name in written and _context(name, major) == "postmaster")
+    return {} if target_action(written) else {name: written[name] for name in names}
+
+
 def recovery_conf_rows(settings: PgSettings) -> list[SettingRow]:
     """Return the settings in recovery.conf (before PostgreSQL 12), or none if it cannot be read."""
     values = _read_settings(os.path.join(settings.data_dir, RECOVERY_CONF))

@@ -1,0 +1,99 @@
+"""What a promotion has cost: how long writes stopped, and which commits may be lost.
+
+The new primary cannot ask the former one, so each sentence says what it is based on.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from msgspec import Struct
+
+from ...domain.values import format_lsn
+from ..failover import clean_stop, history
+from ..model import Observation
+
+_RECENT_SECONDS = 600.0  # An older commit shows only that the cluster was idle.
+
+
+class Facts(Struct, frozen=True, kw_only=True):
+    """What the winner of an election has observed. Times are monotonic seconds."""
+
+    former: str
+    """The name of the former primary."""
+    won: Observation
+    """When it decided to acquire the lock. The DCS keys still describe the former primary."""
+    promoted: Observation
+    """When it began the promotion."""
+    primary: Observation
+    """When it first saw its server as a primary."""
+    free_since: float
+    requested_at: float | None = None
+    """When it saw the request for a switchover."""
+    unproven: bool = False
+    own_timeline: int = 0
+    """The timeline on which it was the primary, if it is the former primary itself."""
+
+
+def outage(facts: Facts) -> str:
+    """Return the measured time without a leader, and an upper bound of the time without writes if there is one."""
+    obs = facts.primary
+    measured = obs.now - facts.free_since
+    text = f"{obs.name} became the primary on timeline {obs.server.timeline}"
+    text += f", {measured:.1f} s after it found the leader lock free"
+    since_commit = _since_last_commit(facts, measured)
+    since_request = None if facts.requested_at is None else obs.now - facts.requested_at
+    if since_request is not None and (since_commit is None or since_request < since_commit):
+        text += f". Writes stopped for about {since_request:.1f} s at most, counted from when it saw the request"
+    elif since_commit is not None:
+        text += f". Writes stopped for at most {since_commit:.1f} s, counted from the last commit that it had replayed"
+    else:
+        text += ". How long writes had stopped before that is unknown, because it has replayed no recent commit"
+    waits = obs.server.standbys_required and obs.server.synchronous_standby_names
+    if waits and not any(sender.sync_state in ("sync", "quorum") for sender in obs.server.walsenders):
+        text += ". Commits still wait for a synchronous standby"
+    return text
+
+
+def _since_last_commit(facts: Facts, measured: float) -> float | None:
+    """Return the seconds since the last replayed commit, or None if it is old, or if the clocks obviously differ."""
+    try:
+        committed = datetime.fromisoformat(facts.promoted.server.replayed_timestamp or "")
+        seconds = (facts.primary.wall - committed).total_seconds()
+    except (ValueError, TypeError):
+        return None
+    return seconds if measured <= seconds <= measured + _RECENT_SECONDS else None
+
+
+def loss(facts: Facts) -> tuple[str, bool]:
+    """Return what may be lost and why, and True if nothing is."""
+    won, former, me = facts.won, facts.former, facts.won.name
+    before = won.memory.election.last_led_view
+    if before is not None and before.initialized and before.initialize != won.server.system_identifier:
+        return f"{me} has other data than {former} had, as after a rollback, so the loss is unknown", False
+    end = max(facts.promoted.server.position, facts.primary.server.timeline_begun)
+    stop, newest = clean_stop.last(won), history.newest(won.cluster)
+    if clean_stop.has_commits(facts.promoted, stop):
+        return f"no commit was lost, because {me} has every commit that {former} had flushed when it stopped", True
+    known = _known_end(won)
+    if facts.own_timeline == won.server.timeline >= max(newest, 1) and end >= known:
+        return f"no commit was lost, because {me} was the last primary", True
+    if (won.sync_active or won.quorum_active) and not facts.unproven:
+        return f"no commit that waited for synchronous replication was lost, because {me} has all of them", True
+    if 0 < won.server.timeline < newest:
+        return f"commits on timeline {newest} may be lost, because {me} had not reached that timeline", False
+    if stop is not None and stop.needed > end:
+        text = f"the commits in {stop.needed - end} bytes of WAL are lost, because {former} had reached"
+        return f"{text} {format_lsn(stop.needed)} when it stopped, and {me} only {format_lsn(end)}", False
+    if known > end:
+        text = f"at least {known - end} bytes of WAL are lost, because {former} had reached {format_lsn(known)}"
+        return f"{text} and {me} only {format_lsn(end)}. Later commits, if there were any, are lost too", False
+    text = f"{me} has all WAL that {former} is known to have written (up to {format_lsn(end)})"
+    why = "the failover was forced without a quorum" if won.quorum_active else f"replication to {me} was asynchronous"
+    return f"{text}. Later commits, if there were any, are lost because {why}", False
+
+
+def _known_end(won: Observation) -> int:
+    """Return the furthest position that the former primary is known to have reached."""
+    peers = (a.position for a in won.answers.peers.values() if not a.error and a.timeline == won.server.timeline)
+    return max(won.cluster.status.optime, won.memory.election.failsafe_lsn, won.server.latest_end_lsn, *peers)

@@ -1,0 +1,247 @@
+"""The story of a failover or switchover, in the few sentences that an operator needs first.
+
+The loop passes every observation and decision to `advance`, and logs the sentences that it returns. No rule reads a
+`Story`, so it cannot change a decision. Each member tells only what it has seen:
+
+* The primary reports the request when it begins to step down.
+* Every standby reports why the leader lock is free, and who holds it next.
+* The winner reports why it is promoted. Once it is the primary, it reports the outage and the loss; see `outcome`.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.cluster import Failover, primary_role
+from ...domain.model import Role
+from ...domain.values import format_lsn
+from .. import steps as s
+from ..failover import clean_stop, history
+from ..failover.candidates import requested
+from ..model import Observation
+from ..remote_cluster import remote
+from . import outcome
+
+FAILOVER, SWITCHOVER, PROMOTION = "failover", "switchover", "promotion"
+"""The kinds of events. A promotion is neither of the others, because the leader remains the same."""
+
+
+class Sentence(Struct, frozen=True):
+    """A line for the log, which is also an event of this `kind`."""
+
+    kind: str
+    text: str
+    warning: bool = False
+
+
+class Incident(Struct, frozen=True):
+    """One change of the leader, from the first sight of the free lock until the new leader is known or promoted."""
+
+    free_since: float
+    kind: str = ""
+    """Empty until the cause has been reported."""
+    won: Observation | None = None
+    """The observation with which this member decided to acquire the lock."""
+    unproven: bool = False
+    """See `steps.Acquire`."""
+    promoted: Observation | None = None
+    """The observation with which this member began its promotion."""
+
+
+class Story(Struct, frozen=True):
+    """What a member remembers in order to tell the next or the current story."""
+
+    leader: str | None = None
+    """The last holder of the leader lock."""
+    was_primary: bool = False
+    """Whether that member has been seen as a primary."""
+    own_timeline: int = 0
+    """The timeline on which this member was last seen as a primary."""
+    request: Failover | None = None
+    """The last immediate request while that member held the lock."""
+    requested_at: float | None = None
+    """When this member first saw the request, if the primary was running then."""
+    incident: Incident | None = None
+    history_reason: str = ""
+    """The reason in `/history` for this member's promotion, or '' if it is unknown."""
+
+
+def advance(story: Story, obs: Observation, decision: s.Decision) -> tuple[Story, list[Sentence]]:
+    """Return the story after this decision, and the sentences to log before its steps are carried out."""
+    if obs.dcs_error is not None:
+        return story, []
+    if obs.memory.bootstrap.bootstrapping:
+        return _note_leader(story, obs), []
+    if obs.cluster.unlocked:
+        return _without_leader(story, obs, decision)
+    if obs.owner and not remote.configured(obs):
+        return _as_leader(story, obs, decision)
+    return _note_leader(replace(story, incident=None, history_reason=""), obs), _new_leader(story, obs)
+
+
+def _note_leader(story: Story, obs: Observation) -> Story:
+    leader, request = obs.cluster.leader_member, requested(obs.cluster)
+    primary = obs.server.primary if obs.owner else leader is not None and primary_role(leader.role or "")
+    same = story.leader == obs.cluster.leader_name
+    requested_at = story.requested_at if same and request == story.request else None
+    if request is not None and request != story.request and primary and leader and leader.state == "running":
+        requested_at = obs.now
+    return replace(
+        story,
+        leader=obs.cluster.leader_name,
+        was_primary=primary or (same and story.was_primary),
+        own_timeline=obs.server.timeline if obs.server.in_recovery is False else story.own_timeline,
+        request=request,
+        requested_at=requested_at,
+    )
+
+
+def _new_leader(story: Story, obs: Observation) -> list[Sentence]:
+    """Report a change of the leader that does not promote this member."""
+    leader, told = obs.cluster.leader_name, story.incident.kind if story.incident else ""
+    if not told and story.leader in (None, leader):
+        return []
+    kind = SWITCHOVER if story.request is not None and story.request.leader else FAILOVER
+    kind = kind if told in ("", PROMOTION) else told
+    if leader == story.leader:
+        return [Sentence(kind, f"No {kind} took place, because {leader} holds the leader lock again")]
+    instead = f" instead of {story.leader}" if story.leader else ""
+    return [_sentence(kind, f"{leader} now holds the leader lock{instead}")]
+
+
+def _sentence(kind: str, text: str, *, warning: bool = False) -> Sentence:
+    if kind == PROMOTION and text.startswith("promoting"):
+        return Sentence(kind, f"P{text[1:]}", warning)
+    return Sentence(kind, f"{kind.capitalize()}: {text}", warning)
+
+
+def _begins(decision: s.Decision, procedure: type[s.Procedure]) -> bool:
+    return any(isinstance(step, s.Begin) and isinstance(step.procedure, procedure) for step in decision.steps)
+
+
+# ------------------------------------------------------------------------------------------ what has happened
+
+
+def _without_leader(story: Story, obs: Observation, decision: s.Decision) -> tuple[Story, list[Sentence]]:
+    """Report once why the lock is free. That waits for the election, which finds out whether the primary answers."""
+    if not obs.cluster.initialized or obs.server.in_recovery is not True:
+        return story, []
+    acquire = next((step for step in decision.steps if isinstance(step, s.Acquire)), None)
+    incident, sentences = story.incident or Incident(obs.now), []
+    if (stop := clean_stop.last(obs)) is not None and stop.members[0] != story.leader:
+        story = replace(story, leader=stop.members[0], was_primary=not remote.configured(obs), request=None)
+    request = requested(obs.cluster)
+    answer = obs.answers.peers.get(story.leader or "")
+    still_primary = answer is not None and not answer.error and not answer.in_recovery
+    expected = story.leader not in (None, obs.name) and not still_primary and (request is not None or not obs.pause)
+    if not incident.kind and (acquire is not None or (expected and decision.message is not None)):
+        incident = replace(incident, kind=_kind(story, obs))
+        sentences.append(_sentence(incident.kind, _cause(story, obs), warning=request is None and stop is None))
+    if acquire is not None:
+        incident = replace(incident, kind=_kind(story, obs), won=obs, unproven=acquire.unproven, promoted=None)
+    return replace(story, incident=incident), sentences
+
+
+def _kind(story: Story, obs: Observation) -> str:
+    """A requested switchover becomes a failover if the primary fails before it has stopped cleanly."""
+    if story.leader == obs.name:
+        return PROMOTION
+    request = requested(obs.cluster)
+    clean = clean_stop.last(obs) is not None or remote.configured(obs)
+    return SWITCHOVER if request is not None and request.leader and clean else FAILOVER
+
+
+def _describe_request(request: Failover) -> str:
+    source, target = f" from {request.leader}" if request.leader else "", request.target or "any member"
+    return f"an operator requested a {SWITCHOVER if request.leader else FAILOVER}{source} to {target}"
+
+
+def _cause(story: Story, obs: Observation) -> str:
+    request, fate = requested(obs.cluster), _fate(story, obs)
+    return fate if request is None else f"{_describe_request(request)}. {fate[0].upper()}{fate[1:]}"
+
+
+def _fate(story: Story, obs: Observation) -> str:
+    """Return what has become of the last leader and its lock."""
+    if story.leader is None:
+        return "the leader lock was already free when this daemon started"
+    who = f"the {'primary' if story.was_primary else 'leader'} {story.leader}"
+    if clean_stop.last(obs) is not None:
+        return f"{who} has stopped and released the leader lock"
+    if story.leader == obs.name:
+        return f"{who} had lost or released the leader lock, and finds it still free"
+    answer = obs.answers.peers.get(story.leader)
+    lock = "has expired" if obs.cluster.member(story.leader) is None else "has expired or was released"
+    if answer is None:
+        return f"the leader lock of {who} {lock}"
+    state = f"is down or unreachable ({answer.error})" if answer.error else "now runs as a standby"
+    return f"{who} {state}, and its leader lock {lock}"
+
+
+# ------------------------------------------------------------------------------------------ the lock holder
+
+
+def _as_leader(story: Story, obs: Observation, decision: s.Decision) -> tuple[Story, list[Sentence]]:
+    incident, request = story.incident, requested(obs.cluster)
+    if _begins(decision, s.Promote):
+        return _promotion(story, obs)
+    if incident is not None and incident.won is not None and obs.server.in_recovery is not False:
+        return story, []  # The promotion is still to come, or is in progress.
+    sentences = []
+    if incident is not None and incident.won is not None and incident.promoted is not None:
+        sentences = _outcome(story, incident, obs)
+    if request is not None and _begins(decision, s.GracefulDemote):
+        text = f"{_describe_request(request)}, so {obs.name} stops PostgreSQL and hands over the leader lock"
+        sentences.append(_sentence(SWITCHOVER if request.leader else FAILOVER, text))
+    return _note_leader(replace(story, incident=None), obs), sentences
+
+
+def _promotion(story: Story, obs: Observation) -> tuple[Story, list[Sentence]]:
+    incident = story.incident
+    if incident is None or incident.won is None:
+        drill = obs.server.role is Role.STANDBY_LEADER
+        why = "the cluster is no longer a standby cluster" if drill else "it holds the leader lock and runs read-only"
+        reason = history.STANDBY_CLUSTER_PROMOTED if drill else ""
+        return replace(story, history_reason=reason), [_sentence(PROMOTION, f"promoting {obs.name}, because {why}")]
+    won, source = incident.won, f" from {story.leader}" if story.leader else ""
+    request = requested(won.cluster)
+    manual = "manual " if request is not None and not request.leader else ""
+    reason = history.PROMOTED_AGAIN if story.leader == obs.name else f"{manual}{incident.kind}{source}"
+    sentence = _sentence(incident.kind, f"promoting {obs.name}, because {_merit(won)}")
+    return replace(story, incident=replace(incident, promoted=obs), history_reason=reason), [sentence]
+
+
+def _merit(won: Observation) -> str:
+    """Return why this member has won the election."""
+    request, sync = requested(won.cluster), won.cluster.sync
+    if request is not None and request.candidate == won.name:
+        return "it is the requested candidate"
+    if (won.sync_active or won.quorum_active) and (sync.leader or "").lower() == won.name.lower():
+        return "it was the last primary in synchronous mode"
+    if won.sync_active and sync.lists(won.name):
+        return "it is a synchronous standby"
+    others = [f"{a.name} at {format_lsn(a.position)}" for a in won.answers.peers.values() if not a.error]
+    positions = ", ".join((f"{won.name} is at {format_lsn(won.server.position)}", *others))
+    if won.quorum_active:
+        return f"it has won the quorum election ({positions})"
+    if not others:
+        return f"no other candidate has reported its WAL position ({positions})"
+    return f"no other candidate that answered has more WAL ({positions})"
+
+
+def _outcome(story: Story, incident: Incident, obs: Observation) -> list[Sentence]:
+    assert incident.won is not None
+    assert incident.promoted is not None
+    facts = outcome.Facts(
+        former=story.leader or "the former primary",
+        won=incident.won,
+        promoted=incident.promoted,
+        primary=obs,
+        free_since=incident.free_since,
+        requested_at=story.requested_at if incident.kind == SWITCHOVER else None,
+        unproven=incident.unproven,
+        own_timeline=story.own_timeline if story.leader == obs.name else 0,
+    )
+    loss, lossless = outcome.loss(facts)
+    return [_sentence(incident.kind, outcome.outage(facts)), _sentence(incident.kind, loss, warning=not lossless)]

@@ -1,0 +1,107 @@
+"""What the winner of an election reports about the outage and the loss, and what it writes to `/history`."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from patroni_clone.domain.cluster import CleanStop, Failover, History, Status, SyncState
+from patroni_clone.domain.model import HistoryLine, PeerAnswer, ServerSnapshot
+from patroni_clone.rules.failover import history
+from patroni_clone.rules.reporting.story import Sentence, Story, advance
+from patroni_clone.rules.steps import Acquire, Begin, Decision, Promote, ask, done
+from tests.support.rules import NOON, POSITION, PRIMARY, STANDBY, answered, cluster, mentions, observation, peer, peers
+
+DEAD = PeerAnswer("n2", error="timed out")
+SYNC = {"dynamic": {"synchronous_mode": True}, "sync": SyncState("n2", ("n1",), revision=1)}
+SWITCHOVER = Failover("n2", "n1", revision=7)
+
+
+def stopped_at(position: int) -> Status:
+    return Status(position, clean_stop=CleanStop(position, 1, ("n2",)))
+
+
+def promote(
+    standby: ServerSnapshot = STANDBY, dynamic: Any = None, unproven: bool = False, **keys: Any
+) -> tuple[Story, list[Sentence]]:
+    """n1 follows n2 at second 0, finds the lock free at 20, and is the primary at 23."""
+    promoted = replace(PRIMARY, timeline=2, timeline_begun=POSITION)
+    cycles = (
+        (0, standby, "n2", done("following")),
+        (20, standby, None, ask(Acquire(unproven))),
+        (20, standby, "n1", done("promoting", Begin("promote", Promote(10)))),
+        (22, standby, "n1", done("waiting")),
+        (23, promoted, "n1", Decision()),
+        (23, promoted, "n1", done("leading")),
+    )
+    story, told = Story(), []
+    for second, server, leader, decision in cycles:
+        obs = observation(server, cluster(leader, **keys), dynamic)
+        obs = replace(obs, now=1000.0 + second, wall=NOON + timedelta(seconds=second))
+        story, sentences = advance(story, answered(obs, peers=peers(DEAD, peer("n3", POSITION - 8))), decision)
+        told += sentences
+    return story, told
+
+
+def test_a_crash_is_told_in_four_sentences() -> None:
+    story, (cause, merit, outage, loss) = promote(replace(STANDBY, replayed_timestamp=str(NOON - timedelta(seconds=5))))
+    assert mentions(cause.text, "Failover", "primary n2", "unreachable", "timed out", "expired")
+    assert mentions(merit.text, "promoting n1", "0/5000000", "n3 at 0/4FFFFF8")
+    assert mentions(outage.text, "timeline 2", "3.0 s", "at most 28.0 s")
+    assert mentions(loss.text, "asynchronous")
+    assert (cause.warning, loss.warning, story.history_reason) == (True, True, "failover from n2")
+
+
+@pytest.mark.parametrize("age", [None, -22.0, 86400.0], ids=["no commit", "clocks differ", "idle"])
+def test_no_upper_bound_is_invented(age: float | None) -> None:
+    committed = None if age is None else str(NOON - timedelta(seconds=age))
+    outage = promote(replace(STANDBY, replayed_timestamp=committed))[1][2].text
+    assert (mentions(outage, "unknown"), mentions(outage, "at most")) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("given", "lossless", "words"),
+    [
+        ({"status": Status(POSITION + 700)}, False, "at least 700 bytes"),
+        ({"standby": replace(STANDBY, latest_end_lsn=POSITION + 90)}, False, "at least 90 bytes"),
+        ({"status": stopped_at(POSITION)}, True, "no commit was lost"),
+        ({"status": stopped_at(POSITION + 64)}, False, "64 bytes"),
+        ({"status": Status(POSITION, announced=2)}, False, "timeline 2"),
+        ({**SYNC, "status": Status(POSITION + 700)}, True, "waited for synchronous replication"),
+        ({**SYNC, "status": Status(POSITION + 700), "unproven": True}, False, "at least 700 bytes"),
+    ],
+)
+def test_the_loss(given: dict[str, Any], lossless: bool, words: str) -> None:
+    loss = promote(**given)[1][-1]
+    assert (not loss.warning, mentions(loss.text, words)) == (lossless, True), loss.text
+
+
+@pytest.mark.parametrize(
+    ("keys", "kind", "reason"),
+    [
+        ({"failover": SWITCHOVER, "status": stopped_at(POSITION)}, "switchover", "switchover from n2"),
+        ({"failover": SWITCHOVER}, "failover", "failover from n2"),  # n2 has crashed during the switchover
+        ({"failover": Failover(None, "n1", revision=7)}, "failover", "manual failover from n2"),
+    ],
+)
+def test_a_request_is_named(keys: dict[str, Any], kind: str, reason: str) -> None:
+    story, told = promote(**keys)
+    assert ({sentence.kind for sentence in told}, story.history_reason) == ({kind}, reason)
+    assert mentions(told[0].text, "an operator requested")
+    assert mentions(told[2].text, "23.0 s") is (kind == "switchover")
+
+
+def test_the_history_keeps_earlier_reasons_and_those_of_a_point_in_time_recovery() -> None:
+    lines = [HistoryLine(n, 100 * n, history.NO_REASON, "2030") for n in (1, 2, 3)]
+    stored = History(((1, 100, "switchover from n3", "2029", "n2"), (2, 150, "failover from n2", "2029", "n3")))
+    assert history.rows(lines, stored, "n1", 0, timeline=5, reason="failover from n2") == [
+        [1, 100, "switchover from n3", "2029", "n2"],
+        [2, 200, history.NO_REASON],  # the stored row describes another end of this timeline
+        [3, 300, "failover from n2"],
+        [4, 300, "timeline not used", "2030", "n1"],
+    ]
+    restored = [HistoryLine(1, 100, "before 2030-01-01", "2030")]
+    assert history.rows(restored, None, "n1", 0, timeline=2, reason="failover")[0][2] == "before 2030-01-01"
