@@ -72,8 +72,8 @@ PROGRAMS = ("postgres", "initdb", "pg_controldata", "pg_ctl", "pg_basebackup")
 """The programs that every member needs. The others are looked up on first use."""
 DIVERGED = "This member has diverged from the cluster and cannot be rewound. Run patronictl reinit"
 ROOT_REFUSED = (
-    "PostgreSQL refuses to run as root. Start the daemon as the account that owns the data directory, mostly postgres: "
-    "User=postgres in a systemd unit, or: runuser -u postgres -- patroni CONFIGFILE"
+    "PostgreSQL refuses to run as root. Start the daemon as the OS user that owns the data directory, usually "
+    "postgres. Set User=postgres in the systemd unit, or run: runuser -u postgres -- patroni CONFIGFILE"
 )
 
 
@@ -158,7 +158,7 @@ class _Daemon:
         logger.info("Member %s of cluster %s: patroni_clone %s, with the interfaces of Patroni %s", *names)
         self._claim = Claim(str(effective["postgresql"]["data_dir"]))
         if self._claim.holder is not None:
-            text = "Another daemon (pid %s) uses the same postgresql.data_dir: PostgreSQL is left to it"
+            text = "Another daemon (pid %s) uses the same postgresql.data_dir, so this one does not touch PostgreSQL"
             logger.warning(text, self._claim.holder or "unknown")
         self._choose_store()
         try:
@@ -256,7 +256,7 @@ class _Daemon:
         if self._claim.holder is not None:
             raise Fatal(
                 f"Can't start; another daemon (pid {self._claim.holder or 'unknown'}) uses the same "
-                "postgresql.data_dir. Give each member a data directory of its own, or end the other daemon first"
+                "postgresql.data_dir. Give each member its own data directory, or stop the other daemon first"
             )
         from .postgresql.directory.unfinished import half_a_bootstrap  # only after `check_driver`
 
@@ -281,7 +281,7 @@ class _Daemon:
             version = cluster_version(others, config.effective)
             if version:
                 config.use_version(format_version(version).rpartition(".")[0])
-                logger.info("{version} stands for %s, as on the other members", config.version)
+                logger.info("Using %s for {version}, because the other members run that version", config.version)
             elif not others:
                 break  # it can only be created from an archive
             else:
@@ -432,14 +432,17 @@ class _Daemon:
                 return settle_key(self._dcs, self._config.effective["name"])
             except DcsError as error:
                 logger.warning(
-                    "An upgrade was interrupted, and the store does not answer whether it was completed: %s", error
+                    "An upgrade was interrupted. Waiting for the DCS, which records whether it was committed: %s", error
                 )
             time.sleep(RETRY_SECONDS)
 
     def _hold_wal(self, waits: bool) -> None:
         if self._config.hold_wal(waits):
             logger.info(
-                "The archive %s", "has WAL of another major version: WAL waits" if waits else "is ready for WAL"
+                "WAL archiving %s",
+                "is suspended, because the archive contains WAL of another major version"
+                if waits
+                else "is no longer suspended",
             )
             self._reload(local=False)
 
@@ -557,7 +560,7 @@ class _Daemon:
         if settled:
             self._config.version_proved = True  # when these data are removed, those of another version do not count
         elif status.action is None and server.data_dir is DataDir.EMPTY and (late := self._config.late_version()):
-            logger.info("{version} stands for %s: there are data of that version now", late)
+            logger.info("Using %s for {version}, because a data directory of that version has appeared", late)
             self._switch_version(late, False)
         if settled and not self._settled:
             self._settled = True
@@ -693,6 +696,6 @@ def set_stack_size(value: object) -> None:
             raise ValueError
         threading.stack_size(size)
     except ValueError:
-        logger.warning("thread_stack_size must be a multiple of %d: %s is not", STACK_STEP, value)
+        logger.warning("thread_stack_size must be a multiple of %d, but is %s", STACK_STEP, value)
         logger.warning("Using default value thread_stack_size = %d", STACK_BYTES)
         threading.stack_size(STACK_BYTES)

@@ -199,10 +199,13 @@ class HaLoop:
             if refusal is None and told > state.memory.election.failsafe_lsn:
                 state.apply(election_memory.failsafe_lsn_received(told, ping.name))
         if refusal is None and first:
-            logger.info("%s has lost the store and leads in failsafe mode, with the consent of this member", ping.name)
+            logger.info(
+                "%s cannot reach the DCS, and remains the primary in failsafe mode with the consent of this member",
+                ping.name,
+            )
             self.publish()
         elif refusal is not None:
-            logger.warning("Refusing to let %s lead in failsafe mode: %s", ping.name, refusal)
+            logger.warning("Refusing to let %s remain the primary in failsafe mode: %s", ping.name, refusal)
         return Consent(self._parts.name, refusal, self._published.server.position)
 
     def request_vote(self, candidate: str) -> PeerAnswer | None:
@@ -359,12 +362,14 @@ class HaLoop:
             return
         if self._enforcer.exempt() or state.lease.left > 0 or state.last is None:
             return
-        text = "The lock has not been confirmed in time and PostgreSQL may be taking writes: it is stopped"
+        text = "The leader lock was not renewed in time, and PostgreSQL may still accept writes. Stopping PostgreSQL"
         logger.error("%s", text)
         confirmed = state.lease.confirmed_at
         age = round(self._parts.runtime.monotonic() - confirmed, 1) if confirmed else None
         fence = done(
-            "fenced myself", Demote(), reasons=(Reason("lock", text, limit=self._parts.config.timing.ttl, age=age),)
+            "fenced this primary",
+            Demote(),
+            reasons=(Reason("lock", text, limit=self._parts.config.timing.ttl, age=age),),
         )
         state.note(fence)
         self._carry_out(Demote(), state.last)
@@ -391,7 +396,7 @@ class HaLoop:
             obs = self._executor.carry_out(decision.steps, obs)
             if decision.message is not None:
                 return self._finish(obs, decision.message)
-        raise RuntimeError(f"the rules do not come to an end: {decision}")
+        raise RuntimeError(f"the rules did not reach a final decision: {decision}")
 
     def _watch_slots(self, obs: Observation) -> None:
         """Remember which members' slots are wanted and which are idle. The leader logs those that expire."""
@@ -479,7 +484,7 @@ class HaLoop:
                 self._load_verdict()  # the volume was mounted late, and the verdict is stored on it
             return found
         except Exception as error:
-            logger.exception("The local server could not be observed")
+            logger.exception("Could not determine the state of PostgreSQL")
             self._observe_failed = True
             unknown = ServerSnapshot(data_dir=DataDir.PRESENT, postmaster_alive=True)  # never assume it has no data
             before = last.server if last is not None else unknown

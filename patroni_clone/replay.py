@@ -94,7 +94,7 @@ def _parse_line(place: str, text: str) -> tuple[Observation, Any, object]:
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise WireError(f"{place}: not a line of a flight recording ({error})") from error
     if journal:
-        raise WireError(f"{place}: this is a journal; what can be replayed is in the file *.flight.jsonl beside it")
+        raise WireError(f"{place}: this is a decision log. To replay decisions, name the file *.flight.jsonl beside it")
     if not isinstance(obs, Observation):
         raise WireError(f"{place}: the observation is missing")
     return obs, recorded, entry.get("release")
@@ -180,15 +180,17 @@ def argument_parser() -> argparse.ArgumentParser:
     """Return the parser, from which the reference page is generated, too."""
     parser = Parser(
         prog="python -m patroni_clone.replay",
-        description="Feeds a flight recording (*.flight.jsonl) through the rules and shows the decisions that changed "
-        "or refused something, with their reasons and, in brackets, the steps that were to be taken. Of journals "
-        "(*.journal.jsonl), also of several members, it shows the lines in the order of their times.",
-        epilog="Exit codes: 0 all decisions are the same as recorded, 1 some differ, 2 a file can not be used.",
+        description=(
+            "Runs the rules again on a flight recording (*.flight.jsonl), and shows the decisions that changed or "
+            "refused something, with their reasons and, in brackets, their steps. Given the decision logs "
+            "(*.journal.jsonl) of one or more members, it prints their entries in the order of time."
+        ),
+        epilog="The exit code is 0 if all decisions are as recorded, 1 if some differ, and 2 if a file is unusable.",
     )
-    parser.add_argument("files", nargs="+", type=Path, metavar="FILE", help="recordings, the older one first")
+    parser.add_argument("files", nargs="+", type=Path, metavar="FILE", help="the recordings, oldest first")
     shown = parser.add_mutually_exclusive_group()
     shown.add_argument("-a", "--all", action="store_true", help="show every decision")
-    shown.add_argument("-q", "--quiet", action="store_true", help="show only what differs")
+    shown.add_argument("-q", "--quiet", action="store_true", help="show only the decisions that differ")
     return parser
 
 
@@ -217,7 +219,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     printer.end()
     print(f"{count} decisions, {different} differ")
     if damaged:
-        print(f"Damaged lines that were left out: {len(damaged)}, the first being {damaged[0]}", file=sys.stderr)
+        print(f"Skipped damaged lines: {len(damaged)}. The first is {damaged[0]}", file=sys.stderr)
     return 1 if different else 0
 
 

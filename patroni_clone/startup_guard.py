@@ -65,7 +65,7 @@ class StartupGuard:
                 return
             settings = PgSettings.read(self._config.effective, self._config.dynamic, self._config.timing)
         except (ConfigError, ValueError, OSError) as problem:
-            logger.error("PostgreSQL is not supervised until the store answers: %s", problem)
+            logger.error("PostgreSQL is not supervised until the DCS is reachable: %s", problem)
             return
         with self._consenting(settings):
             self._supervise(settings)
@@ -84,7 +84,7 @@ class StartupGuard:
             api = WaitingApi(self._config.effective, promise)
         except (RestConfigError, OSError, RuntimeError) as problem:
             level = logging.WARNING if failsafe_mode else logging.INFO
-            logger.log(level, "This member does not answer while it waits for the store: %s", problem)
+            logger.log(level, "The REST API is unavailable while the daemon waits for the DCS: %s", problem)
         try:
             yield
         finally:
@@ -100,11 +100,11 @@ class StartupGuard:
                 return
             unsettled(settings.data_dir)  # otherwise pg_upgrade's server would be mistaken for this member's
             if Dynamic(self._config.dynamic).pause:
-                logger.info("The store has not answered yet. The cluster was paused, so PostgreSQL is left as it is")
+                logger.info("The DCS is still unreachable. PostgreSQL is left alone, because the cluster was paused")
                 return
             server = Postgresql(settings, on_exit=lambda: None, on_change=lambda: None, features=(remove_expired,))
         except (ConfigError, ValueError, OSError) as problem:
-            logger.error("PostgreSQL is not supervised until the store answers: %s", problem)
+            logger.error("PostgreSQL is not supervised until the DCS is reachable: %s", problem)
             return
         with closing(server):  # two supervisors of one standby would terminate each other's connections
             while not self._answered.is_set():
@@ -119,18 +119,20 @@ class StartupGuard:
         url = advertised_url(self._config.effective["restapi"])
         if not daemon_answers(url, self._config.effective):
             return False
-        logger.error("Another daemon answers at %s: PostgreSQL is left to it", url)
+        logger.error("Another daemon answers at %s, so this one does not touch PostgreSQL", url)
         return True
 
     def _demote_if_primary(self, server: Postgresql) -> None:
         if not server.observe().primary or self._answered.is_set():
             return
-        logger.warning("It is unknown who leads, and PostgreSQL runs as a primary: demoting it until the store answers")
+        logger.warning(
+            "Demoting PostgreSQL until the DCS is reachable, because another member may be the primary by now"
+        )
         if server.stop(StopMode.FAST, timeout=self._config.timing.retry_timeout, on_safe=lambda: _disarm(server)):
             server.set_role(Role.DEMOTED)
             server.follow(None, Role.REPLICA)
         else:
-            logger.error("PostgreSQL could not be stopped, and may still take writes: trying again")
+            logger.error("PostgreSQL could not be stopped, and may still accept writes. Trying again")
 
 
 def runs_as_primary(settings: PgSettings) -> bool:

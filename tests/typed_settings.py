@@ -256,7 +256,7 @@ class Trial:
         )
         assert member.postmaster() == postmaster, "the server was restarted without being asked"
         status, text = cluster.rest(member, "POST", "/restart", {})
-        assert status == 200 or "the server runs on, because" in text, text
+        assert status == 200 or "the server is still running, because" in text, text
         cluster.wait(lambda: self._writes(expected), 120, "a write after the restart")
         if expected == seed:
             self._until_named(self._ignored_of_dynamic(seed))

@@ -35,8 +35,7 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
     try:
         if not switchover.prepare():
             logger.error(
-                "This member remains the leader: the store takes no writes, or too slowly for another member to take "
-                "over"
+                "This member remains the leader, because the DCS refuses writes or is too slow for a switchover"
             )
             return False
         switchover.notify_hooks()
@@ -53,7 +52,7 @@ def graceful_demote(procedure: GracefulDemote, state: LoopState, task: CriticalT
     if task.superseded:
         return True  # the shutdown hung, and the server was killed
     if not stopped:
-        logger.error("PostgreSQL could not be stopped, the leader key is kept")
+        logger.error("PostgreSQL could not be stopped, so this member keeps the leader lock")
         return True
     switchover.release_after_exit()
     if switchover.must_resume and state.dynamic(state.view).standby_cluster is None:
@@ -86,10 +85,10 @@ def _cancel_switchover(state: LoopState, task: CriticalTask) -> bool:
     parts, request, paused = state.parts, candidates.requested(state.view), state.dynamic(state.view).pause
     text = "no candidate has received the last commit"
     if handover.held_by_pause(state):
-        text = "the cluster was paused, and no other member takes over before the end of the pause"
+        text = "the cluster was paused, and no other member is promoted during a pause"
     logger.error(
-        "The switchover is cancelled: %s. This member remains the leader. "
-        "Run `patronictl explain` to see which standbys do not stream",
+        "The switchover is cancelled: %s. This member remains the leader. Run `patronictl explain` to see which "
+        "standbys are not streaming",
         text,
     )
     state.note(done("cancelled the switchover", reasons=(Reason("position", text),)))
@@ -107,7 +106,8 @@ def _cancel_switchover(state: LoopState, task: CriticalTask) -> bool:
     finally:
         state.apply(handover_memory.UNDO_ENDED)
     logger.warning(
-        "The lock was not renewed recently: PostgreSQL starts read-only and is promoted after the next renewal"
+        "The leader lock was not renewed recently, so PostgreSQL starts read-only and is promoted after the next "
+        "renewal"
     )
     parts.server.set_role(Role.DEMOTED)
     return start_after_demotion(StartAfterDemotion(), state, task)
@@ -128,7 +128,7 @@ def demote_cluster(_: DemoteCluster, state: LoopState, task: CriticalTask) -> bo
     if task.superseded:
         return True  # the shutdown hung, and the server was killed
     if not stopped:
-        logger.error("PostgreSQL could not be stopped: the cluster has not become a standby cluster yet")
+        logger.error("PostgreSQL could not be stopped, so the cluster has not become a standby cluster yet")
         return True
     if archiving:
         parts.server.archive_shutdown_checkpoint()

@@ -59,13 +59,13 @@ class FailedCycles:
         """Let another member become the leader. Return False if none can, so that this member carries on."""
         state = self._state
         if self._parts.server.current()[1] not in (Role.PRIMARY, Role.PROMOTED):
-            logger.error("This member holds the leader lock and cannot lead: it releases the lock")
+            logger.error("Releasing the leader lock, because errors keep this member from being promoted")
             state.apply(election_memory.yielded(self._parts.runtime.monotonic()) | promotion_memory.POSTPONEMENT_ENDED)
             state.lease.release(None, role=None)
             return True
         if not catchup.wait_for_catchup(state, 0):
             return False
-        logger.error("The cycles of this leader fail: it hands over to another member")
+        logger.error("Switching over to another member, because the HA loop of this leader keeps failing")
         procedure = s.GracefulDemote(None)
         return self._action.begin(
             "handing over after failures",

@@ -43,7 +43,9 @@ class Executor:
         """Return the observation that stands in for the result of a failed step. Raise `error` if there is none."""
         if on_error is None:
             raise error
-        logger.error("%s failed, the cycle goes on without it: %s", type(step).__name__, error, exc_info=error)
+        logger.error(
+            "The step %s failed, and the cycle continues without it: %s", type(step).__name__, error, exc_info=error
+        )
         if not callable(on_error):
             return self._context.unavailable(obs, error)
         answers = on_error(step)

@@ -41,7 +41,7 @@ class FailsafeState:
                 return "Running as a leader"
             now = self._monotonic()
             if self._ping is not None and self._ping.name != ping.name and now < self._until:
-                return f"{self._ping.name} leads with the consent of this member"
+                return f"this member has already consented to {self._ping.name} as the primary"
             self._ping, self._until = ping, max(self._until, now + max(ttl, ping.ttl))
             self._stop_before = stop
         return None

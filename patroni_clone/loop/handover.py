@@ -133,7 +133,7 @@ class HandOver:
         state.apply(handover_memory.SHUTDOWN_BEGUN)
         dcs_writable = state.touch() is not False  # otherwise no other member could acquire the lock
         if self._disk_full():
-            logger.info("Stopping without a checkpoint before: a disk has no room for it")
+            logger.info("Stopping without a preceding checkpoint, because a disk is full")
             return
         unfinished = self._parts.server.checkpoint(_PREPARE_SECONDS)
         if unfinished is not None:
@@ -185,7 +185,7 @@ class HandOver:
                 hooks.before_stop(self._policy.name)
         with self._refusable():
             if self._planned and self._policy.resume == "always" and not wait_for_catchup(self._state, 0, seconds=0.0):
-                raise Refusal("no candidate can take over any more")
+                raise Refusal("no candidate can be promoted any more")
             if reason := self._reason_to_cancel():
                 raise Refusal(reason)
 

@@ -62,13 +62,13 @@ class KnownPeers:
         try:
             self._note.write(json.dumps(self.addresses))
         except OSError as error:
-            logger.warning("The addresses of the other members cannot be kept in %s: %s", self._note, error)
+            logger.warning("Could not save the addresses of the other members in %s: %s", self._note, error)
 
     def describe_conflict(self, primary: str) -> str:
         """Return the message that tells the operator what to do about an unlisted primary."""
         return (
-            f"{primary} leads this cluster, and the store that is configured here does not know of it. Compare the "
-            f"section of the store, namespace and scope with those of {primary}. If that is lost for good, "
-            f"restart this daemon. If it belongs to another cluster, stop this daemon, remove {self._note}, and start "
-            "it again"
+            f"{primary} is the primary of this cluster, but the DCS that is configured here does not list it. "
+            f"Compare the DCS section, namespace and scope with those of {primary}. If {primary} is permanently "
+            f"lost, restart this daemon. If it belongs to another cluster, stop this daemon, remove {self._note}, "
+            "and start the daemon again"
         )

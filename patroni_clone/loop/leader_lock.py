@@ -192,7 +192,7 @@ class Lease:
             self.release(None, role=None)
             raise
         if not unchanged:
-            logger.warning("Another member has led since this one decided to lead: the lock is released again")
+            logger.warning("Releasing the leader lock again, because another member has held it since the election")
             self.release(None, role=None)
             return False
         self._confirm(since, grant.counts_from)  # the guardian of a previous daemon may fire before the next renewal
@@ -254,7 +254,7 @@ class Lease:
             try:
                 return self._send_renewal(leader, since) in (Renewal.RENEWED, Renewal.RENEWED_AFTER_LAPSE)
             except DcsError as error:
-                logger.warning("Could not renew the leader key while stopping: %s", error)
+                logger.warning("Could not renew the leader lock during the shutdown: %s", error)
                 if self._parts.runtime.monotonic() < self.force_at:
                     return True
                 self.drop()

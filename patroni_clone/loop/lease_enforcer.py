@@ -49,7 +49,9 @@ class LeaseEnforcer:
             try:
                 self._parts.runtime.spawn("fence", self._run)
             except RuntimeError as error:  # no thread is available; the next cycle tries again
-                logger.error("Nothing watches over the lease beside the loop yet: %s", error)
+                logger.error(
+                    "Could not start the thread that enforces the lease. The next cycle tries again: %s", error
+                )
                 self._running = False
 
     def end(self) -> None:
@@ -109,11 +111,11 @@ class LeaseEnforcer:
 
     def _stop(self) -> None:
         state, now = self._state, self._parts.runtime.monotonic()
-        text = "The leader lock was not renewed in time, and PostgreSQL may take writes: it is stopped"
+        text = "The leader lock was not renewed in time, and PostgreSQL may still accept writes. Stopping PostgreSQL"
         logger.error("%s", text)
         age = round(now - state.lease.confirmed_at, 1) if state.lease.confirmed_at else None
         limit = self._parts.config.timing.ttl
-        state.note(done("fenced myself", Demote(), reasons=(Reason("lock", text, limit=limit, age=age),)))
+        state.note(done("fenced this primary", Demote(), reasons=(Reason("lock", text, limit=limit, age=age),)))
         left = state.lease.force_at - now
         mode, seconds = (StopMode.FAST, left) if left > 0 else (StopMode.IMMEDIATE, _KILL_SECONDS)
         longest = sync.checkpoint_timeout(state.last)

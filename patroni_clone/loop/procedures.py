@@ -214,7 +214,7 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
         return False
     remote = parts.server.remote_position(source)
     if remote is None or remote.in_recovery:
-        logger.info("Waiting for %s to be a primary that can be asked, before rewind", source.name)
+        logger.info("Waiting for %s to accept connections as a primary before rewind", source.name)
         return False
     state.apply(rewind_memory.ALLOWED_IN_PAUSE)  # the server is down until it is done
     if not parts.server.stop(StopMode.FAST) or task.cancelled:
@@ -247,7 +247,9 @@ def _promote(procedure: Promote, state: LoopState, task: CriticalTask) -> bool:
             state.parts.server.reserve_timelines(procedure.taken)
         promoted = state.parts.server.promote(wait_seconds=procedure.wait_seconds, task=task)
     except Exception:
-        logger.exception("The promotion failed: this member releases the lock, and others go first")
+        logger.exception(
+            "The promotion failed. This member releases the leader lock so that another one can be promoted"
+        )
         promoted = False
     if promoted:
         state.apply(rewind_memory.RESET)

@@ -292,7 +292,7 @@ class Recorder:
                 complained = False
             except (OSError, ValueError) as error:
                 if not complained:
-                    logger.info("Decisions are not recorded in %s: %s", self._flight.path.parent, error)
+                    logger.info("Could not record decisions in %s: %s", self._flight.path.parent, error)
                 complained = True
 
     def _write(self, seen: list[tuple[m.Observation, s.Decision]], entry: _Entry | None) -> None:

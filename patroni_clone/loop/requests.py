@@ -103,7 +103,7 @@ class RequestQueue:
         if self._reinit is not None and self._action.current is None:
             pending, self._reinit = self._reinit, None
             if self._parts.runtime.monotonic() >= self._reinit_until:
-                pending.answer(503, "what was running has not ended in time")
+                pending.answer(503, "the running operation could not be cancelled in time")
             elif not self._handle(pending):
                 until = 0.0
         while True:
@@ -191,7 +191,7 @@ class RequestQueue:
             if standby_reason[0] and result[0] is StartResult.UP:
                 text += f" as a standby, because {standby_reason[0]}"
             refusal = self._parts.server.restart_refusal if result[0] is StartResult.FAILED else ""
-            pending.answer(status, f"{text}: the server runs on, because {refusal}" if refusal else text)
+            pending.answer(status, f"{text}: the server is still running, because {refusal}" if refusal else text)
 
         allowed = self._state.may_start
         if not self._action.begin("restart", work, ended=answer, allowed=allowed, procedure=procedure):
@@ -306,7 +306,7 @@ class RequestQueue:
         try:
             if self._parts.peers.ask([leader])[leader.name].error:
                 # The DCS shows a dead leader until its lock expires, and this member may have to take over.
-                logger.error("reinitialize: the leader %s gives no answer, nothing was removed", leader.name)
+                logger.error("reinitialize: the leader %s does not answer, so nothing was removed", leader.name)
                 return True
             obs = self._state.latest_observation()
             sources = clone_sources(obs) if obs and not from_leader else []
@@ -319,7 +319,7 @@ class RequestQueue:
         server, state = self._parts.server, self._state
         before = state.last.server if state.last else None
         if not server.stop(StopMode.IMMEDIATE, timeout=self._parts.config.timing.retry_timeout):
-            logger.error("reinitialize: PostgreSQL could not be stopped, nothing was removed")
+            logger.error("reinitialize: PostgreSQL could not be stopped, so nothing was removed")
             return True
         if task.cancelled:
             return True
@@ -362,7 +362,7 @@ class RequestQueue:
                 self._state.apply(handover_memory.cluster_demotion_requested(planned=request.planned))
             self._wake()
             return pending.answer(200, new)
-        return pending.answer(409 if request.patch else 502, "the configuration was changed by somebody else")
+        return pending.answer(409 if request.patch else 502, "the configuration was changed by another client")
 
     def _write_config(self, config: dict[str, Any], revision: int | None) -> bool:
         """Write the dynamic configuration, and return True if the DCS has it now. Raises DcsError."""
@@ -379,7 +379,7 @@ class RequestQueue:
         assert isinstance(request, node.WriteFailover)
         slow = self._state.lease.last_renewal.seconds > _QUICK * self._parts.config.timing.retry_timeout
         if slow and self._state.lease.left > 0:
-            logger.warning("The store answers too slowly for a switchover: no member could take over soon")
+            logger.warning("The DCS responds too slowly for a switchover, so no member could be promoted in time")
             return pending.answer(503, "failed to write failover key into DCS")
         wanted = request.leader, request.candidate, request.scheduled_at
         for _ in range(2):  # the first attempt is skipped if another write has just timed out
@@ -400,4 +400,4 @@ class RequestQueue:
         if self._parts.dcs.manual_failover(None, None, revision=failover.revision):
             self._wake()
             return pending.answer(200, "scheduled switchover deleted")
-        return pending.answer(409, "the failover key was changed by somebody else")
+        return pending.answer(409, "the failover key was changed by another client")

@@ -83,7 +83,9 @@ class Shutdown:
                     lease.release_again()
         if led:
             gone = lease.handed_over and lease.released
-            message = f"left as the leader, and the leader key is {'released' if gone else 'not released'}"
+            message = (
+                f"the leader's daemon has shut down, and the leader lock is {'released' if gone else 'not released'}"
+            )
             state.note(done(message, ReleaseLock(), reasons=self._reasons))
         self._touch()
 
@@ -112,7 +114,7 @@ class Shutdown:
 
     def _undo_bootstrap(self) -> None:
         """Remove the traces of an unfinished bootstrap, for which the other members would otherwise wait."""
-        logger.warning("The bootstrap was interrupted: its data directory is moved aside, the initialize key removed")
+        logger.warning("The bootstrap was interrupted. Renaming its data directory and removing the initialize key")
         self._parts.server.move_data_directory_aside()
         if self._parts.dcs.cancel_initialization():
             self._parts.server.initialize_key_settled()
@@ -147,7 +149,7 @@ class Shutdown:
         try:
             parts.runtime.spawn("shutdown", work)
         except RuntimeError as error:  # no thread is available; the lease enforcer limits the stop
-            logger.warning("PostgreSQL is stopped without renewing the leader key meanwhile: %s", error)
+            logger.warning("Stopping PostgreSQL without renewing the leader lock meanwhile: %s", error)
             work()
         ended = False
         while not ended or self._action.parallel_work:
@@ -207,7 +209,7 @@ class Shutdown:
         obs = state.latest_observation()
         assert obs is not None
         answers = Answers(renewed=True, peers=parts.peers.ask(candidates.candidates(obs)))
-        running = RunningAction("the end of this daemon", now, GracefulDemote(None))
+        running = RunningAction("the daemon's shutdown", now, GracefulDemote(None))
         decision = step_down.end_action(replace(obs, answers=answers), running)
         if decision is None:
             return
@@ -215,7 +217,7 @@ class Shutdown:
             if isinstance(step, KillHungPrimary):
                 logger.warning("%s", decision.reasons[0].text)
                 state.note(decision)
-                self._action.begin_parallel("giving way", partial(self._kill_hung_server, step.procedure))
+                self._action.begin_parallel("step-down", partial(self._kill_hung_server, step.procedure))
 
     def _kill_hung_server(self, procedure: StepDown) -> None:
         self._killed = kill_in_parallel(procedure, self._state, self._action)

@@ -34,7 +34,7 @@ _RECEIVE_SECONDS = 60.0  # a standby that receives nothing for this long will no
 _CRASHING_RECEIVE_SECONDS = 15.0  # the same if this server could serve meanwhile; standbys reconnect every 5 s
 _POLL_SECONDS = 1.0
 _STOP_SECONDS = 10.0
-_PAUSED = "the cluster was paused, and no other member would take over"
+_PAUSED = "the cluster was paused, so no other member would be promoted"
 
 
 def run_step_down(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
@@ -70,13 +70,13 @@ def kill_in_parallel(procedure: StepDown, state: LoopState, other: LongAction) -
 
 def _cancel(state: LoopState, why: str) -> bool:
     state.apply(health_memory.successor_missing(state.parts.runtime.monotonic()))
-    logger.warning("This leader does not give way: %s", why)
-    state.note(done("called off giving way", reasons=(Reason("able", why, warning=True),)))
+    logger.warning("This primary does not step down: %s", why)
+    state.note(done("cancelled the step-down", reasons=(Reason("able", why, warning=True),)))
     return True
 
 
 def _record_step_down(state: LoopState, why: str, position: int) -> None:
-    text = f"{why}: the lock is released, and another member leads"
+    text = f"{why}. The leader lock is released so that another member can be promoted"
     # If no other member can take over, a server that crashes now and then is better than none.
     usable = state.memory.faults.health.trouble is Fault.CRASHES
     retry_from = state.parts.runtime.monotonic() if usable else None
@@ -86,7 +86,7 @@ def _record_step_down(state: LoopState, why: str, position: int) -> None:
         | health_memory.successor_missing(retry_from)
     )
     state.gave_way = {**state.gave_way, why: state.gave_way.get(why, 0) + 1}
-    state.note(done("gave way", reasons=(Reason("able", text, value=position, warning=True),)))
+    state.note(done("stepped down", reasons=(Reason("able", text, value=position, warning=True),)))
 
 
 # ------------------------------------------------------------------------------------------ the server runs
@@ -97,7 +97,7 @@ def _stop_cleanly(procedure: StepDown, state: LoopState, task: CriticalTask) -> 
     state.lease.begin_hand_over()
     look = graceful_demote(GracefulDemote(None, for_good=True), state, task)
     if not look:
-        return _cancel(state, "the store takes no writes, so no other member could take the lock")
+        return _cancel(state, "the DCS refuses writes, so no other member could acquire the leader lock")
     if task.superseded:
         return look
     if state.lease.released:
@@ -106,7 +106,7 @@ def _stop_cleanly(procedure: StepDown, state: LoopState, task: CriticalTask) -> 
     if held_by_pause(state):
         return _cancel(state, _PAUSED)
     if not state.parts.server.live_status().postmaster_alive and not task.cancelled:
-        logger.warning("PostgreSQL has crashed while it stopped: it starts read-only until another member has all WAL")
+        logger.warning("PostgreSQL crashed during its shutdown. Starting it read-only until a standby has all WAL")
         return _restart_read_only(procedure, state, task)
     return _cancel(state, "no other member has received all WAL")
 
@@ -123,7 +123,7 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
     starting = snapshot.starting and snapshot.role not in (Role.PRIMARY, Role.PROMOTED)  # already as a standby
     running = starting or (snapshot.running and snapshot.in_recovery is True)
     if not running and not parts.server.stop(StopMode.IMMEDIATE, timeout=_STOP_SECONDS):
-        return _cancel(state, "the rest of the server could not be stopped")
+        return _cancel(state, "the remaining server processes could not be stopped")
     parts.server.set_role(Role.DEMOTED)
     if not running:
         remember_clean_stop(state)
@@ -179,7 +179,7 @@ def _wait_for_replay(state: LoopState, task: CriticalTask) -> bool:
     unless the other members are known to lack WAL."""
     parts = state.parts
     until = parts.runtime.monotonic() + state.dynamic(state.view).primary_start_timeout
-    logger.info("PostgreSQL still replays its WAL. It is not stopped before it can pass that on")
+    logger.info("Waiting for PostgreSQL to replay its WAL, so that it can send the rest to the standbys")
     while not task.cancelled and not _failover_requested(state):
         snapshot = parts.server.live_status()
         if not snapshot.starting:
@@ -205,13 +205,13 @@ def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) 
     if server is None or not server.postmaster_alive:
         return _abandon(procedure, state, task)
     if not fitness.freeze():
-        return _cancel(state, "the processes of the server could not be stopped")
+        return _cancel(state, "the server processes could not be suspended")
     end, known, why = server.flush_lsn, 0, "the attempt has failed"
     holders: tuple[str, ...] = ()
     try:
         known = fitness.flushed()
         end = known or state.view.status.optime  # unknown if the server hung before this daemon started
-        flushing = "the disk has answered: WAL is flushed again"
+        flushing = "the disk responds again, and WAL is being flushed"
         if procedure.still and 0 < server.flush_lsn < end:  # 0 means unknown, as when the disk hangs
             why = flushing
         else:
@@ -225,7 +225,7 @@ def _freeze_and_kill(procedure: StepDown, state: LoopState, task: CriticalTask) 
         if why or not _commit_to_kill(state, task):
             fitness.thaw()
     if why or not task.done:
-        return _cancel(state, why or "the lock was not renewed recently")
+        return _cancel(state, why or "the leader lock was not renewed recently")
     if not _kill_server(state, task):
         return True
     all_known = ShutdownLsns(end, end, server.timeline) if holders and known else None
@@ -263,9 +263,11 @@ def _kill_server(state: LoopState, task: CriticalTask) -> bool:
         state.killed_processes_left = True
         if not told:
             told = True
-            text = f"These processes cannot be killed, and may still take writes: {', '.join(left)}"
-            logger.error("%s. The leader lock is kept. Switch this machine off, then another member takes over", text)
-            state.note(done("processes are left", reasons=(Reason("able", text, warning=True),)))
+            text = f"These processes cannot be killed, and may still accept writes: {', '.join(left)}"
+            logger.error(
+                "%s. The leader lock is kept. Power this machine off so that another member can be promoted", text
+            )
+            state.note(done("could not kill PostgreSQL", reasons=(Reason("able", text, warning=True),)))
             if parts.watchdog.resets_machine:
                 logger.error("The leader lock is not renewed any more, so that the watchdog resets this machine")
                 state.lease.withhold()

@@ -23,8 +23,8 @@ def own_source(cluster: Cluster, before: Mapping[str, object], after: Mapping[st
         host = member.conn_kwargs.get("host")
         if host in hosts and member.conn_kwargs.get("port", 5432) == port:
             return (
-                f"{join_host_port(str(host), port)} is {member.name}, a member of this cluster. It would be its own "
-                "standby, and have no primary. Name a server of the other cluster"
+                f"{join_host_port(str(host), port)} is {member.name}, a member of this cluster. The cluster would "
+                "replicate from itself and have no primary. Name a server of the other cluster"
             )
     return ""
 
@@ -39,9 +39,9 @@ def lost_standby(before: Mapping[str, object], replacement: Mapping[str, object]
     if "standby_cluster" in replacement and replacement["standby_cluster"] is None:
         return ""
     return (
-        "This is a standby cluster, and the new configuration has no standby_cluster: the leader would become a "
-        "primary. To keep it a standby, add the section as `patronictl show-config` prints it. To have a primary here: "
-        "patronictl promote-cluster, or `standby_cluster: null` in the new configuration"
+        "This is a standby cluster, but the new configuration has no standby_cluster, so the leader would be "
+        "promoted. To keep it a standby cluster, add the section as `patronictl show-config` prints it. To "
+        "promote it, run patronictl promote-cluster, or put `standby_cluster: null` in the new configuration"
     )
 
 
@@ -73,9 +73,10 @@ def remaining_primary(cluster: Cluster, after: Mapping[str, object]) -> Member |
 def without_watchdog(name: str) -> str:
     """Return the error message for ending a pause while the leader cannot use its required watchdog."""
     return (
-        f"{name} leads, and its configuration requires a watchdog that cannot be used. After the pause its PostgreSQL "
-        "would be stopped. Let the daemon write to the device, or set watchdog.mode to automatic in the file of that "
-        "member and run patronictl reload; then resume. Or have another member lead first: patronictl switchover"
+        f"{name} is the primary, and its configuration requires a watchdog that cannot be used, so resuming would "
+        "stop its PostgreSQL. Give the daemon write access to the device, or set watchdog.mode to automatic in "
+        "that member's file and run patronictl reload. Then resume. Alternatively, run patronictl switchover "
+        "first"
     )
 
 
@@ -85,10 +86,10 @@ def refusal(scope: str, cluster: Cluster, identifiers: Mapping[str, str]) -> str
     for name, found in identifiers.items():
         if found and found != cluster.initialize:
             return (
-                f"{name} is a primary with other data than the cluster has (system identifier {found}, not "
-                f"{cluster.initialize}), as after pg_upgrade. After the pause it would be stopped, and a member with "
-                f"the former data would lead. To keep the new data: patronictl remove {scope}, wait until "
-                f"{name} is the leader, reinitialize the other members, and resume. To go on with the former "
-                f"data: stop PostgreSQL on {name}, and resume"
+                f"{name} is a primary with other data than the cluster (system identifier {found}, not "
+                f"{cluster.initialize}), as after pg_upgrade. Resuming would stop it and promote a member with "
+                f"the old data. To keep the new data, run patronictl remove {scope}, wait until {name} is the "
+                "leader, reinitialize the other members, and resume. To keep the old data, stop PostgreSQL on "
+                f"{name} and resume"
             )
     return ""

@@ -341,7 +341,7 @@ def _restart_after_smart_shutdown(obs: Observation) -> Decision | None:
     """Restart a server in smart shutdown, because the daemon's own session would keep it from ever finishing."""
     if not obs.server.closing or obs.pause:
         return None
-    text = "PostgreSQL refuses new sessions, as somebody has told it to stop when the present ones end: it is restarted"
+    text = "Restarting PostgreSQL, because a smart shutdown was requested and it refuses new sessions"
     return done("restart initiated", Log(text, "warning"), Begin("restart", RestartServer(None)))
 
 

@@ -23,7 +23,7 @@ from .steps import (
     done,
 )
 
-STARTS_READ_ONLY = "PostgreSQL starts read-only: it still replays its WAL"
+STARTS_READ_ONLY = "PostgreSQL is starting read-only, and is still replaying its WAL"
 SLOT_COPY_CANCELLED = "cancelled copying logical slots because the cluster has no leader"
 
 
@@ -43,7 +43,9 @@ def action(obs: Observation) -> Decision:
         return ended or done(f"updated leader lock during {running.name}")
     if obs.memory.bootstrap.bootstrapping and obs.cluster.leader_name not in (None, obs.name):
         # A member with data of this cluster was quicker. `bootstrap.finish` discards what has been created.
-        return done(f"{running.name} in progress, to be given up: {obs.cluster.leader_name} leads", CancelAction())
+        return done(
+            f"cancelling {running.name} because {obs.cluster.leader_name} is already the leader", CancelAction()
+        )
     ended = None if obs.memory.bootstrap.bootstrapping or obs.pause else _without_lock(obs, running)
     if ended is not None:
         return ended

@@ -37,8 +37,8 @@ from .steps import (
 )
 
 PROMOTING = "waiting to become primary after promote..."
-REPLAYING = "Postponing promotion until this server has replayed its own WAL: another member may have more"
-NO_ROOM = "not promoted: the disk has no room for a primary"
+REPLAYING = "Postponing promotion until this server has replayed its own WAL, because another member may have more"
+NO_ROOM = "Postponing promotion because there is not enough disk space for a primary"
 NOT_ANNOUNCED = "Postponing promotion because the new timeline could not be announced in DCS"
 
 
@@ -80,7 +80,7 @@ def _paused_standby_with_lock(obs: Observation) -> Decision:
     if obs.server.role is Role.STANDBY_LEADER:  # The operator has promoted this cluster.
         if obs.answers.renewed is None:
             return ask(renewal(obs))
-        return done("promoted when the pause ends") if obs.answers.renewed else lost(obs)
+        return done("Postponing promotion until the cluster is resumed") if obs.answers.renewed else lost(obs)
     return done("removed leader lock because postgres is not running as primary", ReleaseLock())
 
 
@@ -180,7 +180,7 @@ def _missed_promotion(obs: Observation) -> Decision | None:
 def _promote(obs: Observation, promote_message: str) -> Decision:
     """Prepare the promotion of this standby, and begin it once every precondition holds."""
     if assessment.awaits_first_probe(obs):
-        return _postpone(obs, done("Postponing promotion because the disk was not looked at yet"))
+        return _postpone(obs, done("Postponing promotion until the disk space has been checked"))
     if not assessment.promotable(obs.vitals):
         # The next cycle finds this server unable to serve, if the mode allows acting on that.
         return _postpone(obs, done(NO_ROOM))
@@ -218,7 +218,10 @@ def _verify_found_lock(obs: Observation) -> Decision:
         return ask(promotion_memory.LOCK_VERIFIED | promotion_memory.POSTPONEMENT_ENDED)
     if replays:
         return done(REPLAYING, promotion_memory.postponed(since), reasons=(ahead,))
-    text = "released leader key voluntarily because another member has more WAL than the leader that the store names"
+    text = (
+        "released leader key voluntarily because another member has more WAL than this one, which the DCS names as "
+        "leader"
+    )
     return done(text, *sync.restore_previous(obs), sync.release_step(obs), reasons=(ahead,))
 
 
@@ -232,7 +235,7 @@ def _postpone(obs: Observation, decision: Decision) -> Decision:
         return replace(decision, steps=(promotion_memory.postponed(obs.now), *decision.steps))
     if obs.now - since < ttl:
         return decision
-    text = f"the promotion has not completed within {ttl} seconds: releasing the lock, so that another member can try"
+    text = f"Releasing the leader lock for another member, because the promotion did not complete within {ttl} seconds"
     return done(
         decision.message,
         promotion_memory.POSTPONEMENT_ENDED | election_memory.yielded(obs.now),
@@ -286,5 +289,8 @@ def start_timed_out(obs: Observation, timeout: float) -> Decision:
         return done("stopped PostgreSQL because of startup timeout", Demote(release=True), reasons=possible.reasons)
     return done(
         "primary start has timed out, but continuing to wait because failover is not possible",
-        reasons=(*possible.reasons, Reason("start timeout", f"limit {timeout:g} s", limit=timeout)),
+        reasons=(
+            *possible.reasons,
+            Reason("start timeout", f"PostgreSQL has not started within {timeout:g} s", limit=timeout),
+        ),
     )

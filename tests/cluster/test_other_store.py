@@ -14,7 +14,7 @@ def test_a_member_with_another_namespace_does_not_lead_beside_the_leader() -> No
         right, since = former.config_file.read_text(), former.log_size()
         former.config_file.write_text(f"namespace: /other/\n{right}")
         former.start()
-        text = f"This member does not take the lock: {leader.name} leads this cluster"
+        text = f"This member does not acquire the leader lock: {leader.name} is the primary of this cluster"
         cluster.until_logged(former, text, since=since)
         assert cluster.value(former, "SELECT pg_is_in_recovery()") is True
         cluster.stop_daemon(former)

@@ -72,7 +72,7 @@ def test_a_full_disk_moves_the_leader_and_neither_signals_nor_a_full_tablespace_
             with pytest.raises(psycopg2.Error):
                 cluster.sql(second, "SELECT pg_logical_emit_message(false, 'test', repeat('x', 100000000))")
             taken_over(cluster, writer, second)
-            assert "called off" not in second.log_text()
+            assert "does not step down" not in second.log_text()
             disks[second.name].empty()
         cluster.settle()
 

@@ -103,7 +103,7 @@ def test_in_pause_it_is_left_alone_and_adopted(cluster: TestCluster) -> None:
     cluster.wait(lambda: json.loads(cache.read_text()).get("pause"), 60, "the cached pause")
     pid = kill_daemon_and_store(cluster)
     member.start()
-    cluster.until_logged(member, "PostgreSQL is left as it is")
+    cluster.until_logged(member, "PostgreSQL is left alone")
     assert cluster.value(member, "SELECT pg_is_in_recovery()") is False
     assert cluster.etcd
     cluster.etcd.start()
@@ -123,7 +123,7 @@ def test_a_second_daemon_leaves_the_server_to_the_first(cluster: TestCluster) ->
     second = Member(directory, {**member.config, "etcd3": {"host": f"127.0.0.1:{free_ports(1)[0]}"}})
     second.start()
     try:
-        cluster.until_logged(second, "PostgreSQL is left to it")
+        cluster.until_logged(second, "does not touch PostgreSQL")
         assert second.running, "it waits for the store"
         assert cluster.value(member, "SELECT pg_is_in_recovery()") is False
     finally:

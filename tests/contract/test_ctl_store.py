@@ -369,7 +369,7 @@ def test_resume_refuses_to_stop_a_leader_without_the_watchdog_that_it_requires(b
     batman.dynamic(pause=True)
     batman.apis["n0"].answers["PATCH /config"] = (200, "{}")
     batman.apis["n0"].answers["GET /patroni"] = (200, json.dumps({"watchdog_failed": True}))
-    assert "n0 leads, and its configuration requires a watchdog" in batman.run("resume", code=1)
+    assert "n0 is the primary, and its configuration requires a watchdog" in batman.run("resume", code=1)
     batman.apis["n0"].answers["GET /patroni"] = (200, "{}")
     assert batman.run("resume") == "Success: cluster management is resumed\n"
 
@@ -382,7 +382,7 @@ def test_resume_refuses_to_have_the_former_data_lead_after_pg_upgrade_by_hand(ba
         200,
         json.dumps({"database_system_identifier": "7" + SYSID[1:-1] + "0"}),
     )
-    assert "n1 is a primary with other data than the cluster has" in batman.run("resume", code=1)
+    assert "n1 is a primary with other data than the cluster" in batman.run("resume", code=1)
     assert batman.asked("n0") == [("GET /patroni", None)], "nothing was changed"
     for setting in ("pause=false", "pause=null"):
         assert "n1 is a primary with other data" in batman.run("edit-config", "--force", "-s", setting, code=1)

@@ -214,12 +214,16 @@ SAME = DivergenceFacts(LocalPosition(1, 100), RemotePosition(1, False, (), SYSTE
     [
         (STANDBY, SAME, ""),
         (ControlData(), SAME, "pg_control cannot be read"),
-        (ControlData({**STANDBY.labels, "Database cluster state": "shut down"}), SAME, "it was a primary's"),
-        (ControlData({**STANDBY.labels, "Database cluster state": "in production"}), SAME, "it was a primary's"),
+        (ControlData({**STANDBY.labels, "Database cluster state": "shut down"}), SAME, "it belonged to a primary"),
+        (ControlData({**STANDBY.labels, "Database cluster state": "in production"}), SAME, "it belonged to a primary"),
         (STANDBY, DivergenceFacts(LocalPosition(0, 0, damaged=True), SAME.remote), "pg_rewind of it was interrupted"),
         (STANDBY, DivergenceFacts(SAME.local, None), "no healthy leader"),
         (STANDBY, DivergenceFacts(None, SAME.remote), "it has diverged or may have diverged"),
-        (STANDBY, DivergenceFacts(SAME.local, RemotePosition(1, False, (), SYSTEM + "9")), "another system identifier"),
+        (
+            STANDBY,
+            DivergenceFacts(SAME.local, RemotePosition(1, False, (), SYSTEM + "9")),
+            "a different system identifier",
+        ),
         (STANDBY, DivergenceFacts(LocalPosition(2, 100), SAME.remote), "it has diverged"),
         (STANDBY, DivergenceFacts(SAME.local, RemotePosition(0, True, (), SYSTEM)), "still in recovery"),
     ],
@@ -295,8 +299,8 @@ def test_real_servers(pair: tuple[Member, Member]) -> None:
     assert two.server.checkpoint() is None
     one.query("INSERT INTO t VALUES (-1)")
     assert one.server.stop()
-    assert "it was a primary's" in reason(one.server, two)
-    assert one.server.clear_data_directory("it was a primary's", source=two.upstream)
+    assert "it belonged to a primary" in reason(one.server, two)
+    assert one.server.clear_data_directory("it belonged to a primary", source=two.upstream)
     kept = kept_directories(one.settings.data_dir)
     assert len(kept) == 1
     assert one.server.clone(two.upstream)

@@ -53,7 +53,7 @@ def test_it_is_used() -> None:
     plan = Plan(mode="failsafe", minutes=20, trace=True)
     text = "\n".join(line for seed in range(4) for line in run(plan, seed).timeline)
     assert failsafe.CONTINUE in text
-    assert "leads in failsafe mode, with the consent of this member" in text
+    assert "remains the primary in failsafe mode with the consent of this member" in text
 
 
 def test_a_leader_can_be_restarted_while_the_store_is_away() -> None:

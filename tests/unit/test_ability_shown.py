@@ -91,7 +91,7 @@ def test_explain_tells_the_probes_the_way_and_the_loss() -> None:
         "is unable to serve: data disk full for 50 s",
         "No space left",
         "n2 takes over",
-        "in order",
+        "shut down cleanly",
         "no commit is lost",
     ):
         assert part in text

@@ -153,7 +153,7 @@ def test_root_is_refused_before_anything_is_written(tmp_path: Path) -> None:
         check=False,
     )
     assert result.returncode == 1
-    assert result.stderr.startswith("PostgreSQL refuses to run as root. Start the daemon as the account that owns")
+    assert result.stderr.startswith("PostgreSQL refuses to run as root. Start the daemon as the OS user that owns")
     assert os.listdir(tmp_path) == ["member.yml"]
 
 

@@ -188,7 +188,7 @@ def test_a_power_cut_costs_one_line(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert main([str(path)]) == 0
     shown = capsys.readouterr()
     assert "3 decisions, 0 differ" in shown.out
-    assert f"Damaged lines that were left out: 1, the first being {path}:2" in shown.err
+    assert f"Skipped damaged lines: 1. The first is {path}:2" in shown.err
 
 
 def test_what_is_no_recording_is_told_from_an_empty_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -196,7 +196,7 @@ def test_what_is_no_recording_is_told_from_an_empty_one(tmp_path: Path, capsys: 
     path.write_text('{"message":"promoted","steps":[],"reasons":[]}\n')
     recording.write_text(line(observation(), done("x")) + "\n")
     assert main([str(path), str(recording)]) == 2
-    assert "this is a journal" in capsys.readouterr().err
+    assert "this is a decision log" in capsys.readouterr().err
     path.write_text("")
     assert main([str(path)]) == 2
     assert "is empty" in capsys.readouterr().err
@@ -303,7 +303,7 @@ def test_every_line_of_the_journal_tells_why(tmp_path: Path) -> None:
     assert [entry for entry in written if not entry["reasons"]] == []
     texts = [reason["text"] for entry in written for reason in entry["reasons"]]
     assert f"a switchover from {former.name} to {candidate} was requested" in texts
-    assert any(text.startswith(f"{candidate} can take over without losing a commit") for text in texts)
+    assert any(text.startswith(f"{candidate} can be promoted without losing a commit") for text in texts)
 
 
 def test_the_loop_knows_how_old_the_position_of_a_lost_leader_is() -> None:
@@ -335,7 +335,7 @@ def test_a_leader_that_leaves_tells_what_became_of_the_lock() -> None:
     assert loop is not None
     loop.stop()
     world.run(30.0)
-    assert [d.message for d in seen] == ["left as the leader, and the leader key is released"]
+    assert [d.message for d in seen] == ["the leader's daemon has shut down, and the leader lock is released"]
 
 
 def test_the_fence_tells_why_it_stopped_the_server() -> None:
@@ -352,7 +352,7 @@ def test_the_fence_tells_why_it_stopped_the_server() -> None:
     world.kernel.run_until(world.kernel.now + 1.0)
     (fence,) = (decision for decision in seen if not decision.kind)
     (reason,) = fence.reasons
-    assert (fence.message, reason.test, reason.limit) == ("fenced myself", "lock", 30)
+    assert (fence.message, reason.test, reason.limit) == ("fenced this primary", "lock", 30)
     assert reason.age is not None
     assert reason.age > 30
 
@@ -457,7 +457,7 @@ def test_a_directory_that_cannot_be_written_is_no_reason_to_stop(
         for number in range(3):
             recorder.decided(observation(), Decision((), f"message {number}"))
         recorder.close(CLOSE_SECONDS)
-    assert len([r for r in caplog.records if "not recorded" in r.getMessage()]) == 1
+    assert len([r for r in caplog.records if "not record" in r.getMessage()]) == 1
     assert place.read_text() == ""
 
 
@@ -491,7 +491,7 @@ def test_what_happened_while_the_disk_was_full_is_written_when_it_has_room(
     resource.setrlimit(resource.RLIMIT_FSIZE, (size + 10, before[1]))
     try:
         recorder.noted(done("it was full", reasons=(Reason("able", "data disk full"),)))
-        wait_until(lambda: "Decisions are not recorded" in caplog.text, 60, "a try")
+        wait_until(lambda: "Could not record decisions" in caplog.text, 60, "a try")
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
     recorder.noted(done("afterwards"))

@@ -86,7 +86,7 @@ def _move_new_data_aside(loop: Context) -> bool:
     if loop.parts.server.stop(StopMode.IMMEDIATE, timeout=timeout, quiet=True):
         loop.parts.server.move_data_directory_aside()
         return True
-    logger.error("The new server could not be stopped: its data directory stays where it is")
+    logger.error("The new server could not be stopped, so its data directory is not renamed")
     return False
 
 

@@ -54,7 +54,7 @@ def _acquire(loop: Context, step: s.Acquire, obs: m.Observation) -> m.Observatio
 def _decline_lock(loop: Context, step: s.DeclineLock, obs: m.Observation) -> m.Observation:
     assert loop.parts.fellows is not None
     conflict = loop.parts.fellows.describe_conflict(step.primary)
-    known_peers.logger.error("This member does not take the lock: %s", conflict)
+    known_peers.logger.error("This member does not acquire the leader lock: %s", conflict)
     return answered(obs, acquired=False)
 
 

@@ -17,7 +17,7 @@ from ...rules.memory.election_memory import Vote
 from ..log import logger
 from .handlers import AS_OUTAGE, Context, Handlers, answered, assume
 
-_NOT_ASKED = "it could not be asked, see the log of this member"
+_NOT_ASKED = "the request could not be sent; see this member's log"
 
 HANDLERS = Handlers()
 

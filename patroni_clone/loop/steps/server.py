@@ -120,7 +120,7 @@ def _demote(loop: Context, step: s.Demote, obs: m.Observation) -> m.Observation:
     )
     if not stopped:
         # The server keeps the role of primary, so every cycle tries again.
-        logger.error("PostgreSQL could not be stopped, and may still take writes: trying again")
+        logger.error("PostgreSQL could not be stopped, and may still accept writes. Trying again")
         return obs
     server.set_role(Role.DEMOTED)
     if step.release:
@@ -150,7 +150,7 @@ def _resume_replay(loop: Context, _: s.ResumeReplay, obs: m.Observation) -> m.Ob
 
 @HANDLERS.add(s.ResumeServer, on_error=IGNORE)
 def _resume_server(loop: Context, _: s.ResumeServer, obs: m.Observation) -> m.Observation:
-    logger.warning("Somebody has stopped PostgreSQL by a signal: its processes get SIGCONT")
+    logger.warning("PostgreSQL was suspended by a signal. Sending SIGCONT to its processes")
     loop.parts.fitness.resume()
     return obs
 
@@ -173,7 +173,7 @@ def _start_checkpoint(loop: Context, _: s.StartCheckpoint, obs: m.Observation) -
     try:
         loop.parts.runtime.spawn("checkpoint", work)
     except RuntimeError as error:  # no thread is available
-        logger.error("The checkpoint after promotion could not be begun: %s", error)
+        logger.error("Could not start the checkpoint after the promotion: %s", error)
         state.apply(promotion_memory.CHECKPOINT_NEEDED)
     return obs
 
@@ -181,7 +181,7 @@ def _start_checkpoint(loop: Context, _: s.StartCheckpoint, obs: m.Observation) -
 @HANDLERS.add(s.KillHungPrimary, on_error=IGNORE)
 def _kill_hung_primary(loop: Context, step: s.KillHungPrimary, obs: m.Observation) -> m.Observation:
     state, action = loop.state, loop.action
-    action.begin_parallel("giving way", lambda: kill_in_parallel(step.procedure, state, action))
+    action.begin_parallel("step-down", lambda: kill_in_parallel(step.procedure, state, action))
     return obs
 
 

@@ -39,7 +39,7 @@ def refuse(
     return Verdict(False, (Reason(test, text, about, value, limit, warning, age),))
 
 
-FOREIGN_WAL = refuse("diverged", "My last WAL is not the cluster's (to mend it: patronictl reinit)")
+FOREIGN_WAL = refuse("diverged", "The last WAL of this member differs from the cluster's. Run patronictl reinit")
 
 
 def requested(cluster: Cluster) -> Failover | None:
@@ -209,7 +209,7 @@ def _no_better(obs: Observation, member: Member, for_room: bool, last_resort: bo
             return None
         last_resort = True
     if member.diverged:
-        text = f"Member {member.name} has diverged, and waits to be reinitialized"
+        text = f"Member {member.name} has diverged, and must be reinitialized"
         return Reason("diverged", text, member.name, warning=True)
     problem = assessment.why_no_better(obs, obs.answers.peers[member.name], for_room=for_room, last_resort=last_resort)
     return None if problem is None else Reason("able", f"Member {member.name}: {problem}", member.name, warning=True)

@@ -93,8 +93,8 @@ def check_commits(obs: Observation) -> Verdict | None:
     left = seconds_left(obs)
     if holders and left > 0:
         how_long = "" if left == float("inf") else f" for up to {left:.0f} seconds"
-        remedy = f"To give up {loss} now: patronictl failover --candidate {obs.name}"
-        text = f"{behind}: waiting for {' or '.join(holders)}{how_long}. {remedy}"
+        remedy = f"To accept the loss of {loss} now, run patronictl failover --candidate {obs.name}"
+        text = f"{behind}. Waiting for {' or '.join(holders)}{how_long}. {remedy}"
         return Verdict(False, (Reason("clean stop", text, holders[0], value, limit, warning=True),))
     why = "primary_return_timeout has expired" if holders else "no member has that WAL any more"
     text = f"{behind}, but {why}. Promoting this member loses the commits in {loss}"

@@ -71,7 +71,10 @@ def _just_released_lock(obs: Observation) -> Verdict | None:
         return None
     if not check_candidates(obs, last_resort=True).ok:
         return None
-    return refuse("promotion", "backoff: skip leader race after releasing the lock because this member could not lead")
+    return refuse(
+        "promotion",
+        "backoff: skip leader race after releasing the lock because this member could not serve as the primary",
+    )
 
 
 def _request_while_paused(obs: Observation) -> Verdict | None:
@@ -95,7 +98,10 @@ def _paused(obs: Observation) -> Verdict | None:
     if not still_writing.pause_applies(obs):
         return None
     if standby_cluster.keeps_lock_in_pause(obs):
-        return Verdict(True, (Reason("pause", "I was the standby leader, and taking the lock promotes no server"),))
+        return Verdict(
+            True,
+            (Reason("pause", "this member was the standby leader, and acquiring the leader lock promotes no server"),),
+        )
     return election_on_request.PAUSED
 
 
@@ -120,7 +126,7 @@ def _request(obs: Observation) -> Verdict | None:
         return None
     unnamed_in_switchover = request.leader and request.candidate != obs.name
     if unnamed_in_switchover and obs.sync_active and not obs.cluster.sync.lists(obs.name, with_leader=True):
-        return refuse("sync", "not a synchronous standby: a switchover goes only to one of them")
+        return refuse("sync", "not a synchronous standby, which a switchover requires")
     return election_on_request.evaluate(obs, request)
 
 

@@ -16,7 +16,7 @@ from ..steps import Reason
 from . import clean_stop, leader_race, positions, precedence, still_writing
 from .candidates import Verdict, check_candidates, left_behind, limitation, refuse, request_name
 
-PAUSED = refuse("pause", "in pause only a requested candidate is promoted")
+PAUSED = refuse("pause", "only a requested candidate is promoted while the cluster is paused")
 
 
 def evaluate(obs: Observation, request: Failover) -> Verdict | None:

@@ -117,7 +117,10 @@ def veto(obs: Observation) -> Verdict | None:
             detail = f"{patience(obs):.0f} seconds left" if complete else "and it lacks WAL of the last primary"
             return Verdict(False, (Reason("failsafe", f"{why}, {detail}"),))
     elif obs.now < until:
-        why = f"this member may have agreed to a leader before its daemon started, {until - obs.now:.0f} seconds left"
+        why = (
+            f"this member may have consented to a failsafe leader before its daemon started ({until - obs.now:.0f} "
+            "seconds left)"
+        )
     else:
         return None
     return None if stop is not None else _check_listed_members(obs, listed, why)
@@ -132,7 +135,9 @@ def _check_listed_members(obs: Observation, listed: Mapping[str, str], why: str)
         if answer is not None and answer.uninitialized:
             continue
         if answer is None or answer.error or not answer.in_recovery:
-            return Verdict(False, (Reason("failsafe", f"{why}, and {member.name} may lead", member.name),))
+            return Verdict(
+                False, (Reason("failsafe", f"{why}, and {member.name} may still be the primary", member.name),)
+            )
     return None
 
 

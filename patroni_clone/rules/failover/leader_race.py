@@ -68,8 +68,8 @@ def _foreign_wal(obs: Observation, race: _Race) -> Verdict | None:
 def _diverged(obs: Observation, race: _Race) -> Verdict | None:
     if not divergence.has_left_history(obs) or patience(obs) <= 0:
         return None
-    text = "My data have left the cluster's history (to mend it: patronictl reinit)"
-    return refuse("diverged", f"{text}: others may lead instead for {patience(obs):.0f} seconds")
+    text = "The data of this member have diverged from the cluster's history and need patronictl reinit"
+    return refuse("diverged", f"{text}, so other members go first for {patience(obs):.0f} seconds")
 
 
 def _lagging(obs: Observation, race: _Race) -> Verdict | None:
@@ -213,9 +213,9 @@ def _reason_to_ignore(obs: Observation, member: Member, answer: PeerAnswer) -> R
         # Every commit that the former leader acknowledged has also reached a member of /sync.
         return Reason("position", "Ignoring the former leader being ahead of us", member.name)
     if left_behind(obs, answer):
-        text = f"Ignoring {member.name} being ahead of us: its timeline {answer.timeline} has ended"
+        text = f"Ignoring that {member.name} is ahead, because its timeline {answer.timeline} has ended"
     elif _lags_on_later_timeline(obs, answer):
-        text = f"Ignoring the timeline {answer.timeline} of {member.name}: it lags too far to be promoted"
+        text = f"Ignoring the timeline {answer.timeline} of {member.name}, because it lags too far to be promoted"
     else:
         return None
     return Reason("timeline", text, member.name, answer.timeline, obs.server.timeline)
@@ -253,13 +253,13 @@ def _wait_for_healthier(obs: Observation, polled: Iterable[Member]) -> Reason | 
     silent = [m.name for m in polled if m.name not in answers or missing_peers.comes_back(answers[m.name])]
     if not silent:
         return None
-    text = f"{' and '.join(silent)} may serve better than this member ({precedence.WORSE[mine]})"
-    return Reason("able", f"{text}: {patience(obs):.0f} seconds left", silent[0])
+    text = f"{' and '.join(silent)} may be healthier than this member ({precedence.WORSE[mine]})"
+    return Reason("able", f"{text}. Waiting for up to {patience(obs):.0f} seconds", silent[0])
 
 
 def _summarize_positions(obs: Observation, polled: Iterable[Member]) -> Reason:
     """Return the positions of the other members, for the log of the winner."""
     mine, answers = format_lsn(obs.server.position), [obs.answers.peers.get(m.name) for m in polled]
     others = ", ".join(f"{a.name}: {a.error or format_lsn(a.position)}" for a in answers if a is not None)
-    text = f"Nobody is ahead of my wal position {mine} ({others or 'nobody was asked'})"
+    text = f"No other candidate is ahead of this member's WAL position {mine} ({others or 'none was asked'})"
     return Reason("position", text, value=mine)

@@ -29,11 +29,11 @@ def wait_reason(obs: Observation, polled: Sequence[Member]) -> Reason | None:
     for member in polled:
         recovery = since + _recovery_seconds(obs, member) - obs.now
         if recovery > 0:
-            text = f"{member.name} may have more WAL and is still recovering: waiting for up to {recovery:.0f} seconds"
+            text = f"{member.name} may have more WAL and is still recovering. Waiting for up to {recovery:.0f} seconds"
             return Reason("position", text, member.name)
     if left <= 0:
         return None
-    text = "This server was a standby, and has not followed a leader since its start: waiting for up to"
+    text = "This server was a standby, and has not followed a leader since its start. Waiting for up to"
     return Reason("position", f"{text} {left:.0f} seconds for members that may have more WAL")
 
 
@@ -58,7 +58,7 @@ def _wait_for_known_wal(obs: Observation, polled: Sequence[Member], left: float)
         test, text = "position", f"My wal position {value} is behind {limit}, the last published position of the leader"
     else:
         return None
-    text = f"{text}, and {' and '.join(who)} may have it: waiting for up to {left:.0f} seconds"
+    text = f"{text}, and {' and '.join(who)} may have it. Waiting for up to {left:.0f} seconds"
     return Reason(test, text, who[0], value, limit)
 
 

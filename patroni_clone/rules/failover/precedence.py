@@ -23,10 +23,10 @@ from . import clean_stop
 from .candidates import requested
 
 WORSE: Mapping[assessment.Rank, str] = {
-    assessment.Rank.GAVE_WAY: "which gave way itself within the last 10 minutes",
-    assessment.Rank.SCARCE: "which has too little room, as the last leader had",
-    assessment.Rank.COLLATION: "whose machine has other collation versions than the databases",
-    assessment.Rank.UNABLE: "whose server is unable to serve",
+    assessment.Rank.GAVE_WAY: "which has stepped down within the last 10 minutes",
+    assessment.Rank.SCARCE: "which is short of disk space, as the last leader was",
+    assessment.Rank.COLLATION: "whose collation versions differ from those of the databases",
+    assessment.Rank.UNABLE: "whose server cannot serve clients",
 }
 """The description of each rank in log messages."""
 _LESS_TO_REPLAY = 1 << 30
@@ -91,7 +91,7 @@ def _health(obs: Observation, rival: _Rival) -> Preference | None:
     mine, theirs = assessment.own_rank(obs), assessment.rank(obs, rival.member, rival.answer)
     unable = mine is assessment.Rank.UNABLE and not _not_promoted(obs, rival.member)
     if theirs < mine and (unable or rival.ready or (mine is assessment.Rank.COLLATION and rival.can_catch_up)):
-        return _wait_for(obs, rival, "able", f"can serve better than this member ({WORSE[mine]})")
+        return _wait_for(obs, rival, "able", f"is healthier than this member ({WORSE[mine]})")
     return _NO_WAIT if theirs > mine else None
 
 
@@ -99,7 +99,7 @@ def _disk_space(obs: Observation, rival: _Rival) -> Preference | None:
     low_here = assessment.is_low_on_space(obs.vitals.rooms, obs.vitals.wal_segment)
     low_there = assessment.is_low_on_space(rival.answer.rooms, obs.vitals.wal_segment)
     if low_here and not low_there and rival.answer.rooms and rival.ready:
-        return _wait_for(obs, rival, "able", "has room on its disks, and this member has little")
+        return _wait_for(obs, rival, "able", "has enough disk space, and this member has little")
     return _NO_WAIT if low_there and not low_here else None
 
 
@@ -163,7 +163,7 @@ PREFERENCES: tuple[Callable[[Observation, _Rival], Preference | None], ...] = (
 def _wait_for(
     obs: Observation, rival: _Rival, test: str, advantage: str, value: object = None, limit: object = None
 ) -> Preference:
-    text = f"{rival.member.name} {advantage}: it has {patience(obs):.0f} seconds"
+    text = f"{rival.member.name} {advantage}, so it goes first for {patience(obs):.0f} seconds"
     return Preference((Reason(test, text, rival.member.name, value, limit),), other_first=True)
 
 

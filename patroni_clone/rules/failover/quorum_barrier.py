@@ -69,9 +69,14 @@ def _release_if_overtaken(obs: Observation, final: list[PeerAnswer]) -> Decision
     for answer in final:
         ahead = answer.timeline == obs.server.timeline and answer.position > obs.server.position
         if ahead and answer.name != obs.cluster.sync.leader:
-            text = f"{answer.name} has received WAL of the former leader since the election: releasing the lock"
+            text = (
+                f"Releasing the leader lock, because {answer.name} has received more WAL from the former primary "
+                "since the election"
+            )
             reason = Reason("position", text, answer.name, answer.position, obs.server.position)
-            return done("Postponing promotion: another member has more WAL", ReleaseLock(True), reasons=(reason,))
+            return done(
+                "Postponing promotion because another member has more WAL", ReleaseLock(True), reasons=(reason,)
+            )
     return None
 
 

@@ -64,7 +64,7 @@ def _replaced_in_sync(obs: Observation) -> Verdict | None:
     """A new leader writes its name to `/sync` before its promotion, so standbys may have confirmed its commits."""
     leader = obs.cluster.sync.leader
     if (obs.sync_active or obs.quorum_active) and leader and leader.lower() != obs.name.lower():
-        return refuse("sync", f"{leader} has taken over as the synchronous leader since", about=leader)
+        return refuse("sync", f"{leader} has since become the leader in /sync", about=leader)
     return None
 
 

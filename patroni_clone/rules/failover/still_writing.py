@@ -72,7 +72,7 @@ def check_switchover_leader(obs: Observation, name: str) -> Verdict | None:
     answer = obs.answers.peers.get(name)
     if answer is not None and not answer.error and answer.in_recovery:
         return None
-    text = f"switchover: in pause nobody stops {name}, which may still take writes"
+    text = f"switchover: {name} may still accept writes, because no daemon stops it while the cluster is paused"
     return Verdict(False, (Reason("pause", text, name, warning=True),), clear_failover=not about_to_end(obs))
 
 

@@ -23,10 +23,10 @@ def cast(obs: Observation, answer: PeerAnswer) -> tuple[bool, Reason | None]:
     """Return whether a standby that is not ahead of this member votes for it, and the reason for the log."""
     name = answer.name
     if answer.replaying:
-        text = f"{name} is still replaying its own WAL and may have more than it reports: no vote yet"
+        text = f"{name} cannot vote yet, because it is still replaying its own WAL and may have more than it reports"
         return False, Reason("vote", text, name)
     if _past_switchpoint(obs, answer):
-        text = f"{name} has WAL beyond the end of timeline {answer.timeline}: no vote"
+        text = f"{name} cannot vote, because it has WAL beyond the end of timeline {answer.timeline}"
         return False, Reason("vote", text, name, answer.timeline, obs.server.timeline)
     if answer.position > 0 and obs.cluster.sync.lists(name, with_leader=True):
         return True, Reason("vote", f"Got quorum vote from {name}", name)
@@ -40,10 +40,12 @@ def tally(obs: Observation, votes: int, other_ahead: bool, reasons: tuple[Reason
         votes -= 1  # `quorum` assumes that the candidate is in /sync and votes for itself.
     if votes >= sync.quorum:
         return Verdict(True, reasons)
-    short = Reason("quorum", f"{votes} of {sync.quorum} required votes", value=votes, limit=sync.quorum)
+    short = Reason("quorum", f"this member has {votes} of {sync.quorum} required votes", value=votes, limit=sync.quorum)
     if votes < 0:
         listed = ", ".join((sync.leader or "", *sync.voters))
-        short = Reason("quorum", f"not in /sync, and no member in it has voted for this one: start {listed}")
+        short = Reason(
+            "quorum", f"this member is not in /sync, and no member in /sync has voted for it. Start {listed}"
+        )
     complete = (sync.leader is not None and sync.leader.lower() == obs.name.lower()) or clean_stop.complete(obs)
     return Verdict(not other_ahead and complete, (*reasons, short))
 

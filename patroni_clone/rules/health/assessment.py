@@ -243,11 +243,11 @@ def why_no_better(obs: Observation, answer: PeerAnswer, *, for_room: bool, last_
     choosy = server.running and not last_resort
     troubled = health.ability is not Ability.ABLE  # A healthy leader may hand over to a busy member.
     if choosy and troubled and answer.rooms and not answer.able and not answer.trouble:
-        return "no probe of its disks has succeeded lately"
+        return "no probe of its disks has succeeded recently"
     member = obs.cluster.member(answer.name)
     if choosy and member is not None and "gave_way" in member.data:
         remedy = f"patronictl switchover --candidate {member.name}"
-        return f"it gave way itself within the last 10 minutes (to go there all the same: {remedy})"
+        return f"it has itself stepped down within the last 10 minutes (to promote it anyway, run {remedy})"
     return _lacks_disk_space(obs, answer, last_resort) if for_room else None
 
 
@@ -262,7 +262,7 @@ def _lacks_disk_space(obs: Observation, answer: PeerAnswer, last_resort: bool) -
         and all(segment_fits(room.free, segment) for room in answer.rooms.values())
     ):
         return None
-    return "too little room on its disks" if answer.rooms else "it does not tell its free space"
+    return "it has too little free disk space" if answer.rooms else "it does not report its free disk space"
 
 
 def is_low_on_space(rooms: Mapping[str, DiskSpace], wal_segment: int) -> bool:

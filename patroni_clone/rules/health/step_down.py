@@ -59,11 +59,11 @@ from . import assessment
 
 CLEAN, READ_ONLY, FENCE, ABANDON, RELEASE = "clean", "read-only", "fence", "abandon", "release"
 WAYS = {
-    CLEAN: "the server stops in order",
+    CLEAN: "the server is shut down cleanly",
     READ_ONLY: "the server starts read-only until another member has all WAL",
     FENCE: "the server is killed as soon as another member has all WAL that was flushed",
-    ABANDON: "the lock is released, as the server is down and cannot start",
-    RELEASE: "the standby leader releases the lock",
+    ABANDON: "the leader lock is released because the server is down and cannot start",
+    RELEASE: "the standby leader releases the leader lock",
 }
 LOSSES = {
     CLEAN: "no commit is lost, because a standby is promoted only if it has all WAL",
@@ -72,10 +72,10 @@ LOSSES = {
     ABANDON: "commits that no standby had received when the server stopped are lost",
     RELEASE: "no commit is lost",
 }
-HEALING = Outlook("its probes succeed again, so it stays")
+HEALING = Outlook("its probes succeed again, so it remains the leader")
 _LATER_SECONDS = 60.0  # Each change is written to the member key, which wakes the other members.
 SETTLE_SECONDS = 5.0  # After a failed start the disks are probed again, because a full one would explain it.
-NO_CANDIDATES = "there is no other member that may lead"
+NO_CANDIDATES = "no other member may be promoted"
 PROBING_DISKS = "failed to start postgres, looking at its disks"
 
 
@@ -121,11 +121,11 @@ def _resume_stopped_server(obs: Observation, now: Health) -> tuple[Step, ...]:
 def _report(obs: Observation, now: Health, before: Health) -> Note:
     if now.ability is Ability.ABLE:
         seconds = round(obs.now - before.since) if before.since is not None else None
-        text = f"this server can serve again; before: {before.why}"
-        return Note("able again", (Reason("able", text, value=seconds),))
+        text = f"this server can serve clients again (the fault was: {before.why})"
+        return Note("healthy again", (Reason("able", text, value=seconds),))
     error = f" ({now.error})" if now.error else ""
     seconds = round(obs.now - now.since) if now.since is not None else None
-    what = "cannot serve" if now.unable else "may be unable to serve"
+    what = "cannot serve clients" if now.unable else "may be unable to serve clients"
     return Note(
         str(now.ability), (Reason("able", f"this server {what}: {now.why}{error}", value=seconds, warning=True),)
     )
@@ -266,12 +266,15 @@ def _outlook(obs: Observation, possible: Verdict) -> Outlook:
     if possible.ok:
         names = [m.name for m in candidates(obs) if m.name not in against]
         if _called_off(obs):
-            return Outlook(f"{assessment.listed(names)} could take over: the last attempt has failed, and is repeated")
+            return Outlook(
+                f"{assessment.listed(names)} could be promoted, but the last attempt failed and will be repeated"
+            )
+        # The text is published in the member key, and every release of patronictl looks for the ending "takes over".
         would = "takes over" if obs.dynamic.unable_mode == "on" else "could take over, but unable_primary.mode is watch"
         return Outlook(f"{assessment.listed(names)} {would}", True)
     others = [r.text for r in possible.reasons if r.test != "candidates"] or [NO_CANDIDATES]
     texts = [text.removeprefix("Member ") for text in against.values()] or others
-    return Outlook(f"nobody is better: {', '.join(texts)}")
+    return Outlook(f"no healthier member can be promoted: {', '.join(texts)}")
 
 
 def _step_down(obs: Observation, health: Health, way: str, possible: Verdict) -> Decision:
@@ -282,14 +285,19 @@ def _step_down(obs: Observation, health: Health, way: str, possible: Verdict) ->
         # The others go first for ttl, even if this member has just taken a lock that no other member wanted.
         step = health_memory.stepped_down(obs.wall.timestamp()) | election_memory.yielded(obs.now)
         return done(
-            "released the lock because this member cannot serve", step, ReleaseLock(voluntary=True), reasons=reasons
+            "released the leader lock because this member cannot serve clients",
+            step,
+            ReleaseLock(voluntary=True),
+            reasons=reasons,
         )
     return _begin(obs, health, way, reasons)
 
 
 def _begin(obs: Observation, health: Health, way: str, reasons: tuple[Reason, ...]) -> Decision:
     procedure = _procedure(obs, health, way, may_lag=_may_lag(obs, health))
-    return done("giving way to a member that can serve", Begin("giving way", procedure), reasons=reasons)
+    return done(
+        "stepping down so that a healthy member can be promoted", Begin("step-down", procedure), reasons=reasons
+    )
 
 
 def _procedure(obs: Observation, health: Health, way: str, *, may_lag: bool) -> StepDown:
@@ -327,10 +335,10 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
         return None
     if not stuck:
         return done(f"cancelled {running.name} because the server cannot serve", CancelAction())
-    text = f"{health.why}: {running.name} waits for it, so {WAYS[way]}"
+    text = f"{health.why}, which blocks {running.name}, so {WAYS[way]}"
     procedure = _procedure(obs, health, way, may_lag=lossy or _may_lag(obs, health))
     reasons = (Reason("able", text, warning=True), *possible.reasons)
-    return done(f"giving way during {running.name}", KillHungPrimary(procedure), reasons=reasons)
+    return done(f"stepping down during {running.name}", KillHungPrimary(procedure), reasons=reasons)
 
 
 def _is_stuck(health: Health, running: RunningAction, way: str) -> bool:
@@ -391,7 +399,10 @@ def start_failed(obs: Observation) -> Decision | None:
         reason = Reason("able", f"{now.why}: {WAYS[way]}", warning=True)
         decision = _begin(obs, now, way, (reason, *possible.reasons))
         return Decision((ended, health_memory.assessed(now), *decision.steps), decision.message, decision.reasons)
-    text = "the disk is full and no other member is better: the server starts read-only, and this member keeps the lock"
+    text = (
+        "the disk is full and no healthier member can be promoted, so the server starts read-only and this member "
+        "keeps the leader lock"
+    )
     found = (
         health_memory.READ_ONLY_BEGUN
         | health_memory.assessed(now)
@@ -417,8 +428,8 @@ def _wait_for_repair(obs: Observation) -> Decision | None:
         return None
     left = (health.unable_at or obs.now) + _second_timeout(obs) - obs.now
     text = (
-        f"{health.why}, and no other member has all WAL: the leader lock is kept for {left:.0f} more seconds. Repair "
-        "the disk, or accept the loss with patronictl failover"
+        f"{health.why}, and no other member has all WAL, so the leader lock is kept for {left:.0f} more seconds. "
+        "Repair the disk, or accept the loss with patronictl failover"
     )
     ended = recovery_memory.start_failed(obs.memory.recovery.failed_starts + 1)
     reasons = (Reason("able", text, warning=True), *possible.reasons)

@@ -59,7 +59,7 @@ def _compare_with_remote(obs: Observation, decision: Decision) -> Decision:
     if found.phase == "blocked":
         reasons = (Reason("demotion", found.blocked_message, warning=True),)
     elif found.missing:
-        remedy = "It is not kept" if found.phase == "closed" else "Do not promote the remote server"
+        remedy = "That WAL is discarded" if found.phase == "closed" else "Do not promote the remote server"
         text = f"The remote server lacks {found.shortfall} that this cluster wrote before it was demoted. {remedy}"
         reasons = (Reason("demotion", text, warning=True),)
     return replace(decision, steps=(*decision.steps, *steps), reasons=(*decision.reasons, *reasons))

@@ -100,7 +100,7 @@ def follow(obs: Observation, demote_message: str, follow_message: str, *, idle: 
         # A promotion cannot be revoked. If the server were treated as a standby, it would become an unsupervised
         # primary.
         if obs.pause:
-            return done("waiting for the end of the promotion, without the lock")
+            return done("lost the leader lock, waiting for the promotion to end before demoting")
         return done(demote_message, divergence.request_check(obs), Demote())
     if server.primary:
         return _demote(obs, demote_message)

@@ -86,7 +86,7 @@ def _permanent(obs: Observation) -> _Permanent:
         if not _NAME.fullmatch(name):
             found.wrong.append(f"Invalid permanent replication slot name '{name}'")
         elif (value and not content) or kind not in ("physical", "logical"):
-            found.wrong.append(f"{what} needs a type, physical or logical, in a mapping")
+            found.wrong.append(f"{what} must be a mapping with the type physical or logical")
         elif content.get("cluster_type") == elsewhere:
             continue
         elif kind == "physical":
@@ -101,7 +101,9 @@ def _permanent(obs: Observation) -> _Permanent:
                 "patronictl upgrade --finish"
             )
         elif name in members:
-            found.wrong.append(f"{what} is logical and has the name of the slot of member {members[name]}: rename it")
+            found.wrong.append(
+                f"{what} is logical, but has the name of the physical slot of member {members[name]}. Rename it"
+            )
         elif 0 < obs.server.server_version < _LOGICAL_SINCE:
             found.wrong.append(f"{what} is logical, which needs PostgreSQL 11 or newer")
         else:
@@ -113,8 +115,11 @@ def complaints(obs: Observation) -> list[str]:
     """Return a message for each problem with the slots or their configuration."""
     end, room = obs.server.position, obs.vitals.rooms.get("wal")
     given_up = [
-        f"The inactive replication slot {slot.name} retains {end - (slot.restart_lsn or 0) >> 20} MB of WAL, and only "
-        f"{room.free >> 20} MB are free: it is dropped. Without an archive its member needs patronictl reinit"
+        (
+            f"Dropping the inactive replication slot {slot.name}, because it retains "
+            f"{end - (slot.restart_lsn or 0) >> 20} MB of WAL and only {room.free >> 20} MB are free. Without a WAL "
+            "archive, its member will need patronictl reinit"
+        )
         for slot in _slots_to_drop(obs)
         if room
     ]
@@ -185,8 +190,8 @@ def colliding_members(obs: Observation) -> list[str]:
         other = seen.setdefault(slot_name(member.name), member.name)
         if other != member.name:
             found.append(
-                f"Members {other} and {member.name} map to the same replication slot {slot_name(member.name)}: "
-                "rename one of them"
+                f"Members {other} and {member.name} map to the same replication slot {slot_name(member.name)}. "
+                "Rename one of them"
             )
     return found
 

@@ -46,7 +46,10 @@ UPGRADED_SECONDS = 60.0  # see `_just_upgraded`
 _CHECKPOINT_SECONDS = 300.0  # The loop waits for this shutdown, so it must end even if the checkpointer hangs.
 _STANDBY = ("shut down in recovery", "in archive recovery")
 POSTPONED = "Postponing promotion because synchronous replication state was updated by somebody else"
-DEAF = "Postponing promotion until the running checkpoint has ended: commits would not wait for a standby before that"
+DEAF = (
+    "Postponing promotion until the running checkpoint has ended, because commits would not wait for a standby "
+    "before then"
+)
 DELAYED = (
     "No active replication connections from Patroni members and synchronous_mode_strict is requested. "
     "Commits will be delayed."
@@ -312,7 +315,9 @@ def before_promotion(obs: Observation) -> Decision | None:
             return done(
                 POSTPONED,
                 release_step(obs),
-                reasons=(Reason("sync", "The /sync key has changed since the election, releasing the lock"),),
+                reasons=(
+                    Reason("sync", "Releasing the leader lock, because the /sync key has changed since the election"),
+                ),
             )
         return ask(WriteSync(obs.name, tuple(sorted(published.voters)), published.quorum, sync.revision))
     return _require(obs, required)

@@ -25,11 +25,9 @@ _THIRD_PERSON = tuple(
         ("[Mm]y", "{}'s"),
         (r"i am \S+$", "not to {}"),
         ("I am", "{} is"),
-        ("I was", "{} was"),
         ("ahead of us", "ahead of {}"),
         ("this (?:node|member)", "{}"),
         ("[Ww]al position", "WAL position"),
-        ("in pause", "while the cluster is paused,"),
     )
 )
 """The rules phrase their reasons in the first person for the member's own log, and these patterns convert them to the

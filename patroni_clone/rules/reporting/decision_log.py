@@ -25,14 +25,14 @@ def account(obs: Observation, decision: s.Decision) -> tuple[s.Reason, ...]:
 def _trouble(obs: Observation) -> s.Reason | None:
     """Return what keeps this member from doing its work, if anything does."""
     if obs.dcs_error is not None:
-        return s.Reason("store", f"DCS does not answer: {obs.dcs_error}")
+        return s.Reason("store", f"the DCS is unreachable: {obs.dcs_error}")
     return None if obs.server.running or obs.action is not None else _server(obs)
 
 
 def _server(obs: Observation) -> s.Reason:
     if obs.server.data_dir is not DataDir.PRESENT:
         return s.Reason("data directory", f"the data directory is {obs.server.data_dir.value}")
-    return s.Reason("server", f"PostgreSQL is {obs.server.state}, its role {obs.server.role}")
+    return s.Reason("server", f"PostgreSQL is in state {obs.server.state} with role {obs.server.role}")
 
 
 def _logged(step: s.Log, _: Observation) -> s.Reason:
@@ -63,7 +63,7 @@ def _begun(step: s.Begin, obs: Observation) -> s.Reason | None:
 
 def _demoted(_: s.Demote, obs: Observation) -> s.Reason:
     leader = obs.cluster.leader_name
-    return s.Reason("lock", f"the leader key names {leader or 'nobody'}", leader or "")
+    return s.Reason("lock", f"the leader lock is held by {leader or 'no member'}", leader or "")
 
 
 def _announced(step: s.AnnouncePromotion, _: Observation) -> s.Reason:
@@ -71,14 +71,14 @@ def _announced(step: s.AnnouncePromotion, _: Observation) -> s.Reason:
 
 
 def _followed(step: s.FollowInPlace, obs: Observation) -> s.Reason:
-    name, leader = step.upstream.name if step.upstream else "nobody", obs.cluster.leader_name
+    name, leader = step.upstream.name if step.upstream else "no member", obs.cluster.leader_name
     return s.Reason("upstream", f"this member will stream from {name}{', the leader' if name == leader else ''}", name)
 
 
 def _published(step: s.WriteSync, obs: Observation) -> s.Reason:
     before, voters = obs.cluster.sync, _listed(step.voters)
-    votes = f" with {step.quorum} votes of others" if step.quorum else ""
-    text = f"{voters} can take over{votes} without losing a commit"
+    votes = f" with the votes of {step.quorum} other members" if step.quorum else ""
+    text = f"{voters} can be promoted{votes} without losing a commit"
     if before.active and _listed(before.voters) != voters:
         text += f", instead of {_listed(before.voters)}"
     return s.Reason("sync", f"{text} ({_streaming(obs)})", ", ".join(step.voters))
@@ -94,7 +94,7 @@ def _streaming(obs: Observation) -> str:
 
 
 def _listed(names: Iterable[str]) -> str:
-    return ", ".join(sorted(names)) or "nobody"
+    return ", ".join(sorted(names)) or "no member"
 
 
 def _because(test: str, text: str) -> Callable[[s.Step, Observation], s.Reason]:
@@ -111,12 +111,14 @@ _SENTENCES: Mapping[type[s.Step], Callable[[Any, Observation], s.Reason | None]]
     s.FollowInPlace: _followed,
     s.WriteSync: _published,
     s.SetSyncNames: _required,
-    s.Detach: _because("quorum", "the winner of the election has asked this standby to leave the former primary"),
+    s.Detach: _because(
+        "quorum", "the winner of the election has asked this standby to disconnect from the former primary"
+    ),
     s.DeleteSync: _because("sync", "synchronous_mode is off"),
     s.StartCheckpoint: _because(
-        "checkpoint", "promoted just now: a standby that must rewind waits for this checkpoint"
+        "checkpoint", "starting the first checkpoint after the promotion, which pg_rewind needs"
     ),
     s.FinishBootstrap: _because("bootstrap", "the new server is ready for clients"),
-    s.ResumeServer: _because("able", "the postmaster was stopped by a signal: its processes get SIGCONT"),
-    s.ResumeReplay: _because("replay", "replay is paused, and a standby must keep up"),
+    s.ResumeServer: _because("able", "the postmaster was suspended by a signal, so its processes get SIGCONT"),
+    s.ResumeReplay: _because("replay", "resuming the paused WAL replay, because a standby must keep up"),
 }

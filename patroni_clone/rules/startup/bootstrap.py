@@ -39,7 +39,7 @@ from ..steps import (
 
 _IDLE = (PgState.STOPPED, "unknown")
 _CREATING = (PgState.INITDB, PgState.CUSTOM_BOOTSTRAP, PgState.BOOTSTRAP_STARTING)
-NOT_PUBLISHED = "PostgreSQL does not apply synchronous_standby_names yet: the new cluster is not published"
+NOT_PUBLISHED = "waiting for PostgreSQL to apply synchronous_standby_names before publishing the new cluster"
 
 
 def _listed_in_sync(obs: Observation) -> bool:
@@ -88,7 +88,7 @@ def missing_data(obs: Observation) -> Decision:
         if obs.answers.stopped is None:
             return ask(*steps, StopNow())
         if not obs.answers.stopped:
-            return done("the data directory is gone, but its PostgreSQL still runs: not replacing the directory yet")
+            return done("the data directory is missing, but is not replaced while its PostgreSQL is still running")
         steps.append(WatchdogOff())
     if obs.owner:
         what = "data dir empty" if empty else "data dir not accessible"
@@ -144,8 +144,9 @@ def create(obs: Observation) -> Decision:
     if without and obs.cluster.initialize != "":
         if _listed_in_sync(obs):
             text = (
-                "Not created from the archive, which may lack acknowledged commits: /sync lists this member, so it "
-                "would take over. If nobody has them any more, switch synchronous_mode off until there is a leader"
+                "This member is not restored from the archive, which may lack acknowledged commits, because "
+                "/sync lists it and it would be promoted. If no member has those commits any more, turn "
+                "synchronous_mode off until there is a leader"
             )
             return done(_waiting_message(obs), reasons=(Reason("sync", text, warning=True),))
         message = "trying to bootstrap (without leader)"
@@ -176,7 +177,9 @@ def _keys_lost(obs: Observation) -> Reason | None:
     )
     if not existed or since is None or obs.now >= since + ttl:
         return None
-    text = f"the store has lost the keys of this cluster: creating a new one only if no member leads within {ttl} s"
+    text = (
+        f"the DCS has lost the keys of this cluster. A new cluster is created only if no leader appears within {ttl} s"
+    )
     return Reason("initialize key", text, value=round(obs.now - since), limit=ttl)
 
 
@@ -188,9 +191,12 @@ def _remove_orphaned_key(obs: Observation, revision: int, since: float) -> Decis
     ttl = obs.dynamic.timing.ttl
     certain = obs.server.unfinished is Unfinished.BOOTSTRAP and not obs.memory.bootstrap.orphan_removed
     if not certain and obs.now < since + ttl:
-        text = f"the initialize key may be left over from this member: removing it after {ttl} s without a bootstrap"
+        text = (
+            "the initialize key may be left over from this member, and is removed if no bootstrap is seen within "
+            f"{ttl} s"
+        )
         return done(_waiting_message(obs), reasons=(Reason("initialize key", text, limit=ttl),))
-    text = "this member left the initialize key behind when its bootstrap was interrupted: removing the key"
+    text = "removing the initialize key, which this member left behind when its bootstrap was interrupted"
     begun = bootstrap_memory.ORPHAN_REMOVED
     return done("starting the interrupted bootstrap again", Log(text, "warning"), begun, DropInitialize(revision))
 
@@ -220,7 +226,7 @@ def wait_for_creator(obs: Observation) -> Decision | None:
     if obs.cluster.initialize != "" or obs.server.postmaster_alive or not creating:
         return None
     return done(
-        f"{' and '.join(creating)} creates the cluster: waiting to see whether the data directory belongs to it"
+        f"waiting for {' and '.join(creating)} to create the cluster, to see whether this data directory belongs to it"
     )
 
 
@@ -234,8 +240,8 @@ def finish(obs: Observation) -> Decision:
     if _already_published(obs):
         return ask(bootstrap_memory.CLUSTER_CREATED)
     if _lost_lock_race(obs):
-        who = obs.cluster.leader_name or "somebody else"
-        text = f"{who} already leads with data of this cluster: moving the new data directory aside"
+        who = obs.cluster.leader_name or "another member"
+        text = f"renaming the new data directory, because {who} is already the leader of this cluster"
         return done(
             "cancelled the bootstrap because the cluster exists already", Log(text, "error"), AbandonBootstrap()
         )
@@ -266,7 +272,7 @@ def finish(obs: Observation) -> Decision:
     if obs.answers.acquired is None:
         return ask(FinishBootstrap())
     if not obs.answers.acquired:
-        return done("could not take the lock of the new cluster, trying again in the next cycle")
+        return done("could not acquire the leader lock of the new cluster, trying again in the next cycle")
     return done(
         "initialized a new cluster",
         bootstrap_memory.ENDED | promotion_memory.CHECKPOINT_NEEDED,
@@ -275,7 +281,7 @@ def finish(obs: Observation) -> Decision:
 
 def _why_in_recovery(obs: Observation) -> tuple[Reason, ...]:
     if obs.server.replay_paused:
-        text = "recovery is paused: SELECT pg_wal_replay_resume() continues it, or promotes the server at its target"
+        text = "recovery is paused. SELECT pg_wal_replay_resume() continues it, or promotes the server at its target"
     elif obs.server.error:
         text = f"the daemon cannot query PostgreSQL: {obs.server.error}"
     else:

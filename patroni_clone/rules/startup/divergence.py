@@ -25,7 +25,7 @@ from ..steps import (
     done,
 )
 
-WAITS = "this server has run on its own, and waits to be reinitialized (patronictl reinit)"
+WAITS = "this server has run as a separate primary, and must be reinitialized (patronictl reinit)"
 
 
 def request_check(obs: Observation) -> UpdateMemory:
@@ -196,9 +196,9 @@ def _checkpoint_warning(facts: DivergenceFacts) -> str:
     if local is None or remote is None or not own or local.timeline != remote.timeline:
         return ""
     return (
-        f"The WAL here ends with a shutdown checkpoint at {format_lsn(local.lsn)}, on the leader's timeline "
-        f"{remote.timeline}. If this member does not stream, crash recovery has added that checkpoint: reinitialize "
-        "this member (patronictl reinit)"
+        f"The local WAL ends with a shutdown checkpoint at {format_lsn(local.lsn)}, on the leader's timeline "
+        f"{remote.timeline}. If this member does not start streaming, crash recovery has added that checkpoint, "
+        "and the member must be reinitialized (patronictl reinit)"
     )
 
 
@@ -218,7 +218,7 @@ def _conclude(obs: Observation, found: Rewind, why: str, warning: str = "") -> D
             "This member will not follow the leader until it is reinitialized (patronictl reinit)"
         )
         return Decision((diverged, Log(text, "error"), rewind_memory.WAL_UNREPAIRABLE))
-    later = (Log("This member does not follow the leader before the end of the pause", "warning"),)
+    later = (Log("This member does not follow the leader until the cluster is resumed", "warning"),)
     steps = (diverged, *(later if _postponed_by_pause(obs) else ()), rewind_memory.WAL_DIVERGED)
     return Decision(steps, reasons=(Reason("divergence", why),))
 
@@ -227,11 +227,11 @@ def _handle_foreign_wal(obs: Observation, source: Upstream) -> Decision:
     """Handle data that have run as a separate server, or to which crash recovery has added WAL.
 
     The member neither streams nor races, because it would seem to have the most WAL if the leader failed."""
-    why = f"The last WAL here is not that of {source.name}: this server has run on its own"
+    why = f"The last local WAL differs from that of {source.name}, so this server has run as a separate primary"
     if obs.options.remove_on_diverged_timelines and not obs.pause:
         name = "reinitializing due to diverged timelines"
         return done(name, Log(why, "warning"), Begin(name, Reclone(source)))
-    text = f"{why}. It is not started before this member is reinitialized (patronictl reinit)"
+    text = f"{why}. It is not started until this member is reinitialized (patronictl reinit)"
     return Decision((Log(text, "error"), rewind_memory.WAL_FOREIGN), reasons=(Reason("divergence", why),))
 
 

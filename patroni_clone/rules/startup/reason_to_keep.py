@@ -27,11 +27,11 @@ def reason_to_keep(
     if local is not None and local.damaged:
         return "a pg_rewind of it was interrupted"
     if control.state not in _STANDBY:
-        return f"it was a primary's (pg_control says '{control.state}')"
+        return f"it belonged to a primary (pg_control reports '{control.state}')"
     if remote is None:
         return "no healthy leader could confirm that it has the same data"
     if remote.system_identifier and remote.system_identifier != control.system_identifier:
-        return f"the leader has another system identifier ({remote.system_identifier})"
+        return f"the leader has a different system identifier ({remote.system_identifier})"
     if standby_cluster:
         remote = replace(remote, in_recovery=False)  # The leader of a standby cluster is itself a standby.
     if local and before and before.in_recovery and before.timeline == local.timeline:

@@ -67,7 +67,8 @@ def attempt_ended(obs: Observation) -> Decision | None:
             steps.append(SetRole(Role.DEMOTED))
         return done("removed leader key after trying and failing to start postgres", *steps, ReleaseLock())
     text = (
-        f"PostgreSQL did not start: next try in {_retry_delay(obs, failed):.0f} s, or at once after `patronictl reload`"
+        f"PostgreSQL did not start. Trying again in {_retry_delay(obs, failed):.0f} s, or at once after "
+        "`patronictl reload`"
     )
     return done("failed to start postgres", *steps, reasons=(Reason("start", text, value=failed),))
 

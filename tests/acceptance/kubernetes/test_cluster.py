@@ -220,7 +220,7 @@ def test_a_replaced_pod_gets_no_consent_in_failsafe_mode(use_endpoints: bool) ->
             return cluster.value(member, "SELECT pg_is_in_recovery()") is False
 
         with cluster.proxies["n1"].frozen():
-            cluster.until_logged(standby, "n1 has lost the", "failsafe mode")
+            cluster.until_logged(standby, "n1 cannot reach the DCS", "failsafe mode")
             namespace.delete_pod("n1")
             namespace.create_pod("n1")
             successor.start()

@@ -141,7 +141,7 @@ def test_a_daemon_that_waits_for_its_store_consents_and_answers_nothing_else() -
         assert promises.leader() is None
         assert asked() == "granted"
         assert promises.leader() == PING
-        assert "n0 leads with the consent of this member" in asked(ping=replace(PING, name="n2"))
+        assert "this member has already consented to n0" in asked(ping=replace(PING, name="n2"))
         now[0] += 30.0
         assert asked(ping=replace(PING, name="n2")) == "granted"
         assert [call(port, "GET", path).status for path in ("/", "/readiness", "/patroni", "/failsafe")] == [503] * 4

@@ -39,7 +39,7 @@ def test_a_leader_that_the_store_does_not_know_keeps_this_member_from_leading(tm
         fellows(tmp_path, peers).seen(led_by(port))
 
         later = fellows(tmp_path, peers)  # as after a restart
-        assert later.lead_elsewhere(OURS, ()).startswith("n0 leads this cluster")
+        assert later.lead_elsewhere(OURS, ()).startswith("n0 is the primary of this cluster")
         assert later.lead_elsewhere("another cluster", ["n0"]) == "", "the store shows it: elections ask it"
         assert later.lead_elsewhere("another cluster", ()) == ""
         assert later.lead_elsewhere(OURS, ())

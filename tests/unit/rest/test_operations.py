@@ -177,7 +177,7 @@ def test_a_pause_does_not_end_while_that_would_stop_a_primary_with_new_data(
     api.node.peers = {"n0": PeerAnswer("n0", in_recovery=False, system_identifier="7999999999999999999")}
     got = api.ask(method, "/config", body)
     assert got.status == 412
-    assert "n0 is a primary with other data than the cluster has" in got.text
+    assert "n0 is a primary with other data than the cluster" in got.text
     assert api.ask("PATCH", "/config", {"ttl": 40}).status == 200
     api.node.peers = {}
     assert api.ask(method, "/config", body).status == 200
@@ -194,7 +194,7 @@ def test_a_pause_does_not_end_while_the_leader_lacks_a_watchdog_that_it_requires
     api.node.peers = {"n1": PeerAnswer("n1", in_recovery=False, watchdog_failed=True)}
     got = api.ask("PATCH", "/config", {"pause": None})
     assert (got.status, api.node.requests) == (412, [])
-    assert f"{leader} leads, and its configuration requires a watchdog that cannot be used" in got.text
+    assert f"{leader} is the primary, and its configuration requires a watchdog that cannot be used" in got.text
     api.node.current = node_status(dynamic={"ttl": 30, "pause": True})
     api.node.peers = {"n1": PeerAnswer("n1", in_recovery=False)}
     assert api.ask("PATCH", "/config", {"pause": None}).status == 200

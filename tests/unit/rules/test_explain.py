@@ -158,7 +158,7 @@ def test_a_member_that_has_diverged_for_good_lets_others_lead() -> None:
     told["n1"] = replace(told["n1"], timeline=2)
     found = explained(view(members=(member("n0"), member("n1", diverged=True), member("n2"))), told=told)
     assert found.able == ("n2",)
-    assert "n1's data have left the cluster's history (to mend it: patronictl reinit)" in text(found)
+    assert "data of n1 have diverged from the cluster's history and need patronictl reinit" in text(found)
 
 
 def test_the_first_leader_after_an_upgrade_is_lost() -> None:
@@ -367,7 +367,7 @@ def test_after_a_clean_stop_it_says_who_is_awaited_and_what_a_failover_would_giv
     )
     assert found.able == ()
     assert "every commit (n0 or n1). After primary_return_timeout, a member that lacks commits" in text(found)
-    assert "waiting for n0 or n1" in text(found)
+    assert "Waiting for n0 or n1" in text(found)
     assert "patronictl failover --candidate n2" in text(found)
     cluster = view(leader=None, status=status, members=(member("n2"),))
     forced = explained(cluster, Failover(None, "n2"), told=answers(n2=4 * MB))

@@ -80,7 +80,7 @@ MESSAGES = [
     ("waiting for end of recovery after bootstrap", seen(STANDBY, NEW_CLUSTER, **created(PostBootstrap.NOT_BEGUN))),
     ("running post_bootstrap", seen(PRIMARY, NEW_CLUSTER, **created(PostBootstrap.NOT_BEGUN))),
     (
-        "could not take the lock of the new cluster, trying again in the next cycle",
+        "could not acquire the leader lock of the new cluster, trying again in the next cycle",
         seen(PRIMARY, NEW_CLUSTER, {"watchdog": True, "acquired": False}, **created(PostBootstrap.DONE)),
     ),
     # the data directory
@@ -89,7 +89,7 @@ MESSAGES = [
         seen(ServerSnapshot(data_dir=DataDir.UNREADABLE)),
     ),
     (
-        "the data directory is gone, but its PostgreSQL still runs: not replacing the directory yet",
+        "the data directory is missing, but is not replaced while its PostgreSQL is still running",
         seen(replace(PRIMARY, data_dir=DataDir.EMPTY), None, {"stopped": False}),
     ),
     (
@@ -160,7 +160,8 @@ MESSAGES = [
         ),
     ),
     (
-        "Postponing promotion until the running checkpoint has ended: commits would not wait for a standby before that",
+        "Postponing promotion until the running checkpoint has ended, because commits would not wait for a standby "
+        "before then",
         seen(
             replace(STANDBY, synchronous_standby_names="__patroni_strict_sync_replica_placeholder__", deaf=True),
             cluster(sync=SyncState("n1", (), 0, 5)),
