@@ -229,7 +229,9 @@ def test_an_idle_client_has_one_thread_that_sleeps(etcd: EtcdStore) -> None:
 # ------------------------------------------------------------------------------------------------ other servers
 
 
-@pytest.mark.parametrize(("says", "trouble"), [(b"", "silent"), (b"SSH-2.0-OpenSSH_9.2p1\r\n", "speaks no HTTP/2")])
+@pytest.mark.parametrize(
+    ("says", "trouble"), [(b"", "does not respond"), (b"SSH-2.0-OpenSSH_9.2p1\r\n", "speaks no HTTP/2")]
+)
 def test_a_server_that_does_not_answer_is_given_up(monkeypatch: pytest.MonkeyPatch, says: bytes, trouble: str) -> None:
     monkeypatch.setattr(grpc_connection, "_QUIET_SECONDS", 0.5)
     monkeypatch.setattr(grpc_connection, "_PONG_SECONDS", 0.5)

@@ -374,7 +374,7 @@ def test_corrected_lines_of_pg_hba_let_the_daemon_in_again(server: Member, caplo
     server.config["postgresql"]["pg_hba"] = ["host all all 10.0.0.0/16 scram-sha-256"]
     with server.limited(reload=0.5):  # these rules never admit the daemon
         server.reload()
-    assert "The PostgreSQL configuration was not applied: " in caplog.text
+    assert "The PostgreSQL configuration was not applied, because" in caplog.text
     assert path.read_text() == before
     server.config["postgresql"]["pg_hba"] = right
     server.reload()

@@ -228,7 +228,7 @@ def test_a_refused_replication_login_does_not_hide_the_divergence(
         assert verdict(DivergenceFacts(local, remote))[0] is Rewind.NEED
         assert one.server.local_position() == local
         assert [
-            r.getMessage().count("replication connection")
+            r.getMessage().count("over a replication connection")
             for r in caplog.records
             if "replication connection" in r.getMessage()
         ] == [1]

@@ -112,7 +112,10 @@ def test_what_stands_against_a_copy_is_found_out_without_a_restart(
     pair.lead()
     position = pair.confirmed(pair.leader)
     other = {SLOT: {**WANTED, "plugin": "test_decoding", "lsn": position}}
-    told("differs from the configuration (type logical, database postgres, plugin pgoutput)", logical=other)
+    told(
+        "on the leader it differs from the configuration (type logical, database postgres, plugin pgoutput)",
+        logical=other,
+    )
     pair.replica.query("ALTER SYSTEM SET hot_standby_feedback = off")
     pair.replica.query("SELECT pg_reload_conf()")
     told("hot_standby_feedback is off on this member")
