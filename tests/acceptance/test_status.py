@@ -1,4 +1,4 @@
-"""In each broken cluster, `patronictl status`, GET /overview and the manual lead to the cause and the remedy.
+"""In each broken cluster, `patronictl status`, the web page and the manual lead to the cause and the remedy.
 
 Each test applies that remedy, and the cluster becomes healthy again. Run with `-s` to read the command's output.
 """
@@ -20,10 +20,12 @@ import yaml
 
 from patroni_clone.demo.members import LOCALHOST, Member
 from tests.cluster.test_full_disk import SmallDisk, on_the_disk
+from tests.support.browser import browser
 from tests.support.cluster import SUPERUSER, TestCluster, running_cluster
 from tests.support.etcd import enable_authentication
 from tests.support.kubernetes import patroni_program
 from tests.support.overview import status, troubleshooting_section, until_state
+from tests.support.page import Page
 
 WRITE = "CREATE TABLE t AS SELECT n FROM generate_series(1, 500000) AS n"  # about 30 MB of WAL
 
@@ -36,8 +38,13 @@ def cluster() -> Iterator[TestCluster]:
 
 
 def diagnosis(cluster: TestCluster, state: str, *patterns: str, via: Member) -> dict[str, Any]:
-    """Wait for this state, and check that the manual has a section for each problem that causes it."""
+    """Wait for this state, and check that the page shows its remedies and the manual explains its problems."""
     document = until_state(cluster, state, *patterns, via=via)
+    with browser() as driver:
+        page = Page(driver, via.rest_port)
+        page.open()
+        page.has(state.capitalize(), "#state")
+        page.has(document["problems"][0]["remedy"] if state != "healthy" else document["reason"])
     print(status(via).stdout)
     for problem in document["problems"]:
         assert not problem["degrades"] or troubleshooting_section(problem["message"]), problem
