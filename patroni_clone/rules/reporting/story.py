@@ -144,12 +144,14 @@ def _without_leader(story: Story, obs: Observation, decision: s.Decision) -> tup
 
 
 def _kind(story: Story, obs: Observation) -> str:
-    """A requested switchover becomes a failover if the primary fails before it has stopped cleanly."""
+    """A requested switchover becomes a failover if the primary's machine fails before it has released the lock.
+
+    Patroni publishes no clean stop, so a member key that outlives the lock also counts as a release."""
     if story.leader == obs.name:
         return PROMOTION
     request = requested(obs.cluster)
-    clean = clean_stop.last(obs) is not None or remote.configured(obs)
-    return SWITCHOVER if request is not None and request.leader and clean else FAILOVER
+    released = clean_stop.last(obs) is not None or obs.cluster.member(story.leader or "") is not None
+    return SWITCHOVER if request is not None and request.leader and released else FAILOVER
 
 
 def _describe_request(request: Failover) -> str:
@@ -171,6 +173,8 @@ def _fate(story: Story, obs: Observation) -> str:
         return f"{who} has stopped and released the leader lock"
     if story.leader == obs.name:
         return f"{who} had lost or released the leader lock, and finds it still free"
+    if _kind(story, obs) == SWITCHOVER:
+        return f"{who} has released the leader lock"
     answer = obs.answers.peers.get(story.leader)
     lock = "has expired" if obs.cluster.member(story.leader) is None else "has expired or was released"
     if answer is None:
@@ -189,6 +193,8 @@ def _as_leader(story: Story, obs: Observation, decision: s.Decision) -> tuple[St
     if incident is not None and incident.won is not None and obs.server.in_recovery is not False:
         return story, []  # The promotion is still to come, or is in progress.
     sentences = []
+    if obs.server.in_recovery is False and obs.cluster.timeline == obs.server.timeline:
+        story = replace(story, history_reason="")  # It is written, and must not describe a later manual promotion.
     if incident is not None and incident.won is not None and incident.promoted is not None:
         sentences = _outcome(story, incident, obs)
     if request is not None and _begins(decision, s.GracefulDemote):

@@ -25,7 +25,7 @@ def stopped_at(position: int) -> Status:
 
 
 def promote(
-    standby: ServerSnapshot = STANDBY, dynamic: Any = None, unproven: bool = False, **keys: Any
+    standby: ServerSnapshot = STANDBY, dynamic: Any = None, unproven: bool = False, dead: bool = False, **keys: Any
 ) -> tuple[Story, list[Sentence]]:
     """n1 follows n2 at second 0, finds the lock free at 20, and is the primary at 23."""
     promoted = replace(PRIMARY, timeline=2, timeline_begun=POSITION)
@@ -39,7 +39,10 @@ def promote(
     )
     story, told = Story(), []
     for second, server, leader, decision in cycles:
-        obs = observation(server, cluster(leader, **keys), dynamic)
+        view = cluster(leader, **keys)
+        if dead and second:
+            view = replace(view, members=tuple(member for member in view.members if member.name != "n2"))
+        obs = observation(server, view, dynamic)
         obs = replace(obs, now=1000.0 + second, wall=NOON + timedelta(seconds=second))
         story, sentences = advance(story, answered(obs, peers=peers(DEAD, peer("n3", POSITION - 8))), decision)
         told += sentences
@@ -83,7 +86,8 @@ def test_the_loss(given: dict[str, Any], lossless: bool, words: str) -> None:
     ("keys", "kind", "reason"),
     [
         ({"failover": SWITCHOVER, "status": stopped_at(POSITION)}, "switchover", "switchover from n2"),
-        ({"failover": SWITCHOVER}, "failover", "failover from n2"),  # n2 has crashed during the switchover
+        ({"failover": SWITCHOVER}, "switchover", "switchover from n2"),  # n2 runs Patroni
+        ({"failover": SWITCHOVER, "dead": True}, "failover", "failover from n2"),
         ({"failover": Failover(None, "n1", revision=7)}, "failover", "manual failover from n2"),
     ],
 )
