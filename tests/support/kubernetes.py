@@ -28,6 +28,7 @@ from tests.support.kube_proxy import FaultProxy
 
 LABELS = {"application": "patroni"}
 BOTH_KINDS = pytest.mark.parametrize("use_endpoints", [False, True], ids=["configmaps", "endpoints"])
+_OTHER = os.environ.get("PATRONI_TEST_OTHER")  # read early, because a command in this process removes it
 _RBAC = "/apis/rbac.authorization.k8s.io/v1/namespaces"
 
 
@@ -39,7 +40,7 @@ def patronis_rights(use_endpoints: bool) -> dict[str, list[str]]:
 
 def patroni_program(name: str = "patroni") -> str:
     """Return a program of the Patroni in the directory PATRONI_TEST_OTHER, or skip the test."""
-    found = shutil.which(name, path=os.environ.get("PATRONI_TEST_OTHER") or os.devnull)
+    found = shutil.which(name, path=_OTHER or os.devnull)
     return found or pytest.skip("PATRONI_TEST_OTHER does not name a directory with the programs of Patroni")
 
 

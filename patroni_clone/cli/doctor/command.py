@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ..check import server_catalogue
 from ..members import dynamic
-from ..session import Session
+from ..session import Session, with_group
 from ..wrapping import wrapped
 from . import cluster as cluster_checks
 from . import machine, members, servers, sites
@@ -32,7 +32,10 @@ def run(session: Session, name: str | None, group: int | None, output: str, verb
     """Print the results, and return the exit code: 2 if there are errors, 1 if there are warnings, and otherwise 0."""
     found: list[CheckResult] = []
     try:
-        found += examine(session, name, group)
+        for result in examine(session, name, group):
+            found.append(
+                replace(result, remedy=with_group(result.remedy, session.citus_group if group is None else group))
+            )
     except click.ClickException as problem:
         found.append(error("store", problem.message, "Fix this first, because the other checks need the DCS"))
     worst = max((finding.severity for finding in found), default=Severity.OK)

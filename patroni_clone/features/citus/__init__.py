@@ -6,4 +6,5 @@ the DCS. A *hold* is an open transaction there that makes writes to a worker wai
 * `rules` plans the changes of the table, and `table` runs their SQL.
 * `coordinator` decides when to do that, and `worker` sends it the `events` of a worker's leader.
 * `server` has the parameters, the bootstrap and the checks of the local server.
+* `cli` has the checks of `patronictl doctor`.
 """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 
 import psycopg2
@@ -20,8 +20,8 @@ from .rules import COORDINATOR, address_of
 _LIBRARIES = "shared_preload_libraries"
 _SECONDS = 60.0
 _DATABASE = "SELECT 1 FROM pg_catalog.pg_database WHERE datname = %s"
-_LOGINS = "SELECT authinfo FROM pg_catalog.pg_dist_authinfo WHERE nodeid = 0 AND rolename = current_user"
-_FACTS = """
+LOGINS = "SELECT authinfo FROM pg_catalog.pg_dist_authinfo WHERE nodeid = 0 AND rolename = current_user"
+FACTS = """
 SELECT EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname = 'citus'),
        'citus' <> ALL (regexp_split_to_array(current_setting('output_plugin_libraries', true), '[\\s",]+'))
 """
@@ -89,8 +89,8 @@ def warnings(context: Context) -> Iterator[str]:
     seconds = server.query_seconds
     with closing(Connection(context.conn_kwargs, "Patroni")) as session:
         exists = run_once(server.conn_kwargs(), _DATABASE, (database,), timeout=seconds)
-        installed, plugin_refused = session.query(_FACTS, timeout=seconds)[0] if exists else (False, False)
-        logins = session.query(_LOGINS, timeout=seconds) if installed else []
+        installed, plugin_refused = session.query(FACTS, timeout=seconds)[0] if exists else (False, False)
+        logins = session.query(LOGINS, timeout=seconds) if installed else []
     if not installed:
         yield (
             f"The Citus extension does not exist in database {database}, because the daemon creates it only after "
@@ -98,12 +98,16 @@ def warnings(context: Context) -> Iterator[str]:
         )
     if plugin_refused:
         yield "Citus cannot split shards. Add citus to output_plugin_libraries with patronictl edit-config"
-    password = server.settings.superuser.password
-    if password and any(_password_in(text) not in (None, password) for (text,) in logins):
+    if password_differs([text for (text,) in logins], server.settings.superuser.password):
         yield (
             "The password in pg_dist_authinfo differs from postgresql.authentication.superuser.password, so Citus may "
             "be unable to connect to the other groups. Update that row on the primary of each group"
         )
+
+
+def password_differs(logins: Iterable[str], password: str | None) -> bool:
+    """Return True if a value of pg_dist_authinfo has another password than the configured one."""
+    return bool(password) and any(_password_in(text) not in (None, password) for text in logins)
 
 
 def _password_in(conninfo: str) -> str | None:

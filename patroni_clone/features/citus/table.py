@@ -15,7 +15,7 @@ from ...system.threads import try_start_thread
 from .context import logger
 from .rules import PRIMARY, Add, Address, Move, Remove, Row
 
-_ROWS = """
+ROWS = """
 SELECT nodeid, groupid, CASE WHEN nodecluster = 'default' THEN noderole::text ELSE '' END, nodename, nodeport,
        metadatasynced OR NOT (hasmetadata AND isactive AND noderole = 'primary' AND groupid <> 0)
 FROM pg_catalog.pg_dist_node ORDER BY nodeid
@@ -37,6 +37,11 @@ _WATCH_SECONDS = 0.5
 _FIRST_ADD_SECONDS = 60.0
 
 
+def parse_rows(found: Sequence[tuple[Any, ...]]) -> list[Row]:
+    """Convert the result of `ROWS`."""
+    return [Row(node, group, role, Address(host, port), synced) for node, group, role, host, port, synced in found]
+
+
 class NodeTable:
     """One session in the distributed database, for one thread. All methods but `roll_back` raise QueryError."""
 
@@ -50,8 +55,7 @@ class NodeTable:
         self._log = LogOnce(logger)
 
     def rows(self) -> list[Row]:
-        found = self._query(_ROWS)
-        return [Row(node, group, role, Address(host, port), synced) for node, group, role, host, port, synced in found]
+        return parse_rows(self._query(ROWS))
 
     def begin(self, cooldown: float, idle: float = 0.0) -> None:
         """Begin a transaction. The server ends it if the daemon hangs for longer than `idle` seconds and a margin."""

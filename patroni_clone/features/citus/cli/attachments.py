@@ -1,0 +1,35 @@
+"""What Citus adds to `patronictl doctor`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from ....cli.feature import CliFeature
+from ....domain.cluster import Cluster
+
+if TYPE_CHECKING:
+    from ....cli.doctor.facts import MemberFacts
+    from ....cli.doctor.results import CheckResult
+    from ....cli.session import Store
+
+
+def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
+    """Check all groups, whichever of them the other checks are about."""
+    if store.group is None:
+        return
+    from ....cli.doctor.facts import logins
+    from ....config.schema import lookup
+    from .checks import check_groups, check_servers, not_queried
+    from .facts import collect
+
+    config, groups = store.session.config, store.read_groups()
+    yield from check_groups(groups, store.group)
+    database, login = lookup(config, "citus.database"), logins(config)[0].get("superuser")
+    if not database or login is None:
+        yield not_queried()
+    else:
+        yield from check_servers(groups, collect(groups, str(database), login), str(database))
+
+
+CITUS = CliFeature(checks=checks)

@@ -1,0 +1,137 @@
+"""Compares pg_dist_node with the DCS, and looks for conditions that block or endanger a Citus cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from ....cli.doctor.results import CheckResult, error, hint, ok, warning
+from ....cli.members import dynamic
+from ....domain.cluster import Cluster
+from ..rules import COORDINATOR, PRIMARY, SECONDARY, Address, Row, Wanted, wanted_rows
+from .facts import GroupFacts
+
+OLD_PREPARED_SECONDS = 120.0
+"""Twice the default interval at which Citus finishes the prepared transactions that a crash has left behind."""
+
+_CHECK = "Citus"
+_IF_IT_PERSISTS = "This is normal for a few seconds after a change. If it persists,"
+_SEE_LOG = f"{_IF_IT_PERSISTS} the log of the coordinator's leader shows what blocks the update"
+
+
+def not_queried() -> CheckResult:
+    text = "pg_dist_node was not checked, because the configuration lacks citus.database or the superuser's login"
+    return hint(_CHECK, text, "Pass the configuration file of a member with -c")
+
+
+def check_groups(groups: Mapping[int, Cluster], examined: int) -> Iterator[CheckResult]:
+    """Check what the DCS alone shows. `examined` is the group that the other checks of `doctor` cover."""
+    if others := [str(group) for group in groups if group != examined]:
+        text = f"the Citus checks cover all groups, but the other checks cover only group {examined}"
+        yield hint(_CHECK, text, f"Repeat the command with --group for each other group ({', '.join(others)})")
+    if COORDINATOR not in groups:
+        yield error(_CHECK, "the DCS has no coordinator", "Start the members that have citus.group 0")
+    for group, cluster in groups.items():
+        if cluster.unlocked and group != examined:
+            yield error(_CHECK, f"group {group} has no leader", f"Run patronictl doctor --group {group} CLUSTER")
+        if dynamic(cluster).synchronous_mode == "off" and len(cluster.members) > 1:
+            yield warning(
+                _CHECK,
+                f"group {group} has no synchronous mode, so a failover can lose its part of a distributed transaction",
+                f"Run patronictl edit-config --group {group} CLUSTER -s synchronous_mode=quorum",
+            )
+
+
+def check_servers(
+    groups: Mapping[int, Cluster], facts: Mapping[int, GroupFacts], database: str
+) -> Iterator[CheckResult]:
+    """Check the leader of each group, and then pg_dist_node."""
+    for group, found in facts.items():
+        yield from _check_leader(group, groups[group].leader_name, found, database)
+    coordinator = facts.get(COORDINATOR)
+    if coordinator is None or not coordinator.installed or dynamic(groups[COORDINATOR]).standby_cluster is not None:
+        return  # The table of a standby cluster describes the primary cluster.
+    problems = [*_compare_with_dcs(groups, coordinator.rows), *_compare_copies(coordinator.rows, facts)]
+    yield from problems or [ok(_CHECK, f"pg_dist_node agrees with the DCS in {len(coordinator.rows)} rows")]
+
+
+def _check_leader(group: int, name: str | None, facts: GroupFacts, database: str) -> Iterator[CheckResult]:
+    where = f"group {group}"
+    if facts.problem:
+        remedy = "Check that the server runs, that citus.database exists, and that all groups have the same superuser"
+        yield error(_CHECK, f"database {database} of {where} cannot be queried: {facts.problem}", remedy, name)
+    elif not facts.installed:
+        remedy = "Check citus.database, or run CREATE EXTENSION citus there and add the superuser to pg_dist_authinfo"
+        yield error(_CHECK, f"database {database} of {where} does not have the Citus extension", remedy, name)
+    if old := [(gid, seconds) for gid, seconds in facts.prepared if seconds >= OLD_PREPARED_SECONDS]:
+        (gid, seconds), more = old[0], f" and {len(old) - 1} more" if len(old) > 1 else ""
+        yield warning(
+            _CHECK,
+            f"the prepared transaction {gid!r}{more} in {where} can block changes of pg_dist_node. It has been open "
+            f"for {seconds:.0f} s",
+            "Run SELECT recover_prepared_transactions() on the primary of each group. If a name does not begin with "
+            "citus_, the application or its transaction manager must commit it or roll it back",
+            name,
+        )
+    if facts.password_differs:
+        text = f"the superuser's password in pg_dist_authinfo of {where} differs from the one in this configuration"
+        yield warning(_CHECK, text, "Update that row, or Citus may be unable to connect to the other groups", name)
+    if facts.login_missing:
+        text = f"pg_dist_authinfo of {where} has no row for the superuser"
+        yield hint(_CHECK, text, "Add one, unless Citus logs in with a password file or a certificate", name)
+    if facts.plugin_refused:
+        text = f"output_plugin_libraries of {where} lacks citus, so shards cannot be split"
+        yield warning(_CHECK, text, f"Add it with patronictl edit-config --group {group} CLUSTER", name)
+
+
+def _addresses(rows: Iterable[Row], group: int, role: str) -> set[Address]:
+    return {row.address for row in rows if (row.group, row.role) == (group, role)}
+
+
+def _listed(addresses: Iterable[Address]) -> str:
+    return ", ".join(map(str, sorted(addresses))) or "none"
+
+
+def _compare_with_dcs(groups: Mapping[int, Cluster], rows: Sequence[Row]) -> Iterator[CheckResult]:
+    wanted = wanted_rows(groups)
+    for group in sorted({*groups, *(row.group for row in rows if row.role == PRIMARY)}):
+        if group in wanted:
+            yield from _compare_group(group, wanted[group], rows)
+        elif group not in groups:
+            remedy = "Start its members. To remove the group, move its shards away and call citus_remove_node"
+            yield warning(_CHECK, f"group {group} is in pg_dist_node, but not in the DCS", remedy)
+        else:
+            text = f"the rows of group {group} are not updated, because it has no running primary with its own address"
+            yield warning(_CHECK, text, f"Check its leader with patronictl list --group {group} CLUSTER")
+    for row in rows:
+        if not row.synced:
+            yield warning(
+                _CHECK,
+                f"the metadata of group {row.group} at {row.address} are out of sync, so no node can be added",
+                f"{_IF_IT_PERSISTS} check that the coordinator can log in there, and see its PostgreSQL log",
+            )
+
+
+def _compare_group(group: int, wanted: Wanted, rows: Sequence[Row]) -> Iterator[CheckResult]:
+    primaries, secondaries = (_addresses(rows, group, role) for role in (PRIMARY, SECONDARY))
+    if not primaries:
+        yield warning(_CHECK, f"group {group} is in the DCS, but not in pg_dist_node", _SEE_LOG)
+    elif primaries != {wanted.primary}:
+        text = f"pg_dist_node has {_listed(primaries)} as the primary of group {group}, but it is {wanted.primary}"
+        yield error(_CHECK, text, _SEE_LOG)
+    elif secondaries != wanted.secondaries:
+        found = f"{_listed(secondaries)} in pg_dist_node, but {_listed(wanted.secondaries)} in the DCS"
+        yield warning(_CHECK, f"the secondaries of group {group} are {found}", _SEE_LOG)
+
+
+def _compare_copies(rows: Sequence[Row], facts: Mapping[int, GroupFacts]) -> Iterator[CheckResult]:
+    """Report workers that would connect to other primaries than the coordinator does. A worker may have no copy."""
+    primaries = {row.group: row.address for row in rows if row.role == PRIMARY}
+    for group, found in facts.items():
+        for row in found.rows:
+            if row.role == PRIMARY and primaries.get(row.group, row.address) != row.address:
+                yield warning(
+                    _CHECK,
+                    f"the copy of pg_dist_node in group {group} has {row.address} as the primary of group {row.group}, "
+                    f"but the coordinator has {primaries[row.group]}",
+                    f"{_IF_IT_PERSISTS} run SELECT start_metadata_sync_to_all_nodes() on the coordinator",
+                )
