@@ -21,6 +21,7 @@ import yaml
 from patroni_clone.demo.members import LOCALHOST, Member
 from tests.cluster.test_full_disk import SmallDisk, on_the_disk
 from tests.support.browser import browser
+from tests.support.citus import running_formation
 from tests.support.cluster import SUPERUSER, TestCluster, running_cluster
 from tests.support.etcd import enable_authentication
 from tests.support.kubernetes import patroni_program
@@ -261,3 +262,17 @@ def test_members_that_run_patroni() -> None:
         for member in (primary, standby):  # Patroni logs a traceback for an unreachable DCS.
             member.kill()
             member.log_file.unlink()
+
+
+def test_citus_cluster_has_the_state_of_its_worst_group() -> None:
+    with running_formation({0: 2, 1: 2}) as formation:
+        formation.bootstrap()
+        coordinator, worker = formation[0].leader(), formation[1].leader()
+        formation.wait(lambda: "All 2 groups are healthy." in status(coordinator).stdout, 120, "two healthy groups")
+        standby = formation[1].replicas()[0]
+        standby.kill()
+        until_state(formation[1], "degraded", f"{standby.name} is (unreachable|missing)", via=worker)
+        done = status(coordinator)
+        print(done.stdout)
+        assert (done.returncode, f"Group 1: {standby.name} is" in done.stdout) == (1, True)
+        assert status(coordinator, "--group", "0").returncode == 0
