@@ -131,6 +131,6 @@ def test_it_does_its_work(cluster: TestCluster, command: str) -> None:
     words = shlex.split(command)
     prepare(cluster, words)
     shown = patronictl(cluster, command, answers(words).replace("{leader}", cluster.leader().name))
-    assert shown or words[0] in ("flush", "history")
+    assert shown or words[0] in ("flush", "history") or "--kind" in words  # there may be no event of that kind yet
     if words[0] == "edit-config" and len(words) > 1:
         patronictl(cluster, "edit-config --force --replace dynamic.yml")

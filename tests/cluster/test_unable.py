@@ -44,7 +44,7 @@ def test_a_full_disk_moves_the_leader_and_neither_signals_nor_a_full_tablespace_
         place = space_disk(first)
         cluster.sql(first, f"CREATE TABLESPACE small LOCATION '{place}'")
         disks[first.name].fill(place)
-        text = f"tablespace {place} of {first.name} is full, which does not cause a failover"
+        text = f"Tablespace {place} of {first.name} is full, which does not cause a failover"
         cluster.wait(lambda: text in cluster.ctl("explain", member=first), 60, text)
         disks[first.name].empty()
         cluster.sql(first, "DROP TABLESPACE small")
