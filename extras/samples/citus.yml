@@ -17,7 +17,7 @@ restapi:
   listen: 10.0.0.1:8008             # <-- this machine's address
   connect_address: 10.0.0.1:8008    # <--
   authentication:
-    username: patroni
+    username: patroni               # the same login in all groups
     password_file: /etc/patroni/secrets/restapi   # its first line is the password; re-read at each reload
 
 etcd3:
@@ -52,8 +52,10 @@ postgresql:
   data_dir: /var/lib/postgresql/batman
   bin_dir: /usr/lib/postgresql/15/bin    # <-- where pg_ctl and initdb are
   pgpass: /run/patroni/pgpass
+  basebackup:
+    checkpoint: fast                # otherwise a new standby can wait minutes for a checkpoint
   authentication:
-    superuser:
+    superuser:                      # the same name and password in all groups
       username: postgres
       password_file: /etc/patroni/secrets/superuser
     replication:
@@ -62,7 +64,7 @@ postgresql:
     rewind:
       username: rewind_user
       password_file: /etc/patroni/secrets/rewind
-  pg_hba:                           # every member must let every other one replicate
+  pg_hba:                           # members replicate within a group, and connect to all other groups
     - local all all scram-sha-256
     - host replication replicator 10.0.0.0/24 scram-sha-256    # <-- the network of the members
     - host all all 10.0.0.0/24 scram-sha-256                   # <-- the network of all groups and the clients
