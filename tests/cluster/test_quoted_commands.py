@@ -83,7 +83,8 @@ def patronictl(cluster: TestCluster, command: str, typed: str = "") -> str:
         },
     )
     assert done.returncode == 0, f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"
-    assert not re.search(r"\b[Ff]ailed(?! over)", done.stdout), done.stdout
+    quotes_log = command.startswith("events")  # a member that loses a race logs that it has failed
+    assert quotes_log or not re.search(r"\b[Ff]ailed(?! over)", done.stdout), done.stdout
     return done.stdout
 
 
