@@ -84,6 +84,8 @@ def check_story(cluster: TestCluster, former: Member, new: Member) -> None:
 
 def test_a_switchover_replays_identically(cluster: TestCluster) -> None:
     leader, candidate = cluster.settle(), cluster.replicas()[-1]
+    # The story counts the outage from this commit if a busy candidate sees the request too late.
+    cluster.sql(leader, "CREATE TABLE before_the_switchover ()")
     cluster.ctl("switchover", "--force", "--candidate", candidate.name)
     cluster.settle()
     check_story(cluster, leader, candidate)

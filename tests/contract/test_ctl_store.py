@@ -224,7 +224,7 @@ def test_a_daemon_that_hangs_is_not_waited_for(batman: Cluster3, monkeypatch: py
         out = batman.run("failover", "--candidate", "n1", "--force")
         assert "Could not failover using Patroni api, falling back to DCS" in out
         assert "Failed: restart for member n0, no answer" in batman.run("restart", batman.name, "n0", "--force")
-        assert "carry it out" not in batman.run("restart", batman.name, "n0", "--force")
+        assert "carry out" not in batman.run("restart", batman.name, "n0", "--force")
         assert time.monotonic() - began < 30
 
 
