@@ -16,6 +16,7 @@ from ..system.httpclient import ApiClient
 from . import table
 from .explain import _own_member as own_member
 from .session import Session, StoreUnreachable
+from .wrapping import escaped
 
 _COLUMNS = ("time", "member", "kind", "message")
 
@@ -110,7 +111,7 @@ def render(report: Report, output: str) -> str:
         width = max((len(event.member) for event in report.events), default=0)
         return _printable_lines(*(_line(event, width) for event in report.events))
     if output == "tsv":
-        return table.tab_separated(_COLUMNS, [{key: _printable_lines(row[key]) for key in row} for row in rows])
+        return table.tab_separated(_COLUMNS, [{key: escaped(row[key]) for key in row} for row in rows])
     document = {"events": rows, "unreachable": report.unreachable, "problems": dict(report.problems)}
     return json.dumps(document) if output == "json" else table.dump_yaml(document).rstrip("\n")
 
@@ -121,5 +122,4 @@ def _line(event: Event, width: int) -> str:
 
 
 def _printable_lines(*lines: str) -> str:
-    """Join the lines, and escape the control characters in them, because a message may quote a client's request."""
-    return "\n".join("".join(c if c.isprintable() else ascii(c)[1:-1] for c in line) for line in lines)
+    return "\n".join(map(escaped, lines))

@@ -1,4 +1,4 @@
-"""Wraps a report to the width of the terminal."""
+"""Prepares a report for the terminal: escapes its control characters, and wraps it."""
 
 from __future__ import annotations
 
@@ -12,8 +12,14 @@ _INDENT = re.compile(r" *(?:->? )?")
 _COMMAND = re.compile(r"`[^`]*`|(?<=\b[Rr]un: ).*")
 
 
+def escaped(text: str, keep: str = "") -> str:
+    """Escape the control characters except those in `keep`, because a message may quote what a client has sent."""
+    return "".join(c if c.isprintable() or c in keep else ascii(c)[1:-1] for c in text)
+
+
 def wrapped(text: str, indent: int = 0) -> str:
-    """Wrap the text if standard output is a terminal. Otherwise each statement stays on one line, for grep."""
+    """Escape the text, and wrap it if standard output is a terminal. Otherwise a line stays whole, for grep."""
+    text = escaped(text, keep="\n\t")
     return wrap(text, min(shutil.get_terminal_size().columns, _WIDEST), indent) if sys.stdout.isatty() else text
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Any
@@ -35,6 +36,10 @@ class CheckResult(Struct, frozen=True):
     member: str | None = None
     degrades: bool = False
     """This warning makes the cluster degraded, as every error does."""
+
+    def remedy_for(self, cluster: str) -> str:
+        """Return the remedy with `cluster` in place of the word CLUSTER, which may also be part of a member's name."""
+        return re.sub(r"(?<![\w.-])CLUSTER(?![\w-]|\.\w)", lambda _: cluster, self.remedy)
 
 
 def ok(check: str, text: str, member: str | None = None) -> CheckResult:

@@ -44,6 +44,7 @@ class Reporter:
         self.pool = WorkerPool("api-overview", 1, limit=2, rare=True)
         """The only thread that may call `current`."""
         self._last: tuple[float, Overview] | None = None
+        self._basis: object = None
         self._refreshing = False
 
     def current(self) -> Overview:
@@ -56,20 +57,22 @@ class Reporter:
         findings = () if evidence.dcs_error or not evidence.cluster.initialized else configuration(evidence.cluster)
         result = overview(replace(evidence, facts=facts, findings=tuple(findings)))
         self._last = time.monotonic(), result
+        self._basis = _basis(evidence)
         return result
 
     def state(self) -> State | None:
         """Return the last state without waiting, and have it computed again for the next call.
 
-        If there is no recent one, the member keys decide. If the DCS is unreachable too, the result is None.
+        The member keys decide if there is no recent one, or if the leader or the access to the DCS has changed since.
+        If the DCS is unreachable then, the result is None.
         """
         if not self._refreshing:
             self._refreshing = True
             if not self.pool.submit(self._refresh):
                 self._refreshing = False
-        if (recent := self._recent(METRIC_SECONDS)) is not None:
-            return recent.state
         evidence = self._published()
+        if self._basis == _basis(evidence) and (recent := self._recent(METRIC_SECONDS)) is not None:
+            return recent.state
         return None if evidence.dcs_error else overview(evidence).state
 
     def _refresh(self) -> None:
@@ -100,3 +103,8 @@ class Reporter:
         if facts.name != status.name or facts.status is not None:
             return facts
         return MemberFacts(facts.member, Facts(status, time.monotonic()).document())
+
+
+def _basis(evidence: Evidence) -> object:
+    """Return the facts whose change outdates a result."""
+    return evidence.cluster.leader_name, bool(evidence.dcs_error)

@@ -85,8 +85,9 @@ class Survey:
             return
         with suppress(ApiUnreachable):
             # The password is sent only now, because the address of a stopped member may belong to another program.
-            answer = get("access", self._authenticated)
-            yield (facts := replace(facts, password_refused=(answer.status, answer.text) == (401, WRONG_PASSWORD)))
+            if "release" in facts.status["patroni"]:  # Patroni cannot test a password.
+                answer = get("access", self._authenticated)
+                yield (facts := replace(facts, password_refused=(answer.status, answer.text) == (401, WRONG_PASSWORD)))
             status = self._read(member, get("patroni")).status  # This has the current WAL position.
             yield (facts := replace(facts, status=status or facts.status))
             if status is not None and status.get("state") != "unknown":
@@ -98,7 +99,8 @@ class Survey:
         if isinstance(document, dict) and WAITING in document:
             problem = wrong_member_message(member, self._scope, {"patroni": document[WAITING]})
             return MemberFacts(member, problem=problem, waiting=not problem)
-        if not isinstance(document, dict) or not isinstance(document.get("state"), str):
+        fields = document if isinstance(document, dict) else {}
+        if not (isinstance(fields.get("state"), str) and isinstance(fields.get("patroni"), dict)):
             return MemberFacts(member, problem=f"{member.api_url}: HTTP status {answer.status} without a member status")
         problem = wrong_member_message(member, self._scope, document)
         return MemberFacts(member, None if problem else document, problem)

@@ -41,7 +41,7 @@ def run(session: Session, name: str | None, group: int | None, output: str, verb
     worst = max((finding.severity for finding in found), default=Severity.OK)
     shown = name or session.scope or ""
     if shown:
-        found = [replace(f, remedy=f.remedy.replace("CLUSTER", shlex.quote(shown))) for f in found]
+        found = [replace(f, remedy=f.remedy_for(shlex.quote(shown))) for f in found]
     if output == "json":
         click.echo(json.dumps(as_document(shown, found, worst), indent=2))
     else:

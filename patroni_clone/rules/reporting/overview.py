@@ -269,7 +269,7 @@ def _problem(result: CheckResult, arguments: str) -> Problem:
     """Complete a result. `arguments` select the cluster in a command line."""
     remark = result.check in (checks.OWN_CONFIGURATION, checks.NOT_APPLIED)
     message = f"{result.member} {'reports: ' if remark else ''}{result.text}" if result.member else result.text
-    remedy = result.remedy.replace("CLUSTER", arguments)
+    remedy = result.remedy_for(arguments)
     degrades = result.degrades or result.severity is Severity.ERROR
     return Problem(result.member, result.severity.name.lower(), " ".join(message.split()), remedy, degrades)
 

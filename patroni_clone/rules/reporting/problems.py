@@ -115,6 +115,9 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
     if now.dcs_error:  # `_dcs` has named this member.
         facts = replace(facts, status=facts.status and {**facts.status, "dcs_error": None})
     yield from checks.daemon_state(facts, checks.settings_of(now.cluster))
+    if now.status(name).get("stale"):  # In Kubernetes and ZooKeeper, its member key outlives the loop.
+        text = f"has an HA loop that has not run for more than {checks.settings_of(now.cluster).timing.ttl} s"
+        yield error("members", text, "Read the log of its daemon and check its disk. Then restart the daemon", name)
     upgrade = now.cluster.upgrade
     if member.state in (UNREACHABLE, MISSING, WAITING):
         yield _absence(now, member, facts)

@@ -7,9 +7,11 @@ import socket
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from patroni_clone.api import RestApi
 from patroni_clone.domain.cluster import Member
@@ -17,9 +19,10 @@ from patroni_clone.domain.diagnosis import MemberFacts
 from patroni_clone.domain.model import Role
 from patroni_clone.rest import overview
 from patroni_clone.rest.overview import Ask, Reporter
+from patroni_clone.rules.reporting.overview import State
 from patroni_clone.system import survey
 from patroni_clone.system.worker_pool import map_in_parallel
-from tests.support.api import LivingNode, call, node_status, running
+from tests.support.api import LivingNode, call, node_status, running, view
 from tests.support.etcd import wait_until
 from tests.support.ports import free_ports
 
@@ -63,6 +66,25 @@ def test_clients_share_one_round_and_checks_do_not_wait_for_it(monkeypatch: pyte
         assert 'name="n1",state="failing_over"} 1\n' in call(port, "GET", "/metrics").text
 
 
+@pytest.mark.parametrize(
+    ("change", "state"),
+    [({"cluster": view(leader=None)}, State.NO_PRIMARY), ({"dcs_error": "refused"}, None)],
+    ids=["no leader", "no DCS"],
+)
+def test_the_metric_does_not_repeat_an_outdated_state(change: dict[str, Any], state: State | None) -> None:
+    node, release = LivingNode(node_status()), threading.Event()
+    release.set()
+    reporter = Reporter(node, lambda members: [] if release.wait(120) else ())
+    with closing(reporter.pool):
+        before = reporter.current().state
+        release.clear()
+        node.current = replace(node.current, **change)
+        try:
+            assert reporter.state() is state is not before
+        finally:
+            release.set()
+
+
 def test_overview_while_the_dcs_is_down() -> None:
     node = LivingNode(node_status(Role.PRIMARY, lock=True, store_silent=True, dcs_error="connection refused"))
     with reporting(node, lambda members: [MemberFacts(member, problem="timed out") for member in members]) as port:
@@ -95,3 +117,34 @@ def test_survey_gives_up_on_a_silent_member_and_sends_it_no_password(monkeypatch
         assert "timed out" in found[0].problem
         with silent.accept()[0] as connection:
             assert b"authorization" not in connection.recv(65536).lower()
+
+
+@pytest.mark.parametrize(
+    ("document", "member"),
+    [
+        ({"state": "running"}, False),
+        ({"state": "running", "patroni": {"version": "2.1.7", "scope": "batman"}}, True),
+        ({"state": "running", "patroni": {"version": "4.1.5", "scope": "batman", "name": "n1"}}, True),
+    ],
+    ids=["another program", "Patroni without a name", "Patroni"],
+)
+def test_survey_sends_the_password_only_to_a_member_that_can_test_it(
+    monkeypatch: pytest.MonkeyPatch, document: dict[str, Any], member: bool
+) -> None:
+    monkeypatch.setattr(survey, "REQUEST_SECONDS", 60)
+    monkeypatch.setattr(survey, "ROUND_SECONDS", 120)
+    passwords: list[str | None] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            passwords.append(self.headers["authorization"])
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps(document).encode())
+
+    client = survey.Survey({"ctl": {"authentication": LOGIN}}, "batman")
+    with HTTPServer(("127.0.0.1", 0), Handler) as server, closing(client):
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        [facts] = client.ask([at("n1", server.server_port)])
+        server.shutdown()
+    assert (set(passwords), facts.status is not None) == ({None}, member)

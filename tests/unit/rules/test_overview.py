@@ -83,6 +83,7 @@ CASES: list[tuple[Overview, str, str]] = [
     (seen(db3=standby(behind=95 << 20)), "degraded", "db3 lags by 95 MB, more than maximum_lag_on_failover."),
     (seen(db3=standby(unreplayed=95 << 20)), "degraded", "db3 lags by 95 MB in replaying WAL."),
     (seen(db3=standby(paused=True)), "degraded", "db3 has paused WAL replay"),
+    (seen(db3=standby(stale=True)), "degraded", "db3 has an HA loop that has not run for more than 30 s."),
     (seen(db3=DETACHED), "degraded", "db3 does not stream"),
     (seen(db3=standby(timeline=7)), "degraded", "db3 is on timeline 7"),
     (seen(db1=primary(doubtful=FULL)), "degraded", "db1 may be unable to write: data disk full."),
@@ -144,6 +145,18 @@ def test_warnings_that_leave_the_cluster_healthy() -> None:
         "db2 reports: log.level is wrong",
         "replication slot cdc retains 3072 MB of WAL",
     ]
+
+
+def test_a_member_name_is_not_taken_for_the_placeholder() -> None:
+    for name in ("PGCLUSTER2", "CLUSTER-2", "db.CLUSTER"):
+        answers: dict[str, Any] = {name: {"state": "start failed"}}
+        [problem] = seen(view(("db1", "db2", name), status=Status(END)), **answers).problems
+        assert problem.remedy.endswith(f"patronictl reinit batman {name}")
+
+
+def test_a_message_cannot_control_the_terminal() -> None:
+    shown = as_text(seen(db3=standby(dcs_error="\x1b]0;title\x07\x9b2J")))
+    assert shown.count(r"\x1b]0;title\x07\x9b2J") == 2, "in the reason and in the problem"
 
 
 def test_delayed_standby_may_replay_late() -> None:
