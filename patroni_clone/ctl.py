@@ -99,8 +99,8 @@ def ctl(context: click.Context, config_file: str | None, dcs_url: str | None, in
     """Inspect and control a PostgreSQL cluster. For example:
 
     \b
-      patronictl list                        # Show the members.
-      patronictl doctor                      # Find problems and their remedies.
+      patronictl status                      # Show the state and any problems.
+      patronictl doctor                      # Run more thorough checks.
       patronictl switchover --candidate db2  # Make db2 the primary.
       patronictl switchover --help           # Show the options of a command.
 

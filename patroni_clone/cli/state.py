@@ -49,8 +49,9 @@ def set_pause(session: Session, name: str | None, group: int | None, *, paused: 
             click.echo(f"Success: cluster management is {'paused' if paused else 'resumed'}")
         if leader_missed and not paused:
             logger.warning(
-                "The last leader did not receive the request. If it cannot reach the DCS either, it stays paused and "
-                "remains a primary. To avoid split brain, stop its PostgreSQL server now, or pause the cluster again"
+                "The last leader did not receive the request. If it is still running as a primary and cannot reach "
+                "the DCS, it stays paused. To avoid split brain in that case, stop its PostgreSQL server now, or pause "
+                "the cluster again"
             )
         return
     raise click.ClickException("Can not find accessible cluster member")

@@ -11,6 +11,10 @@ from msgspec import Struct, field
 
 from .member import Member
 
+SUPERUSER_REFUSED = "The daemon cannot log in to PostgreSQL"
+REPLICATION_REFUSED = "This standby cannot stream, because"
+"""The beginnings of the remarks about a refused login. The server's error follows their first colon."""
+
 
 class Severity(IntEnum):
     """The severity of a result. `HINT` marks something worth knowing, or a check that cannot run on this machine."""

@@ -94,7 +94,8 @@ def _message(line: _Line) -> str:
 
     The reason for a refused configuration is left out, because it may quote a value that was never made public."""
     message = line.message or ""
-    reasons = "; ".join(dict.fromkeys(r.text for r in line.reasons if r.text and r.test != "busy"))
+    texts = dict.fromkeys(r.text for r in line.reasons if r.text and r.test != "busy")
+    reasons = "; ".join(text for text in texts if not any(other.endswith(f": {text}") for other in texts))
     if not reasons or message.startswith(_REFUSED_CONFIGURATION):
         return message
     return reasons if not message or message.startswith("no action. ") else f"{message}: {reasons}"

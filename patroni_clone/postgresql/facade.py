@@ -10,6 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ..config.versions import archive_hook
+from ..domain.diagnosis import SUPERUSER_REFUSED
 from ..domain.model import (
     ControlData,
     HistoryLine,
@@ -146,8 +147,7 @@ class Postgresql:
         remarks, login = self.runtime.remarks, ""
         if seen.running and seen.error and is_refusal(seen.error):
             login = (
-                "The daemon cannot log in to PostgreSQL. Check postgresql.authentication.superuser and "
-                f"postgresql.pg_hba: {seen.error}"
+                f"{SUPERUSER_REFUSED}. Check postgresql.authentication.superuser and postgresql.pg_hba: {seen.error}"
             )
         remarks.put("login", login)
         if seen.in_recovery is False or seen.receiving:

@@ -65,7 +65,8 @@ def describe_crashes(status: NodeStatus) -> tuple[str, ...]:
     count = sum(time.time() - at < within for at in status.vitals.crashes)
     if not count or status.dynamic.unable_mode == "off":
         return ()
-    return (f"PostgreSQL on {status.name} has crashed or failed to start {count} times in {within} s. See its log",)
+    times = "once" if count == 1 else f"{count} times"
+    return (f"PostgreSQL on {status.name} has crashed or failed to start {times} in {within} s. See its log",)
 
 
 def describe_connection_limit(node: Node) -> tuple[str, ...]:

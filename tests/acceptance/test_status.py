@@ -163,8 +163,8 @@ def test_wrong_replication_password(cluster: TestCluster) -> None:
     standby.write_config()
     cluster.stop_daemon(standby)
     standby.start()
-    cause = f"{standby.name} reports: .*password authentication failed"
-    remedy = f"{standby.name} does not stream .* -> .*postgresql.authentication.replication"
+    cause = f"^{standby.name} does not stream, because .*password authentication failed"
+    remedy = f"{standby.name} does not stream.* -> .*postgresql.authentication.replication"
     assert "mistyped" not in str(diagnosis(cluster, "degraded", cause, remedy, via=cluster.leader()))
     login["password"] = right
     standby.write_config()

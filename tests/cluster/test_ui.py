@@ -38,7 +38,8 @@ def test_what_it_shows(cluster: TestCluster, page: Page) -> None:
     page.has("batman", "#scope")
     for member in cluster.members:
         page.has("primary" if member is leader else "standby", f"{row(member.name)} .role")
-        page.has("running" if member is leader else "streaming", row(member.name))
+        state = "running" if member is leader else "streaming"
+        page.has(state, f'{row(member.name)}[data-state="{state}"]')
         page.has(f"127.0.0.1:{member.pg_port}", row(member.name))
         page.has(RELEASE, f"{row(member.name)} .release")
     page.wait(lambda: leader.get("/overview")["state"].capitalize() in page.text("#state"), "the overall state")
@@ -119,7 +120,7 @@ def test_a_switchover(cluster: TestCluster, page: Page) -> None:
     assert cluster.leader() is candidate
     cluster.settle()
     page.has("primary", f"{row(candidate.name)} .role")
-    page.has("streaming", row(leader.name))
+    page.has("streaming", f'{row(leader.name)}[data-state="streaming"]')
     page.has("promoted", "#events")
     page.has(f"{candidate.name} holds the leader lock", "#why")
     page.has(candidate.name, "#history table")
@@ -155,7 +156,7 @@ def test_a_member_made_anew(cluster: TestCluster, page: Page) -> None:
     page.has("Done: reinitialize started", "#outcome")
     cluster.wait(lambda: not marker.exists(), 60, "a new copy")
     cluster.settle()
-    page.has("streaming", row(replica.name))
+    page.has("streaming", f'{row(replica.name)}[data-state="streaming"]')
 
 
 def test_on_a_phone(cluster: TestCluster, page: Page) -> None:

@@ -207,6 +207,14 @@ def test_the_status_of_a_member(shown: Shown) -> None:
     assert len(opened) == 1, "it stays open when it is drawn again"
 
 
+def test_a_standby_that_does_not_stream_is_not_green(driver: webdriver.Chrome) -> None:
+    node = LivingNode(node_status(Role.PRIMARY, lock=True))
+    with running(node, reporter=Reporter(node, lambda _members: [])) as (_api, port):
+        shown = Shown(driver, node, port)
+        shown.show(view(None))
+        shown.has("not streaming", f"{row('n2')}.warning")
+
+
 def test_a_leader_that_cannot_write_is_marked(driver: webdriver.Chrome) -> None:
     node = LivingNode(node_status(Role.PRIMARY, lock=True))
     # A member that does not reach its own address uses its published status.
@@ -215,7 +223,7 @@ def test_a_leader_that_cannot_write_is_marked(driver: webdriver.Chrome) -> None:
         shown.show(view(members=(member("n0"), member("n1", replication_state="streaming"))))
         shown.has("running", row("n0"))
         node.publish(health=Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM))
-        shown.has("Cannot serve: data disk full", f"{row('n0')}.bad .notes")
+        shown.has("Cannot write: data disk full", f"{row('n0')}.bad .notes")
         shown.has("data disk full", "#candidates")
         shown.has("data disk full", "#findings")
         shown.has("n0", "#reason")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 
+from ...domain.diagnosis import REPLICATION_REFUSED
 from ...domain.model import Upstream
 from ...system.threads import try_start_thread
 from ..configuration.conninfo import source_conn
@@ -46,7 +47,7 @@ class ReplicationLogin:
         except QueryError as error:
             if is_refusal(str(error)):
                 text = (
-                    f"This standby cannot stream, because {upstream.name} refuses the replication login. Check "
+                    f"{REPLICATION_REFUSED} {upstream.name} refuses the replication login. Check "
                     f"postgresql.authentication.replication, and pg_hba on that server: {error}"
                 )
         if self._next_at is not None and self._runtime.remarks.put(_TOPIC, text) and text:

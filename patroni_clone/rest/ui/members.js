@@ -25,7 +25,7 @@ export function mergeMembers(cluster, overview, statuses) {
     const member = { ...key, ...verdict, registered: Boolean(key) };
     if (member.role === "leader") member.role = "primary";
     const bad = isAbsent(member) || overview?.problems.some((one) => one.member === name && one.severity === "error");
-    const tone = bad ? "bad" : !verdict ? "unassessed" : verdict.ok ? "good" : "warning";
+    const tone = bad ? "bad" : !verdict ? "unassessed" : verdict.ok && verdict.state !== "not streaming" ? "good" : "warning";
     return { ...member, tone, status: isAbsent(member) ? undefined : statuses.get(name) };
   });
 }
@@ -83,8 +83,8 @@ function notesOf(member) {
   const warnings = [
     member.state === "unreachable" && "Its REST API does not respond",
     member.state === "missing" && "It is no longer registered in the DCS",
-    status?.unable && `Cannot serve: ${plain(status.unable.why)}`,
-    status?.doubtful && `May be unable to serve: ${plain(status.doubtful.why)}`,
+    status?.unable && `Cannot write: ${plain(status.unable.why)}`,
+    status?.doubtful && `May be unable to write: ${plain(status.doubtful.why)}`,
     member.pending_restart && `Restart pending: ${changes.length > 1 ? count(changes.length, "parameter") : changes[0] ?? "parameters have changed"}`,
     member.scheduled_restart && `Restart scheduled for ${time(member.scheduled_restart.schedule)}`,
   ].filter(Boolean);

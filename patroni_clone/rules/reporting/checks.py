@@ -26,6 +26,10 @@ DCS_REMEDY = (
     "certificates in the DCS section of the configuration file"
 )
 
+NOT_STREAMING, NO_RESPONSE = "does not stream", "gets no response from its PostgreSQL server"
+"""The beginnings of the texts that report the effects of a refused login."""
+
+_RESUME = "When the maintenance is finished, run: patronictl resume CLUSTER"
 _LOW_SPACE = 0.1  # The fraction of a disk below which free space is reported.
 _CURRENT = ("state", "timeline", "replication_state", "pending_restart", "pending_restart_reason")
 """The fields of a member key that `GET /patroni` also returns."""
@@ -77,12 +81,14 @@ def leadership(cluster: Cluster) -> Iterator[CheckResult]:
     leader = cluster.leader_member
     if settings.pause:
         text = "the cluster is paused (maintenance mode), so automatic failover is disabled"
-        yield warning("cluster", text, "When the maintenance is finished, run: patronictl resume CLUSTER")
+        yield warning("cluster", text, _RESUME)
     demotion = cluster.status.demotion
     if demotion is not None and demotion.warning and settings.standby_cluster is not None:
         yield error("cluster", "this demoted cluster has the only copy of some commits", demotion.warning)
     if leader is None:
         remedy = "To see what keeps each standby from being promoted, run: patronictl explain CLUSTER"
+        if settings.pause:
+            remedy = f"No primary is elected while the cluster is paused. {_RESUME}"
         yield error("cluster", "no member holds the leader lock", remedy)
         return
     yield ok("cluster", f"{leader.name} holds the leader lock")
@@ -102,10 +108,13 @@ def server_state(cluster: Cluster, member: Member, delay: int = 0) -> Iterator[C
     name, leader = member.name, cluster.leader_member
     if member.state == "unknown":
         remedy = "Read the log of its daemon. All connections may be in use, or the superuser's password may be wrong"
-        yield error("members", "gets no response from its PostgreSQL server", remedy, name)
+        yield error("members", NO_RESPONSE, remedy, name)
     elif not member.running:
         remedy = "Read the logs of its daemon and of PostgreSQL"
-        if name != cluster.leader_name and member.state != "creating replica":
+        if settings_of(cluster).pause and member.state in ("stopped", "crashed"):
+            remedy = f"Its daemon does not start PostgreSQL while the cluster is paused. {_RESUME}"
+        elif leader is not None and leader.running and member.state != "creating replica":
+            # Without a running leader, this member may have the only copy of the latest commits.
             remedy += f". As a last resort, run: patronictl reinit CLUSTER {name}"
         yield error("members", f"is not running PostgreSQL (state: {member.state})", remedy, name)
     elif leader is not None and name != leader.name:
@@ -136,7 +145,7 @@ def _standby(cluster: Cluster, leader: Member, member: Member, delay: int) -> It
             "Read its log. The usual causes are a wrong password in postgresql.authentication.replication, a missing "
             "replication line in the primary's pg_hba, and WAL that the primary has removed"
         )
-        yield error("members", f"does not stream ({member.replication_state or 'no WAL receiver'})", remedy, name)
+        yield error("members", f"{NOT_STREAMING} ({member.replication_state or 'no WAL receiver'})", remedy, name)
     if leader.timeline and member.timeline and member.timeline != leader.timeline:
         remedy = (
             "A delayed replica needs no action. Any other standby may have diverged, so read its log. As a last "
@@ -205,7 +214,7 @@ def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Che
             theirs = free.get(leader or "", {}).get(names[0])
             if theirs and left < theirs / 2:
                 text = f"has {format_size(left)} free for {where}, but the leader {leader} has {format_size(theirs)}"
-                remedy = "Give all members disks of the same size, because any of them may become the primary"
+                remedy = "Enlarge its disk or free some space, because any member may become the primary"
                 yield warning("disk", text, remedy, name)
         if status.get("reserve") is False:
             text = "has too little free disk space to reserve some for the shutdown checkpoint"
@@ -233,5 +242,5 @@ def _faults(facts: MemberFacts) -> Iterator[CheckResult]:
         remedy = "Search PostgreSQL's log for `terminated by signal`, PANIC and FATAL. The cause may affect all members"
         yield warning("ability", f"has recently crashed or failed to start {times}", remedy, name)
     if isinstance(stepped_down, int):
-        text = f"stepped down, because it could not write until {datetime.fromtimestamp(stepped_down):%H:%M:%S}"
-        yield warning("ability", text, "The log of its daemon has the reason", name)
+        text = f"has stepped down, and was last unable to write at {datetime.fromtimestamp(stepped_down):%H:%M:%S}"
+        yield warning("ability", text, "To see the fault, run: patronictl events CLUSTER", name)

@@ -49,6 +49,9 @@ def outage(facts: Facts) -> str:
         text += f". Writes stopped for at most {since_commit:.1f} s, counted from the last commit that it had replayed"
     else:
         text += ". How long writes had stopped before that is unknown, because it has replayed no recent commit"
+    former = facts.won.cluster.member(facts.former)
+    if former is not None and former.trouble:  # Small commits can succeed on a full disk while those of clients fail.
+        text += f". Some writes may have failed for longer, because {former.name} had reported a fault before"
     waits = obs.server.standbys_required and obs.server.synchronous_standby_names
     if waits and not any(sender.sync_state in ("sync", "quorum") for sender in obs.server.walsenders):
         text += ". Commits still wait for a synchronous standby"

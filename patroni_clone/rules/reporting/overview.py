@@ -13,9 +13,9 @@ from ...domain.cluster import Cluster, Member
 from ...domain.diagnosis import CheckResult, MemberFacts, Severity
 from ...domain.model import PeerAnswer
 from ...domain.python310 import StrEnum
-from . import checks, explain
+from . import checks, explain, logins
 from .missing import missing_members
-from .problems import MISSING, UNREACHABLE, WAITING, Situation, find_problems, replay_lag
+from .problems import MISSING, UNREACHABLE, WAITING, Situation, find_problems, listed, replay_lag
 
 
 class State(StrEnum):
@@ -97,12 +97,12 @@ def overview(evidence: Evidence) -> Overview:
     results.sort(key=lambda result: (-result.severity, not result.degrades))
     arguments = shlex.quote(evidence.scope) + ("" if evidence.group is None else f" --group {evidence.group}")
     problems = tuple(_problem(result, arguments) for result in results)
-    cause = next((problem.message for problem in problems if problem.degrades), None)
+    cause = _cause(results, problems)
     state, reason = _without_dcs(now) if now.dcs_error else _with_dcs(now, cause, evidence.wall)
     group = evidence.group
     degraded = {problem.member for problem in problems if problem.degrades}
     members = tuple(
-        MemberState(m.name, _role(now, m), _shown_state(m), m.name not in degraded, replay_lag(now.cluster, m), group)
+        MemberState(m.name, _role(now, m), _shown_state(now, m), m.name not in degraded, _lag(now, m), group)
         for m in sorted((*now.cluster.members, *now.missing), key=lambda m: m.name)
     )
     return Overview(evidence.scope, state, _sentence(reason), problems, members, group)
@@ -145,6 +145,16 @@ def _situation(evidence: Evidence) -> Situation:
 
 
 # ---------------------------------------------------------------- the state
+
+
+def _cause(results: Sequence[CheckResult], problems: Sequence[Problem]) -> str | None:
+    """Return the most serious problem that degrades the cluster, and name the other members that have it."""
+    for first, problem in zip(results, problems, strict=True):
+        if problem.degrades:
+            others = [r.member for r in results if r.text == first.text and r.member and r.member != first.member]
+            verb = "has" if len(others) == 1 else "have"
+            return problem.message + (f", and {listed(others)} {verb} the same problem" if others else "")
+    return None
 
 
 def _with_dcs(now: Situation, cause: str | None, wall: datetime) -> tuple[State, str]:
@@ -235,7 +245,12 @@ def _without_dcs(now: Situation) -> tuple[State, str]:
     what += f", but {leaders[0]} is still the {'primary' if now.primaries else 'standby leader'}"
     if now.paused:
         return State.PAUSED, f"{what}, and the cluster is paused"
-    return State.DEGRADED, what + (" in failsafe mode" if now.status(leaders[0]).get("failsafe_mode_is_active") else "")
+    status = now.status(leaders[0])
+    if status.get("failsafe_mode_is_active"):
+        return State.DEGRADED, f"{what} in failsafe mode"
+    if status.get("dcs_error") and now.primaries:
+        return State.DEGRADED, f"{what}, and steps down soon unless it can renew its leader lock"
+    return State.DEGRADED, what
 
 
 # ---------------------------------------------------------------- words
@@ -256,13 +271,26 @@ def _role(now: Situation, member: Member) -> str:
         return _STANDBY if now.standby_cluster else "primary"
     if member.state in (MISSING, WAITING) or (now.dcs_error and member.state == UNREACHABLE):
         return "unknown"
+    if not member.running and member.role == "primary":  # A primary that has stopped is not a standby yet.
+        return "unknown"
     if mode != "off" and cluster.sync.lists(member.name):
         return "quorum_standby" if mode == "quorum" else "sync_standby"
     return _STANDBY if now.dcs_error and member.role == _STANDBY else "replica"
 
 
-def _shown_state(member: Member) -> str:
-    return member.replication_state or member.state if member.running else member.state
+def _shown_state(now: Situation, member: Member) -> str:
+    """Return the state that `patronictl list` shows, except that a standby is not called `running`."""
+    if not member.running or logins.locked_out(now.facts.get(member.name)):
+        return member.state
+    standby = member.role == "replica" and member.name != now.cluster.leader_name
+    return member.replication_state or ("not streaming" if standby else member.state)
+
+
+def _lag(now: Situation, member: Member) -> int | None:
+    """Return the lag behind the leader's current position, because the one in the DCS is up to two cycles old."""
+    if logins.locked_out(now.facts.get(member.name)):
+        return None
+    return replay_lag(now.cluster, member, (now.leader.lsn or 0) if now.leader and now.leader_serves else 0)
 
 
 def _problem(result: CheckResult, arguments: str) -> Problem:

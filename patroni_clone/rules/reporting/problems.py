@@ -6,7 +6,8 @@ PostgreSQL, or concern members that it does not see.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,14 +15,14 @@ from msgspec.structs import replace
 from ...domain.cluster import Cluster, Member, primary_role
 from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, warning
 from ...domain.values import format_size, slot_name
-from . import checks
+from . import checks, logins
 
 UNREACHABLE, MISSING, WAITING = "unreachable", "missing", "waiting for DCS"
 """The states of a member whose server's state is unknown."""
 
 _REPLAY_BYTES = 16 << 20  # A standby of a busy primary is often less than one WAL segment behind.
 _RETAINED_BYTES = 1 << 30
-_DAEMON_REMEDY = "Check that its machine and its daemon are running (systemctl status patroni), and read its log"
+_DAEMON_REMEDY = "Check its machine and its daemon (systemctl status patroni), start what is down, and read its log"
 
 
 class Situation(Struct, frozen=True):
@@ -48,8 +49,8 @@ class Situation(Struct, frozen=True):
     @property
     def dcs_outage(self) -> str:
         """A clause that names all who cannot use the DCS. Valid only if the observer is one of them."""
-        *others, last = dict.fromkeys([self.observer, *(n for n in self.facts if self.status(n).get("dcs_error"))])
-        return f"{', '.join(others)}{' and ' if others else ''}{last} cannot use the DCS"
+        names = dict.fromkeys([self.observer, *(n for n in self.facts if self.status(n).get("dcs_error"))])
+        return f"{listed(list(names))} cannot use the DCS"
 
     @property
     def paused(self) -> bool:
@@ -83,6 +84,12 @@ class Situation(Struct, frozen=True):
         if leader.name in self.primaries:
             return True
         return leader.state in ("running", "unknown") and (self.standby_cluster or leader.role == "primary")
+
+
+def listed(names: Sequence[str]) -> str:
+    """Return the names in the form "a, b and c"."""
+    *others, last = names
+    return f"{', '.join(others)} and {last}" if others else last
 
 
 def find_problems(now: Situation) -> Iterator[CheckResult]:
@@ -127,18 +134,26 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
         yield degrading("members", text, "When you need no rollback, run: patronictl upgrade CLUSTER --finish", name)
     elif now.status(name).get("unable"):
         pass  # `checks.disk_space` reports the fault, and the remedies for its effects would mislead.
-    elif now.leader_serves:
-        yield from checks.server_state(now.cluster, member)
-        yield from _source(now, member) if name == now.cluster.leader_name else _replay(now, member)
-    else:  # No standby can stream, so that is not worth reporting.
-        yield from checks.server_state(replace(now.cluster, leader=None) if member.running else now.cluster, member)
+    else:
+        refused = list(logins.refused_logins(member, facts))
+        effects = (checks.NOT_STREAMING, checks.NO_RESPONSE) if refused else ()
+        yield from refused
+        yield from (result for result in _server(now, member) if not result.text.startswith(effects))
     if facts.password_refused:
         remedy = (
             "Use the same restapi.authentication on all members, and in ctl.authentication if that is set. Then reload "
             "the changed members (systemctl reload patroni)"
         )
         yield degrading("REST API", f"rejects the REST API password of {now.observer}", remedy, name)
-    yield from checks.remarks(facts)
+    yield from (remark for remark in checks.remarks(facts) if not logins.is_about_login(remark.text))
+
+
+def _server(now: Situation, member: Member) -> Iterator[CheckResult]:
+    if now.leader_serves:
+        yield from checks.server_state(now.cluster, member)
+        yield from _source(now, member) if member.name == now.cluster.leader_name else _replay(now, member)
+    else:  # No standby can stream, so that is not worth reporting.
+        yield from checks.server_state(replace(now.cluster, leader=None) if member.running else now.cluster, member)
 
 
 def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
@@ -154,8 +169,17 @@ def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
         remedy = "Read the log of its daemon, and compare its DCS section, `namespace` and `scope` with the others'"
         return error("members", "is missing from the DCS, although its daemon responds", remedy, name)
     seconds = checks.settings_of(now.cluster).member_slots_ttl
+    expired = "its member key in the DCS has expired or was removed"
     remedy = f"{_DAEMON_REMEDY}. If you removed it on purpose, it is forgotten after member_slots_ttl ({seconds} s)"
-    return error("members", "is missing: its member key in the DCS has expired or was removed", remedy, name)
+    return error("members", f"is missing: {_replacement(now.cluster, name) or expired}", remedy, name)
+
+
+def _replacement(cluster: Cluster, name: str) -> str:
+    """Return a clause about the last failover if it has replaced this member, and otherwise an empty string."""
+    row = cluster.history.rows[-1] if cluster.history and cluster.history.rows else ()
+    if len(row) < 5 or row[2] != f"failover from {name}":
+        return ""
+    return f"it was the primary until the failover to {row[4]} at {re.sub(r'[.][0-9]+', '', str(row[3]))}"
 
 
 def _source(now: Situation, leader: Member) -> Iterator[CheckResult]:
@@ -182,9 +206,13 @@ def _replay(now: Situation, member: Member) -> Iterator[CheckResult]:
         yield degrading("members", f"lags by {format_size(lag)} in replaying WAL", remedy, member.name)
 
 
-def replay_lag(cluster: Cluster, member: Member) -> int | None:
-    """Return how far a standby's replay is behind the position that the leader last published, or None if unknown."""
-    position, leader_position = member.replay_lsn or member.lsn, cluster.status.optime
+def replay_lag(cluster: Cluster, member: Member, current: int = 0) -> int | None:
+    """Return how far a standby's replay is behind the leader, or None if that is unknown.
+
+    The leader's position is the later of `current` and the one that it last published. Thresholds use only the latter,
+    because the members respond at slightly different times, in which a busy primary writes megabytes.
+    """
+    position, leader_position = member.replay_lsn or member.lsn, max(current, cluster.status.optime)
     standby = member.running and member.name != cluster.leader_name and member.role != "primary"
     return max(0, leader_position - position) if standby and position and leader_position else None
 

@@ -123,6 +123,12 @@ def test_a_new_event_appears_once_and_without_secrets(members: Members, tmp_path
     assert "hunter2" not in json.dumps(at_once)
 
 
+def test_a_reason_that_another_one_quotes_appears_once(members: Members) -> None:
+    reasons = (Reason("divergence", "past the fork"), Reason("log", "Diverged: past the fork"))
+    members.recorders["n0"].noted(done("rewinding", reasons=reasons))
+    assert members.get("limit=1")["events"][0]["message"] == "rewinding: Diverged: past the fork"
+
+
 def test_recent_events_are_served_while_the_disk_hangs(tmp_path: Path) -> None:
     write_log(tmp_path / "n1.journal.jsonl", "n1", range(3))
     hangs = threading.Event()

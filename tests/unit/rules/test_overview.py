@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 from typing import Any
 
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 
 from patroni_clone.cli.status import as_text
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Leader, Member, Status, SyncState
-from patroni_clone.domain.diagnosis import MemberFacts
+from patroni_clone.domain.diagnosis import REPLICATION_REFUSED, SUPERUSER_REFUSED, MemberFacts
 from patroni_clone.rules.reporting.missing import missing_members
 from patroni_clone.rules.reporting.overview import Evidence, Overview, combined, members_to_ask, overview
 from tests.support.book import fenced_blocks
@@ -58,6 +59,17 @@ def seen(cluster: Cluster | None = None, dcs_error: str = "", group: int | None 
 PAUSED, SYNC = {"pause": True}, {"synchronous_mode": True}
 REMOTE = {"standby_cluster": {"host": "far"}}
 NO_LEADER = view(NAMES[1:], leader=None)
+WRONG = 'FATAL: password authentication failed for user "u"'
+LOCKED_OUT = f"{SUPERUSER_REFUSED}. Check postgresql.authentication.superuser and postgresql.pg_hba: {WRONG}"
+REFUSED = f"{REPLICATION_REFUSED} db1 refuses the replication login. Check pg_hba on that server: "
+STOPPED = {"state": "stopped", "role": "primary"}
+FAILED_OVER = History(((1, END, "failover from db3", "2030-01-01T10:00:00.123456+00:00", "db1"),))
+
+
+def remarking(status: dict[str, Any], remark: str) -> MemberFacts:
+    return MemberFacts(Member(""), status, remarks=[remark])
+
+
 FULL = {"why": "data disk full", "room": True}
 CASES: list[tuple[Overview, str, str]] = [
     (seen(), "healthy", "db1 is the primary, and 2 standbys follow it."),
@@ -85,6 +97,13 @@ CASES: list[tuple[Overview, str, str]] = [
     (seen(db3=standby(paused=True)), "degraded", "db3 has paused WAL replay"),
     (seen(db3=standby(stale=True)), "degraded", "db3 has an HA loop that has not run for more than 30 s."),
     (seen(db3=DETACHED), "degraded", "db3 does not stream"),
+    (seen(db2=DETACHED, db3=DETACHED), "degraded", "db2 does not stream (no WAL receiver), and db3 has the same"),
+    (seen(db3=remarking(DETACHED, REFUSED + WRONG)), "degraded", f"db1 refuses the replication login ({WRONG})."),
+    (seen(db3=remarking(standby(), REFUSED + WRONG)), "healthy", "db1 is the primary"),
+    (seen(db1=remarking(primary(), LOCKED_OUT)), "degraded", "db1 is not monitored, because PostgreSQL refuses"),
+    (seen(view(NAMES[:2], history=FAILED_OVER)), "degraded", "the failover to db1 at 2030-01-01T10:00:00+00:00."),
+    (seen(view(("db1", "db3"), history=FAILED_OVER)), "degraded", "db2 is missing: its member key"),
+    (seen(dcs_error="refused", db1=primary(dcs_error="refused")), "degraded", "the primary, and steps down soon"),
     (seen(db3=standby(timeline=7)), "degraded", "db3 is on timeline 7"),
     (seen(db1=primary(doubtful=FULL)), "degraded", "db1 may be unable to write: data disk full."),
     (seen(db3={"state": "start failed", "unable": FULL}), "degraded", "db3 cannot write: data disk full."),
@@ -127,12 +146,55 @@ def test_member_rows() -> None:
 
 
 def test_standbys_are_not_blamed_for_a_dead_primary() -> None:
-    assert [problem.member for problem in seen(db1=DEAD, db2=DETACHED, db3=DETACHED).problems] == ["db1"]
+    result = seen(db1=DEAD, db2=DETACHED, db3=DETACHED)
+    assert [problem.member for problem in result.problems] == ["db1"]
+    assert [member.state for member in result.members] == ["unreachable", "not streaming", "not streaming"]
+
+
+@pytest.mark.parametrize(
+    ("remark", "state", "remedy"),
+    [
+        (REFUSED + WRONG, "not streaming", "ALTER ROLE .* postgresql.authentication.replication"),
+        (REFUSED + "FATAL: no pg_hba.conf entry", "not streaming", "^Allow this connection in postgresql.pg_hba"),
+        (REFUSED + 'FATAL: role "u" is not permitted to log in', "not streaming", "^Correct the role"),
+        (LOCKED_OUT, "running", "ALTER ROLE .* postgresql.authentication.superuser"),
+    ],
+)
+def test_refused_login_is_one_problem(remark: str, state: str, remedy: str) -> None:
+    result = seen(db3=remarking(DETACHED, remark))
+    [problem] = result.problems
+    assert re.search(remedy, problem.remedy)
+    assert ("does not stream" in problem.message) == (state == "not streaming")
+    assert result.members[2].state == state
+
+
+def test_reinit_is_advised_only_while_a_leader_runs() -> None:
+    assert "patronictl reinit batman db3" in seen(db3={"state": "stopped"}).problems[0].remedy
+    for result in (seen(view(leader=None), db1=STOPPED), seen(db1=DEAD, db3={"state": "stopped"})):
+        assert "reinit" not in as_text(result)
+
+
+def test_primary_that_stops_while_paused_needs_a_resume() -> None:
+    result = seen(view(config=PAUSED, leader=None), db1=STOPPED, db2=DETACHED, db3=DETACHED)
+    assert {problem.remedy.rpartition("run: ")[2] for problem in result.problems} == {"patronictl resume batman"}
+    assert result.members[0].role == "unknown"
+
+
+def test_lag_is_shown_before_the_primary_has_published_its_position() -> None:
+    result = seen(db1=primary(xlog={"location": END + (6 << 20)}), db2=standby(behind=-6 << 20))
+    assert (result.state, [member.lag for member in result.members]) == ("healthy", [None, 0, 6 << 20])
 
 
 def test_full_disk_is_not_mistaken_for_a_replication_problem() -> None:
     [problem] = seen(db3=standby(replication_state=None, timeline=7, unable=FULL)).problems
     assert problem.remedy.startswith("Enlarge the file system")
+
+
+def test_full_disk_is_not_mistaken_for_a_small_one() -> None:
+    size = {"data": 100}
+    result = seen(db1=primary(free={"data": 50}, size=size), db2=standby(free={"data": 3}, size=size))
+    assert "but the leader db1 has 50 bytes" in result.problems[1].message
+    assert "free some space" in result.problems[1].remedy
 
 
 def test_warnings_that_leave_the_cluster_healthy() -> None:

@@ -58,6 +58,13 @@ def test_a_crash_is_told_in_four_sentences() -> None:
     assert (cause.warning, loss.warning, story.history_reason) == (True, True, "failover from n2")
 
 
+def test_the_outage_admits_that_a_full_disk_failed_writes_earlier() -> None:
+    full = {"unable": {"why": "data disk full", "room": True}}
+    members = tuple(replace(m, data={**m.data, **full}) if m.name == "n2" else m for m in cluster("n2").members)
+    assert mentions(promote(members=members)[1][2].text, "failed for longer", "n2")
+    assert not mentions(promote()[1][2].text, "failed for longer")
+
+
 @pytest.mark.parametrize("age", [None, -22.0, 86400.0], ids=["no commit", "clocks differ", "idle"])
 def test_no_upper_bound_is_invented(age: float | None) -> None:
     committed = None if age is None else str(NOON - timedelta(seconds=age))
