@@ -33,10 +33,9 @@ _RESUME = "When the maintenance is finished, run: patronictl resume CLUSTER"
 _LOW_SPACE = 0.1  # The fraction of a disk below which free space is reported.
 _CURRENT = ("state", "timeline", "replication_state", "pending_restart", "pending_restart_reason")
 """The fields of a member key that `GET /patroni` also returns."""
-_DISK_REMEDY = (
-    "Enlarge the file system or remove files that PostgreSQL does not need, but never files in pg_wal. To find slots "
-    "or a failing archive that retain WAL, run: patronictl doctor CLUSTER"
-)
+_FREE_SPACE = "Enlarge the file system or remove files that PostgreSQL does not need, but never files in pg_wal"
+_FIND_WAL = "To find slots or a failing archive that retain WAL, run: patronictl doctor CLUSTER"
+_DISK_REMEDY = f"{_FREE_SPACE}. {_FIND_WAL}"
 
 
 def settings_of(cluster: Cluster) -> Dynamic:
@@ -202,7 +201,7 @@ def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Che
     free = {f.name: _numbers(f.status, "free") for f in facts}
     for member in facts:
         name, status = member.name, member.status or {}
-        yield from _faults(member)
+        yield from _faults(member, leader)
         places: dict[tuple[int, int], list[str]] = {}  # Places with the same figures share a file system.
         for place, size in _numbers(status, "size").items():
             places.setdefault((size, free[name].get(place, size)), []).append(place)
@@ -221,14 +220,16 @@ def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Che
             yield warning("disk", text, _DISK_REMEDY, name)
 
 
-def _faults(facts: MemberFacts) -> Iterator[CheckResult]:
+def _faults(facts: MemberFacts, leader: str | None) -> Iterator[CheckResult]:
     """Report a failing health probe, and recent crashes and step-downs, from which the member may have recovered."""
     name, status = facts.name, facts.status or {}
     fault = status.get("unable") or status.get("doubtful")
     if isinstance(fault, Mapping):
         why = str(fault.get("why"))
         remedy = "Read the logs of its daemon and of PostgreSQL. To see what follows, run: patronictl explain CLUSTER"
-        if fault.get("room"):
+        if fault.get("room") and name == leader:
+            remedy = f"{_FREE_SPACE}. If that takes time, switch over to a standby that has space. {_FIND_WAL}"
+        elif fault.get("room"):
             remedy = _DISK_REMEDY
         elif "disk" in why:
             remedy = f"Check its disk. {remedy}"

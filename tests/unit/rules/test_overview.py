@@ -190,6 +190,11 @@ def test_full_disk_is_not_mistaken_for_a_replication_problem() -> None:
     assert problem.remedy.startswith("Enlarge the file system")
 
 
+def test_switchover_is_advised_only_for_a_full_primary() -> None:
+    result = seen(db1=primary(unable=FULL), db2=standby(unable=FULL))
+    assert ["switch over" in problem.remedy for problem in result.problems] == [True, False]
+
+
 def test_full_disk_is_not_mistaken_for_a_small_one() -> None:
     size = {"data": 100}
     result = seen(db1=primary(free={"data": 50}, size=size), db2=standby(free={"data": 3}, size=size))
