@@ -8,6 +8,7 @@ table of REST endpoints, and the commands.
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 from collections.abc import Iterable, Iterator
 from itertools import groupby
@@ -21,7 +22,7 @@ from patroni_clone.config import schema
 from patroni_clone.features.poolers import rest as poolers_rest
 from patroni_clone.features.upgrade import rest as upgrade_rest
 from patroni_clone.rest import schemas
-from patroni_clone.rest.endpoint import ACCESS, STATUS, STORE, Endpoint
+from patroni_clone.rest.endpoint import ACCESS, EVENTS, FORWARD, OPERATION, OVERVIEW, STATUS, STORE, Endpoint
 from patroni_clone.rest.routes import endpoints
 from patroni_clone.scripts import raft_controller
 from patroni_clone.simulate import __main__ as simulate
@@ -38,6 +39,12 @@ def cell(text: object) -> str:
 
 def code(text: object) -> str:
     return f"`{cell(text)}`" if str(text) else ""
+
+
+def sentence(text: str) -> str:
+    """Add a full stop, and capitalize the first word unless it is a name such as `initdb` or `https`."""
+    is_name = re.match(r"(initdb|https?|strftime|kubeconfig|pg_\w+)\b|\w+:", text)
+    return f"{text if is_name else text[0].upper() + text[1:]}."
 
 
 def table(*rows: Iterable[object]) -> Iterator[str]:
@@ -57,9 +64,10 @@ LAYERS = {"local": "local", "dynamic": "dynamic", "both": "local or dynamic"}
 
 def configuration() -> Iterator[str]:
     yield from ("# Configuration", "", NOTE, "")
-    yield "*Layer*: `local` is the YAML file (or directory of files) of a member and its environment; `dynamic` is"
-    yield "shared by all members, stored in the DCS, and changed with `patronictl edit-config`. *Takes effect* says"
-    yield "what applies a changed value. `*` stands for a name of your choice."
+    yield "The column *layer* shows where a key is set. `local` keys are set in a member's YAML file (or directory of"
+    yield "files) or environment. `dynamic` keys are shared by all members, stored in the DCS, and changed with"
+    yield "`patronictl edit-config`. The column *takes effect* shows when a changed value is applied. In a key, `*`"
+    yield "is a name of your choice."
     yield ""
     sections = list(dict.fromkeys(map(section_of, schema.documented())))
     together = sorted(schema.documented(), key=lambda entry: sections.index(section_of(entry)))
@@ -67,16 +75,20 @@ def configuration() -> Iterator[str]:
         yield from (f"## {section}", "")
         rows = [("key", "type", "default", "layer", "takes effect", "meaning")]
         for entry in entries:
-            kind = ", ".join(filter(None, (entry.type, entry.unit, entry.range)))
+            kind = ", ".join(filter(None, (type_name(entry), entry.unit, entry.range)))
             remarks = [
                 "**Required.**" if entry.required else "",
                 "The value is secret and never shown." if entry.secret else "",
                 "This old name is still accepted." if entry.old else "",
             ]
-            meaning = " ".join(filter(None, (f"{entry.description}.", *remarks)))
+            meaning = " ".join(filter(None, (sentence(entry.description), *remarks)))
             row = (code(entry.path), cell(kind), code(entry.default), LAYERS[entry.layer], entry.reload, cell(meaning))
             rows.append(row)
         yield from table(*rows)
+
+
+def type_name(entry: schema.Entry) -> str:
+    return "string" if entry.type == "text" else entry.type
 
 
 def section_of(entry: schema.Entry) -> str:
@@ -90,18 +102,21 @@ def environment() -> Iterator[str]:
     yield "Environment variables belong to the local layer and override the file. Write lists and mappings in YAML."
     yield "A variable with an invalid value is rejected, and the message names it."
     yield ""
-    rows = [(code(e.environment), code(e.path), cell(e.type)) for e in schema.documented() if e.environment]
+    rows = [(code(e.environment), code(e.path), cell(type_name(e))) for e in schema.documented() if e.environment]
     yield from table(("variable", "key", "type"), *sorted(rows))
 
 
 # ------------------------------------------------------------------------------------------------ REST
 
 LANES = {
-    ACCESS: "from memory",
-    "overview": "asks the members",
-    None: "from memory",
-    STATUS: "asks the local server",
+    ACCESS: "responds from the daemon's memory",
+    None: "responds from the daemon's memory",
+    OVERVIEW: "queries the other members",
+    EVENTS: "reads the decision log",
+    STATUS: "may query the local server",
     STORE: "reads the DCS",
+    OPERATION: "waits for the HA loop",
+    FORWARD: "waits for other servers",
 }
 
 
@@ -109,9 +124,9 @@ def rest() -> Iterator[str]:
     yield from ("# REST API", "", NOTE, "")
     yield "Each member serves this API at `restapi.listen`, usually on port 8008. `GET /openapi.json` describes it for"
     yield "programs. Only the first segment of a path selects the endpoint. Health checks also answer `HEAD` and"
-    yield "`OPTIONS`, without a body. A *guarded* endpoint requires the credentials of `restapi.authentication`, a"
-    yield "client certificate and an address in `restapi.allowlist`, each if it is configured. An endpoint that *can be"
-    yield "forwarded* to another member accepts `?member=NAME`."
+    yield "`OPTIONS`, without a body. A *guarded* endpoint applies the access checks that are configured: the"
+    yield "credentials in `restapi.authentication`, a client certificate, and the addresses in `restapi.allowlist`."
+    yield "If an endpoint *can be forwarded*, `?member=NAME` passes the request on to that member."
     yield ""
     for _, same in groupby(ENDPOINTS, key=lambda e: (e.method, e.handler, e.summary)):
         yield from described(list(same))
@@ -120,10 +135,10 @@ def rest() -> Iterator[str]:
 def described(same: list[Endpoint]) -> Iterator[str]:
     endpoint, paths = same[0], ", ".join(e.path for e in same)
     yield from (f"## {endpoint.method} {paths}", "", f"{endpoint.summary}.".replace("?.", "?"), "")
-    remarks = [LANES.get(endpoint.lane, "asks the loop")]
-    remarks += ["guarded"] if endpoint.guarded else []
-    remarks += ["can be forwarded"] if endpoint.forwarded else []
-    yield from (f"*{', '.join(remarks)}*", "")
+    remarks = [f"This endpoint {LANES[endpoint.lane]}."]
+    remarks += ["It is *guarded*."] if endpoint.guarded else []
+    remarks += ["It *can be forwarded*."] if endpoint.forwarded else []
+    yield from (" ".join(remarks), "")
     if endpoint.query:
         names = ((code(name), cell(schemas.PARAMETERS[name][1])) for name in endpoint.query)
         yield from table(("parameter", "meaning"), *names)
@@ -140,7 +155,9 @@ def described(same: list[Endpoint]) -> Iterator[str]:
 
 
 def kind_of(part: object) -> str:
-    kind = part.get("type", "") if isinstance(part, dict) else ""
+    if isinstance(part, dict) and "enum" in part and "type" not in part:
+        return " or ".join(map(code, part["enum"]))
+    kind = part.get("type", "any") if isinstance(part, dict) else ""
     return cell(" or ".join(kind) if isinstance(kind, list) else kind)
 
 

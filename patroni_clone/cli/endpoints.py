@@ -27,6 +27,6 @@ def unreachable_message(config: Mapping[str, Any], error: Exception) -> str:
         return f"{reason}. Section {name!r} of the configuration, or -d, names {places}"
     end = "" if reason.endswith(("?", "!")) else "."
     return (
-        f"{reason}{end} Check that the store runs and can be reached from here; section {name!r} of the configuration, "
-        f"or -d, says that it is at {places}"
+        f"{reason}{end} Check that the DCS is running and can be reached from here. Section {name!r} of the "
+        f"configuration, or -d, names {places}"
     )

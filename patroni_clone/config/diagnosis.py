@@ -34,7 +34,7 @@ def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterato
     fatal = any(problem.whole for problem in result.problems)
     if not fatal and (reason := refusal_reason(data)):
         fatal = True
-        yield error("configuration", f"{reason}. With this the members refuse the whole configuration", edit)
+        yield error("configuration", f"{reason}. The members therefore refuse the whole configuration", edit)
     adjustments = [finding for finding in result.findings if finding.kind == "adjustment"]
     for adjustment in adjustments:
         yield warning("ttl rule", adjustment.text, edit)

@@ -133,7 +133,7 @@ def _decision_log(local: Mapping[str, Any]) -> Iterator[Finding]:
         return
     above = os.path.dirname(os.path.abspath(str(schema.lookup(local, "postgresql.data_dir") or "")))
     if not schema.lookup(local, "log.dir") and os.path.isdir(above) and not os.access(above, os.W_OK | os.X_OK):
-        hint = "name a directory that the daemon's user can write to"
+        hint = "name a directory that the daemon's OS user can write to"
         yield warning("journal_dir", None, f"is not set, and {above} cannot be written by this user: {text}", hint)
 
 
@@ -357,7 +357,7 @@ def _data_dir(local: Mapping[str, Any]) -> Iterator[Finding]:
     except (FileNotFoundError, NotADirectoryError):
         return
     except PermissionError:
-        yield warning(path, value, "cannot be read by this user", "run the check as the daemon's user")
+        yield warning(path, value, "cannot be read by this user", "run the check as the daemon's OS user")
     except OSError as problem:
         yield error(path, value, "cannot be read", str(problem.strerror))
 

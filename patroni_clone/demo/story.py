@@ -131,8 +131,8 @@ class Story:
         leader = self._wait(lambda: current_leader(self.members), 120, "a primary that accepts writes")
         tell(f"   {leader.name} accepts writes after {time.monotonic() - began:.1f} s")
         others = {m.name for m in self.members if m is not leader}
-        self._wait(lambda: streaming(self.members) >= others, 120, "two streaming replicas")
-        tell(f"   both replicas stream after {time.monotonic() - began:.1f} s")
+        self._wait(lambda: streaming(self.members) >= others, 120, "two streaming standbys")
+        tell(f"   both standbys stream after {time.monotonic() - began:.1f} s")
         self._print_table(lambda view: any(row.get("role") == "sync_standby" for row in view) and _all_stream(view))
         return leader
 

@@ -131,8 +131,8 @@ class Dynamic(Struct, frozen=True, dict=True):
 
     maximum_lag_on_failover = _whole(
         1048576,
-        "maximum number of bytes by which a standby may lag and still be promoted. With 0, it must have all WAL "
-        "that the leader last published",
+        "maximum number of bytes by which a standby may lag and still be promoted. With 0, the standby must have "
+        "reached the last WAL position that the leader wrote to the DCS",
         unit="B",
     )
     maximum_lag_on_syncnode = _whole(
@@ -140,7 +140,7 @@ class Dynamic(Struct, frozen=True, dict=True):
         "less means no limit",
         minimum=None, unit="B",
     )  # fmt: skip
-    max_timelines_history = _whole(0, "number of timeline switches that the key `history` keeps. 0 keeps all")
+    max_timelines_history = _whole(0, "number of entries that the DCS key `/history` keeps. With 0, all are kept")
     primary_start_timeout = _whole(
         300, "time that a crashed primary may take to recover before the cluster fails over. With 0, it fails over "
         "immediately",
@@ -152,12 +152,13 @@ class Dynamic(Struct, frozen=True, dict=True):
     )  # fmt: skip
     primary_race_backoff = _whole(
         0,
-        "time that a standby which still receives WAL waits before it joins the leader race. 0 disables the wait",
+        "time that a standby waits before it tries to acquire a free leader lock, if it is still receiving WAL. With "
+        "0, it does not wait",
         unit="s",
     )
     primary_return_timeout = _timeout(
-        "time that a standby which lacks commits of a cleanly stopped primary waits for a member that has them. "
-        "Afterwards `maximum_lag_on_failover` applies"
+        "after a clean stop of the primary, the time that a standby which lacks commits waits for a member that has "
+        "them. Afterwards the standby can be promoted if it is within `maximum_lag_on_failover`"
     )
     check_timeline = _switch(
         False,
@@ -191,12 +192,14 @@ class Dynamic(Struct, frozen=True, dict=True):
 
     unable_after = _whole(
         60, "time without a successful health probe after which the primary counts as unhealthy. It is halved for "
-        "failures that load cannot cause, and doubled for each leader change in the past hour", minimum=10, unit="s",
+        "failures that high load cannot cause, such as a full disk. It is doubled for each leader change in the past "
+        "hour", minimum=10, unit="s",
         path="unable_primary.after",
     )  # fmt: skip
     unable_may_lose = _switch(
-        False, "after another `unable_primary.after`, fail over from a hung primary to a standby within "
-        "`maximum_lag_on_failover`, even if that loses commits. If false, only a standby that has received all "
+        False, "allow a failover from a hung primary even if it loses commits. The daemon first waits for "
+        "`unable_primary.after` a second time, and the standby must be within `maximum_lag_on_failover`. "
+        "If false, only a standby that has received all "
         "WAL is promoted",
         path="unable_primary.may_lose",
     )  # fmt: skip
@@ -205,7 +208,7 @@ class Dynamic(Struct, frozen=True, dict=True):
         "Each leader change in the past hour doubles it", minimum=1, path="unable_primary.crashes",
     )  # fmt: skip
     unable_within = _whole(
-        600, "period within which crashes are counted", minimum=10, unit="s", path="unable_primary.within"
+        600, "period for `unable_primary.crashes`", minimum=10, unit="s", path="unable_primary.within"
     )  # fmt: skip
     unable_reserve = _switch(
         True, "reserve disk space for the shutdown checkpoint. A file of two WAL segments (at most a tenth of the free "
@@ -238,7 +241,7 @@ class Dynamic(Struct, frozen=True, dict=True):
     @_setting(
         "integer", 1,
         "number of standbys that a commit waits for. With 0, commits do not wait and there is no automatic "
-        "failover. At least 1 with `synchronous_mode_strict`", minimum=0,
+        "failover. With `synchronous_mode_strict`, 0 is treated as 1", minimum=0,
     )  # fmt: skip
     def synchronous_node_count(self) -> int:
         count = parse_int(Dynamic.synchronous_node_count.given(self.data)) or 0

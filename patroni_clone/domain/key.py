@@ -36,7 +36,7 @@ Reload = Literal["reload", "restart", "server", "once"]
 (which the daemon flags as pending), or only `once`, when the cluster is created."""
 
 EXPECTED: Mapping[Kind, str] = {
-    "text": "a text",
+    "text": "a string",
     "integer": "a whole number",
     "number": "a number",
     "boolean": "true or false",

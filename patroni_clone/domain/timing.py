@@ -31,7 +31,7 @@ KEYS = (
     Key("fast_failover", "boolean", False,
         f"lower the minimum of `ttl` from {MINIMA['ttl']} to {FAST_MINIMA['ttl']} seconds, and that of "
         f"`retry_timeout` from {MINIMA['retry_timeout']} to {FAST_MINIMA['retry_timeout']}. Failover is then faster, "
-        "but a slow DCS is tolerated less", "dynamic"),
+        "but a slow DCS causes a demotion sooner", "dynamic"),
 )  # fmt: skip
 """The timers as settings of the dynamic configuration."""
 

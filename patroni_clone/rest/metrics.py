@@ -52,22 +52,27 @@ def _server(facts: Facts) -> Iterator[Metric]:
     yield "version", "gauge", "Patroni version as a number, two digits per part.", _number(__version__)
     yield "clone_version", "gauge", "patroni_clone version as a number, two digits per part.", _number(RELEASE)
     yield "postgres_running", "gauge", "1 if PostgreSQL is running, else 0.", facts.running
-    yield "postmaster_start_time", "gauge", "Epoch seconds when PostgreSQL was started.", started
+    yield "postmaster_start_time", "gauge", "Unix time at which PostgreSQL was started.", started
     yield "primary", "gauge", "1 if PostgreSQL is a primary, else 0.", role is Role.PRIMARY
-    yield "xlog_location", "counter", "WAL position of the primary in bytes, else 0.", server.flush_lsn * primary
+    yield (
+        "xlog_location",
+        "counter",
+        "WAL position in bytes on a primary, and 0 on a standby.",
+        server.flush_lsn * primary,
+    )
     yield (
         "standby_leader",
         "gauge",
-        "1 if this node is the leader of a standby cluster, else 0.",
+        "1 if this member is the leader of a standby cluster, else 0.",
         role is Role.STANDBY_LEADER,
     )
     yield "replica", "gauge", "1 if PostgreSQL is a replica, else 0.", role is Role.REPLICA
-    yield "sync_standby", "gauge", "1 if this node is a synchronous standby, else 0.", facts.sync_standby
-    yield "quorum_standby", "gauge", "1 if this node is a quorum standby, else 0.", facts.quorum_standby
+    yield "sync_standby", "gauge", "1 if this member is a synchronous standby, else 0.", facts.sync_standby
+    yield "quorum_standby", "gauge", "1 if this member is a quorum standby, else 0.", facts.quorum_standby
     received, applied = facts.received_location * standby, facts.replayed_location * standby
-    yield "xlog_received_location", "counter", "WAL position received by the standby in bytes, else 0.", received
-    yield "xlog_replayed_location", "counter", "WAL position replayed by the standby in bytes, else 0.", applied
-    yield "xlog_replayed_timestamp", "gauge", "Epoch seconds of the last replayed transaction, else 0.", replayed
+    yield "xlog_received_location", "counter", "Received WAL position in bytes on a standby, otherwise 0.", received
+    yield "xlog_replayed_location", "counter", "Replayed WAL position in bytes on a standby, otherwise 0.", applied
+    yield "xlog_replayed_timestamp", "gauge", "Unix time of the last replayed transaction, or 0 if none.", replayed
     yield "xlog_paused", "gauge", "1 if replay is paused, else 0.", standby and server.replay_paused
     if known and server.server_version >= 90600:
         state = server.replication_state if standby else None
@@ -77,10 +82,10 @@ def _server(facts: Facts) -> Iterator[Metric]:
     yield (
         "postgres_server_version",
         "gauge",
-        "Version of PostgreSQL as a number, else 0.",
+        "Version of PostgreSQL as a number, or 0 if it is unknown.",
         (server.server_version if known else 0),
     )
-    installed = "Version of the installed PostgreSQL programs as a number, else 0."
+    installed = "Version of the installed PostgreSQL programs as a number, or 0 if it is unknown."
     yield "postgres_installed_version", "gauge", installed, server.installed_version
 
 
@@ -91,24 +96,24 @@ def _cluster(facts: Facts) -> Iterator[Metric]:
     yield "failsafe_mode_is_active", "gauge", "1 if failsafe mode is in effect, else 0.", status.failsafe_active
     yield "failsafe_mode_enabled", "gauge", "1 if failsafe mode is configured, else 0.", status.dynamic.failsafe_mode
     member = bool(view and view.failsafe and status.name in view.failsafe)
-    yield "failsafe_member", "gauge", "1 if this node is listed in the failsafe key, else 0.", member
+    yield "failsafe_member", "gauge", "1 if this member is listed in the failsafe key, else 0.", member
     timeline = status.server.timeline if facts.known else 0
-    yield "postgres_timeline", "gauge", "Timeline of PostgreSQL, else 0.", timeline
-    yield "dcs_last_seen", "gauge", "Epoch seconds when the DCS was last reached.", status.dcs_last_seen
+    yield "postgres_timeline", "gauge", "Timeline of PostgreSQL, or 0 if it is unknown.", timeline
+    yield "dcs_last_seen", "gauge", "Unix time at which the DCS was last reached.", status.dcs_last_seen
     pending = bool(status.server.pending_restart)
     yield "pending_restart", "gauge", "1 if PostgreSQL needs a restart, else 0.", pending
     yield "is_paused", "gauge", "1 if the cluster is in maintenance mode, else 0.", facts.paused
     state = -1 if facts.state == "unknown" else status.server.state.metric
-    yield "postgres_state", "gauge", "State of PostgreSQL by number.", state
+    yield "postgres_state", "gauge", "State of PostgreSQL as a numeric code.", state
     priority = status.tags.failover_priority
-    yield "failover_priority", "gauge", "Failover priority of this node, 0 with nofailover.", priority
+    yield "failover_priority", "gauge", "Failover priority of this member, 0 with nofailover.", priority
 
 
 def _overall(state: State | None) -> Iterator[Labelled]:
     if state is not None:
         # A label value has no space, because simple programs split a sample at spaces.
         samples = {each.name.lower(): int(each is state) for each in State}
-        yield "cluster_state", "gauge", "1 for the overall state of the cluster, else 0.", "state", samples
+        yield "cluster_state", "gauge", "1 for the cluster's current state, 0 for the other states.", "state", samples
 
 
 def _health(facts: Facts) -> Iterator[Labelled]:

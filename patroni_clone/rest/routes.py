@@ -28,11 +28,11 @@ _CHANGED = Answer(
     headers={REMARKS: "warnings about the new values, as a JSON list of strings; absent if there are none"},
 )  # fmt: skip
 _MISREAD = text("a value is invalid. The response gives the remedy")
-_HARMFUL = text("the cluster would lose its primary, or the commits written since its data were replaced")
+_HARMFUL = text("the change would leave the cluster without a primary, or would lose commits")
 _HANDOVER = {
-    200: text("the new leader"),
-    412: text("not possible, with the reason"),
-    503: text("failed, or the outcome is unknown"),
+    200: text("the leader has changed, and the response names the new one"),
+    412: text("the request was refused, and the response gives the reason"),
+    503: text("the operation has failed, or its outcome is unknown"),
 }
 
 
@@ -52,7 +52,10 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     *_checks("Is this member the leader or a quorum standby?", "/read-only-quorum", query=_LAG),
     Endpoint(
         "GET", "/liveness", Handlers.liveness, "Is the HA loop running?",
-        answers={200: Answer("running, waiting for the DCS, or the cluster is paused"), 503: Answer("overdue")},
+        answers={
+            200: Answer("the loop is running or waiting for the DCS, or the cluster is paused"),
+            503: Answer("the loop has not completed a cycle in time"),
+        },
     ),
     Endpoint(
         "GET", "/readiness", Handlers.readiness,
@@ -65,7 +68,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "GET", "/overview", Handlers.overview, "The overall state of the cluster, with its problems and their remedies",
-        OVERVIEW, shared=True, answers={200: Answer("the state, also while the DCS is unreachable", s.OVERVIEW)},
+        OVERVIEW, shared=True, answers={200: Answer("the state, even while the DCS is unreachable", s.OVERVIEW)},
     ),
     Endpoint(
         "GET", "/access", Handlers.access, "Test the client's password and address without changing anything",
@@ -88,7 +91,8 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "GET", "/history", Handlers.history,
-        "The timeline history: each timeline's number, end, reason, time and new leader", STORE, recalled=True,
+        "The timeline history. Each entry has a timeline's number, the WAL position at which it ended, the reason, "
+        "the time, and the member that was promoted", STORE, recalled=True,
         answers={200: Answer("the history entries", s.HISTORY)},
     ),
     Endpoint(
@@ -101,7 +105,8 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "GET", "/parameters", Handlers.parameters,
-        "The parameters of the local server: name, type, unit, limits, values, whether a change needs a restart",
+        "The PostgreSQL parameters of the local server. Each row has the name, type, unit, limits and permitted "
+        "values of a parameter, and whether a change needs a restart",
         STATUS, answers={200: Answer("one row for each parameter, or none if the server does not respond",
         s.CATALOGUE)},
     ),
@@ -111,17 +116,19 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         shared=True, answers={200: Answer("one message for each problem, without secrets", s.TEXTS)},
     ),
     Endpoint(
-        "PATCH", "/config", Handlers.change_config, "Merge into the dynamic configuration; null removes a key", STORE,
+        "PATCH", "/config", Handlers.change_config,
+        "Merge the body into the dynamic configuration. A null value removes its key", STORE,
         guarded=True, commands=True, body=Body(s.CONFIG),
         answers={
-            200: _CHANGED, 409: text("another client changed it at the same time"), 412: _HARMFUL, 422: _MISREAD,
+            200: _CHANGED, 409: text("another client changed the configuration at the same time"),
+            412: _HARMFUL, 422: _MISREAD,
         },
     ),
     Endpoint(
         "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", STORE,
         guarded=True, commands=True, body=Body(s.CONFIG),
         answers={
-            200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused it"),
+            200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused the write"),
         },
     ),
     Endpoint(
@@ -135,8 +142,8 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     Endpoint(
         "DELETE", "/switchover", Handlers.cancel_switchover, "Cancel the scheduled switchover", STORE, guarded=True,
         answers={
-            200: text("cancelled"), 404: text("none is scheduled"),
-            409: text("another client changed it at the same time"),
+            200: text("cancelled"), 404: text("no switchover is scheduled"),
+            409: text("another client changed the schedule at the same time"),
         },
     ),
     Endpoint(
@@ -148,25 +155,26 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         guarded=True, forwarded=True, body=Body(s.RESTART, required=False),
         answers={
             200: text("restarted"), 202: text("scheduled"), 409: text("a restart is already scheduled"),
-            **_SCHEDULE, 500: text("not possible while paused"), 503: text("failed, or the conditions are not met"),
+            **_SCHEDULE, 500: text("a restart cannot be scheduled while the cluster is paused"),
+            503: text("the restart has failed, or the conditions in the body are not met"),
         },
     ),
     Endpoint(
         "DELETE", "/restart", Handlers.cancel_restart, "Cancel the scheduled restart", STORE,
         guarded=True, forwarded=True,
-        answers={200: text("cancelled"), 404: text("none is scheduled")},
+        answers={200: text("cancelled"), 404: text("no restart is scheduled")},
     ),
     Endpoint(
         "POST", "/reinitialize", Handlers.reinitialize, "Reinitialize this standby from a base backup", STORE,
         guarded=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
-        answers={200: text("started"), 503: text("not started, with the reason")},
+        answers={200: text("started"), 503: text("the request was refused, and the response gives the reason")},
     ),
 )  # fmt: skip
 
 _FOR_MEMBERS: tuple[Endpoint, ...] = (
     Endpoint(
         "GET", "/failsafe", Handlers.failsafe_members, "The members that must agree in failsafe mode",
-        answers={200: Answer("name and api_url of each", s.OBJECT), 502: text("failsafe mode is off")},
+        answers={200: Answer("each member's name and api_url", s.OBJECT), 502: text("failsafe mode is off")},
     ),
     Endpoint(
         "POST", "/failsafe", Handlers.failsafe,
@@ -184,7 +192,7 @@ _FOR_MEMBERS: tuple[Endpoint, ...] = (
         answers={
             200: Answer("the final WAL position of this standby", s.OBJECT),
             409: text("synchronous_mode is off"), 421: text("`member` or `scope` does not match this member"),
-            503: text("it has not detached yet"),
+            503: text("this standby has not detached yet"),
         },
     ),
     *(
@@ -196,7 +204,7 @@ _FOR_MEMBERS: tuple[Endpoint, ...] = (
         for path in ("/citus", "/mpp")
     ),
     Endpoint(
-        "POST", "/sigterm", Handlers.sigterm, "Accepted for compatibility; has no effect", STATUS, guarded=True,
+        "POST", "/sigterm", Handlers.sigterm, "Do nothing. This exists for compatibility", STATUS, guarded=True,
         answers={202: text("accepted")},
     ),
     Endpoint(

@@ -22,20 +22,31 @@ def object_of(properties: Mapping[str, Schema], *required: str) -> Schema:
     return {"type": "object", "properties": dict(properties), **({"required": list(required)} if required else {})}
 
 
+def described(schema: Schema, description: str) -> Schema:
+    """Return the schema of a field together with its description."""
+    return {**schema, "description": description}
+
+
 PARAMETERS: Mapping[str, tuple[Schema, str]] = {
-    "lag": (TEXT, "503 if the lag is larger: bytes, or a number with a unit (kB, MB, GB, TB)"),
-    "replication_state": ({"enum": ["streaming", "in archive recovery"]}, "503 unless the replica is in this state"),
-    "mode": ({"enum": ["apply", "write"]}, "whether the replay lag or the write lag is checked"),
+    "lag": (TEXT, "return 503 if the standby lags by more than this many bytes. A unit (kB, MB, GB, TB) is allowed"),
+    "replication_state": (
+        {"enum": ["streaming", "in archive recovery"]},
+        "return 503 unless the standby is in this state",
+    ),
+    "mode": ({"enum": ["apply", "write"]}, "`apply` checks the replay lag, and `write` checks the write lag"),
     "member": (TEXT, "forward the request to this member, with the same credentials"),
     "view": ({"enum": ["last"]}, "return this member's last view of the cluster, even while the DCS is unreachable"),
-    "action": ({"enum": ["switchover", "failover"]}, "the operation to explain, instead of the loss of the leader"),
-    "leader": (TEXT, "the current leader"),
-    "candidate": (TEXT, "the candidate"),
-    "site": (TEXT, "the site that a switchover without a candidate goes to"),
-    "since": (TEXT, "only events from this time on: ISO 8601 with a time zone, or an age such as 10min"),
-    "until": (TEXT, "only events before this time, which is given like `since`"),
-    "kind": (TEXT, f"only events of these kinds, separated by commas: {', '.join(KINDS)}"),
-    "limit": ({**INTEGER, "minimum": 1, "maximum": MAX_LIMIT}, f"only the newest events, by default {DEFAULT_LIMIT}"),
+    "action": ({"enum": ["switchover", "failover"]}, "explain this operation instead of a failure of the leader"),
+    "leader": (TEXT, "with `action`, the name of the current leader"),
+    "candidate": (TEXT, "with `action`, the member to promote"),
+    "site": (TEXT, "with `action`, the site to switch over to if no candidate is named"),
+    "since": (TEXT, "return events from this time on. Give ISO 8601 with a time zone, or an age such as 10min"),
+    "until": (TEXT, "return events before this time, which has the same format as `since`"),
+    "kind": (TEXT, f"return only events of these kinds, separated by commas: {', '.join(KINDS)}"),
+    "limit": (
+        {**INTEGER, "minimum": 1, "maximum": MAX_LIMIT},
+        f"return at most this many of the newest events. The default is {DEFAULT_LIMIT}",
+    ),
     "all": ({"type": "boolean"}, "merge the events of all members that answer"),
 }
 
@@ -133,44 +144,70 @@ EVENTS = object_of(
 )  # fmt: skip
 CATALOGUE: Schema = {"type": "array", "items": {"type": "array", "minItems": 7, "maxItems": 7}}
 CONFIG: Schema = {"type": "object", "minProperties": 1, "examples": [{"ttl": 30}, {"pause": None}]}
-_HOLD: Schema = {"type": "string", "enum": ["must", "try", "off"]}
-_HANDOVER = {"leader": _NAME, "candidate": _NAME, "member": _NAME, "scheduled_at": _MOMENT}
+_HOLD = described({**TEXT, "enum": ["must", "try", "off"]}, "overrides `poolers.mode` with `must`, `try` or `off`")
+_ALIAS = described(_NAME, "another name for `candidate`")
+_ADDRESSEE = {
+    "member": described(TEXT, "the member that the request is meant for"),
+    "scope": described(TEXT, "the cluster that the request is meant for"),
+}
 _CLOSED: Schema = {"additionalProperties": False}
 _SITE: Schema = {"type": ["string", "null"], "minLength": 1, "examples": ["dc2"]}
 SWITCHOVER = object_of(
-    {**_HANDOVER, "leader": {"type": "string", "examples": ["n0"]}, "site": _SITE, "hold": _HOLD}, "leader"
+    {
+        "leader": described({**TEXT, "examples": ["n0"]}, "the name of the current leader"),
+        "candidate": described(_NAME, "the member to promote. Without it, the members elect one"),
+        "member": _ALIAS,
+        "scheduled_at": described(_MOMENT, "the time of the switchover, in ISO 8601 with a time zone"),
+        "site": described(_SITE, "the site to switch over to if no candidate is named"),
+        "hold": _HOLD,
+    },
+    "leader",
 )
-FAILOVER = object_of({**_HANDOVER, "candidate": {"type": "string", "examples": ["n1"]}}, "candidate")
+FAILOVER = object_of(
+    {
+        "leader": described(_NAME, "the name of the current leader. If it is given, the request is a switchover"),
+        "candidate": described({**TEXT, "examples": ["n1"]}, "the member to promote"),
+        "member": _ALIAS,
+        "scheduled_at": described(_MOMENT, "must be null or absent, because a failover cannot be scheduled"),
+    },
+    "candidate",
+)
 RESTART: Schema = {
     **object_of(
         {
-            "schedule": {"type": "string", "examples": ["2030-01-01T10:00:00+00:00"]},
-            "role": {"enum": ["primary", "standby_leader", "replica"]},
-            "postgres_version": {"type": "string", "examples": ["16.4"]},
-            "timeout": {"type": ["integer", "string"], "examples": [30, "1min"]},
-            "restart_pending": {},
+            "schedule": described({**_MOMENT, **TEXT}, "the time of the restart, in ISO 8601 with a time zone"),
+            "role": described({"enum": ["primary", "standby_leader", "replica"]}, "restart only in this role"),
+            "postgres_version": described({**TEXT, "examples": ["16.4"]}, "restart only if the server is older"),
+            "timeout": described(
+                {"type": ["integer", "string"], "examples": [30, "1min"]},
+                "if the restart takes more seconds than this, report an error and allow a failover",
+            ),
+            "restart_pending": described({}, "if true, restart only if a restart is pending"),
             "hold": _HOLD,
         }
     ),
     **_CLOSED,
 }
-REINITIALIZE = object_of({"force": _FLEXIBLE, "from_leader": _FLEXIBLE})
+REINITIALIZE = object_of(
+    {
+        "force": described(_FLEXIBLE, "if true, cancel the operation that is running on this member"),
+        "from_leader": described(_FLEXIBLE, "if true, take the base backup from the leader"),
+    }
+)
 FAILSAFE = object_of(
     {
-        "name": {"type": "string", "minLength": 1},
-        "conn_url": TEXT,
-        "api_url": TEXT,
-        "slots": OBJECT,
-        "member": {"type": "string", "description": "the member that the request is meant for"},
-        "scope": TEXT,
+        "name": described({**TEXT, "minLength": 1}, "the name of the primary"),
+        "conn_url": described(TEXT, "the URL of the primary's PostgreSQL server"),
+        "api_url": described(TEXT, "the URL of the primary's REST API"),
+        "slots": described(OBJECT, "the positions of the primary's replication slots, by name"),
+        **_ADDRESSEE,
     },
     "name",
 )
 VOTE = object_of(
     {
         "candidate": {"type": "string", "minLength": 1, "description": "the holder of the leader lock"},
-        "member": {"type": "string", "description": "the member that the request is meant for"},
-        "scope": TEXT,
+        **_ADDRESSEE,
     },
     "candidate",
 )

@@ -27,32 +27,46 @@ def argument_parser() -> argparse.ArgumentParser:
     """Return the parser, from which the reference page is generated, too."""
     parser = Parser(
         prog="python -m patroni_clone.simulate",
-        description="Runs the real high availability loop of several nodes in simulated worlds full of faults, and "
-        "checks what must never break. A seed that fails is a bug that can be replayed: run it alone with --trace.",
+        description="Run the real HA loop of several members in a simulated cluster with faults, and check the "
+        "invariants. Each seed determines one history. To replay a seed that fails, run it alone with --trace.",
         epilog="Exit codes: 0 nothing broke, 1 an invariant was broken, 2 wrong arguments.",
     )
     parser.add_argument("--seeds", type=int, default=100, metavar="N", help="number of histories (default 100)")
     parser.add_argument("--seed", type=int, default=0, metavar="S", help="the first seed (default 0)")
-    parser.add_argument("--nodes", type=int, default=3, choices=range(2, 8), metavar="N", help="members (default 3)")
+    parser.add_argument(
+        "--nodes", type=int, default=3, choices=range(2, 8), metavar="N", help="number of members (default 3)"
+    )
     parser.add_argument(
         "--mode",
         choices=list(MODES),
         default="async",
-        help="kind of cluster (default async); any: settings drawn from the seed",
+        help="kind of cluster (default async). With any, the seed determines the settings",
     )
     parser.add_argument("--sites", action="store_true", help="spread the members over two or three sites")
-    parser.add_argument("--minutes", type=float, default=2.0, metavar="M", help="of faults in a history (default 2)")
+    parser.add_argument(
+        "--minutes", type=float, default=2.0, metavar="M", help="duration of the faults in each history (default 2)"
+    )
     for name, seconds in TIMERS.items():
         flag = f"--{name.replace('_', '-')}"
-        parser.add_argument(flag, type=int, metavar="S", help=f"seconds of the cluster's {name} (default {seconds})")
-    parser.add_argument("--drift", type=float, default=0.001, metavar="X", help="of clocks, a fraction (default 0.001)")
-    parser.add_argument("--kubernetes", action="store_true", help="simulate Kubernetes as the DCS, without leases")
-    parser.add_argument("--focus", metavar="FAULT", help="a fault that happens every second time; `list` explains them")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, metavar="N", help="processes (default: CPUs)")
-    parser.add_argument("--trace", action="store_true", help="print the whole timeline of every history")
+        parser.add_argument(flag, type=int, metavar="S", help=f"the cluster's {name} in seconds (default {seconds})")
+    parser.add_argument(
+        "--drift",
+        type=float,
+        default=0.001,
+        metavar="X",
+        help="clock drift, as a fraction of the elapsed time (default 0.001)",
+    )
+    parser.add_argument("--kubernetes", action="store_true", help="simulate Kubernetes as the DCS")
+    parser.add_argument(
+        "--focus", metavar="FAULT", help="make every second fault this one. `list` describes the faults"
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=os.cpu_count() or 1, metavar="N", help="number of processes (default: one per CPU)"
+    )
+    parser.add_argument("--trace", action="store_true", help="print all events of each history")
     parser.add_argument("--digests", action="store_true", help="print checksums of each history's steps and DCS writes")
     parser.add_argument(
-        "--stories", type=Path, metavar="DIR", help="write the short histories of docs/histories to DIR, and do no more"
+        "--stories", type=Path, metavar="DIR", help="write the scripted histories of docs/histories to DIR, and exit"
     )
     return parser
 

@@ -121,7 +121,7 @@ def test_store_that_is_away_is_one_sentence_soon(tmp_path: Path) -> None:
     assert done.stdout == ""
     [line] = [line for line in done.stderr.splitlines() if line.startswith("Error: ")]
     assert f"127.0.0.1:{port}" in line
-    assert "Check that the store runs" in line
+    assert "Check that the DCS is running" in line
     assert "Traceback" not in done.stderr
 
 

@@ -202,7 +202,7 @@ def test_an_http_load_balancer_is_reported_as_lacking_grpc(etcd: EtcdStore, tmp_
         with pytest.raises(DcsError) as failure:
             connect(section, ctl=True, timing=SHORT)
         message = unreachable_message({"etcd3": section}, failure.value)
-        return "must carry gRPC" in message and "TCP mode" in message and "Check that the store runs" not in message
+        return "must carry gRPC" in message and "TCP mode" in message and "Check that the DCS is running" not in message
 
     with subprocess.Popen(["haproxy", "-db", "-q", "-f", str(config)]) as balancer:
         try:

@@ -135,7 +135,7 @@ def test_the_old_server_goes_on_if_no_replica_gets_all_wal(world: World) -> None
     while (found := key(world)) is not None and found.phase == "stop":
         world.run(0.1, step=0.1)
     assert found is not None
-    assert (found.phase, found.why) == ("given up", "no replica has received all WAL within 2 seconds")
+    assert (found.phase, found.why) == ("given up", "no standby has received all WAL within 2 seconds")
     world.run(5.0)
     assert (leader(world), identifiers(world), node.server.writable) == (node, before, True)
 

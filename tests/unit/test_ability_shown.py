@@ -88,7 +88,7 @@ def test_explain_tells_the_probes_the_way_and_the_loss() -> None:
     found = status(outlook=Outlook("n2 takes over", True))
     text = "\n".join(describe_faults(found, found.published_at))
     for part in (
-        "is unable to serve: data disk full for 50 s",
+        "is unable to serve clients: data disk full for 50 s",
         "No space left",
         "n2 takes over",
         "shut down cleanly",

@@ -74,7 +74,7 @@ def _names(cluster: Cluster) -> Iterator[CheckResult]:
     remedy = "Set `site` in the file of each member, and restart its daemon. Older versions ignore the setting"
     for member in cluster.members:
         if member.site is None:
-            text = "has no site, so it is promoted last, and may ignore the sites of the others"
+            text = "has no site, so it is the last choice in a failover, and may ignore the other members' sites"
             yield warning("sites", text, remedy, member.name)
     spellings: dict[str, list[str]] = {}
     for site in cluster.sites:

@@ -64,7 +64,7 @@ LOG = (
     Key("log.loggers", "mapping", {},
         "levels of individual loggers, such as urllib3: WARNING. Patroni's names, such as patroni.ha, apply to the "
         "corresponding loggers", environment=True, open=True),
-    Key("log.loggers.*", "text", None, "level of the logger of that name", choices=LEVELS),
+    Key("log.loggers.*", "text", None, "log level of the named logger", choices=LEVELS),
     Key("log.deduplicate_heartbeat_logs", "boolean", False, "do not log a heartbeat line that equals the previous line",
         environment=True),
 )  # fmt: skip
@@ -80,7 +80,7 @@ RESTAPI = (
         "credentials that unsafe requests (those that change something) must present. By default, none are required"),
     Key("restapi.authentication.username", "text", None, "user name for unsafe requests (HTTP Basic authentication)",
         environment=True),
-    Key("restapi.authentication.password", "text", None, "password of that user", environment=True, secret=True),
+    Key("restapi.authentication.password", "text", None, "password for unsafe requests", environment=True, secret=True),
     Key("restapi.auth", "text", None, "old form of authentication: USERNAME:PASSWORD", old=True),
     Key("restapi.commands_without_authentication", "boolean", False,
         "if authentication is not set, accept parameters that run programs or load libraries from any client, "
@@ -88,7 +88,7 @@ RESTAPI = (
     Key("restapi.certfile", "text", None, f"{_PEM} with the server certificate. Setting it enables HTTPS",
         environment=True),
     Key("restapi.keyfile", "text", None, f"{_PEM} with the key, if it is not in certfile", environment=True),
-    Key("restapi.keyfile_password", "text", None, "password of keyfile", environment=True, secret=True),
+    Key("restapi.keyfile_password", "text", None, "password that decrypts keyfile", environment=True, secret=True),
     Key("restapi.cafile", "text", None, f"{_PEM} with the CA certificates that verify client certificates",
         environment=True),
     Key("restapi.ciphers", "text", None, "permitted TLS ciphers, in OpenSSL's format", environment=True),
@@ -127,14 +127,14 @@ CTL = (
         f"{_PEM} with the client certificate. The default is restapi.certfile, if restapi.verify_client requires a "
         "certificate", environment=True),
     Key("ctl.keyfile", "text", None, f"{_PEM} with the client certificate's key", environment=True),
-    Key("ctl.keyfile_password", "text", None, "password of keyfile", environment=True, secret=True),
+    Key("ctl.keyfile_password", "text", None, "password that decrypts keyfile", environment=True, secret=True),
 )  # fmt: skip
 
 WATCHDOG = (
     Key("watchdog", "mapping", {},
         "the watchdog, which stops this machine's server if the daemon cannot, to prevent split brain"),
     Key("watchdog.mode", "text", "automatic",
-        "off: no watchdog is used; automatic: it is used if the device is available; required: this member cannot be "
+        "when the watchdog is used. off: never; automatic: if the device is available; required: this member cannot be "
         "the leader without it", choices=("off", "false", "automatic", "auto", "required", "require")),
     Key("watchdog.device", "text", "/dev/watchdog", "path of the watchdog device"),
     Key("watchdog.safety_margin", "integer", 5,

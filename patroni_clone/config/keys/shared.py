@@ -9,7 +9,7 @@ from ...domain.key import Key
 
 _INSIDE = {
     "slots": (
-        Key("slots.*", "mapping", None, "a slot of that name. An empty value means a physical slot", "dynamic"),
+        Key("slots.*", "mapping", None, "a permanent slot. An empty value means a physical slot", "dynamic"),
         Key("slots.*.type", "text", "physical", "kind of the slot", "dynamic", choices=("physical", "logical")),
         Key("slots.*.database", "text", None, "database of the slot. Required for a logical slot", "dynamic",
             privileged=False, single_line=True),

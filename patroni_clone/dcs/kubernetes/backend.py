@@ -213,7 +213,9 @@ class KubernetesBackend(Backend):
         try:
             self.client.request(request, Budget(timeout))
         except Denied as error:
-            raise DcsRefused(f"{error}. Removing a cluster needs deletecollection on {self.layout.kind}") from None
+            raise DcsRefused(
+                f"{error}. Removing a cluster requires the right deletecollection on {self.layout.kind}"
+            ) from None
         self._reader.invalidate()
         return True
 

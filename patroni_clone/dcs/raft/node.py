@@ -255,8 +255,8 @@ class RaftNode:
                 unconfigured.discard(address)
         for address in unconfigured:
             logger.warning(
-                "raft.partner_addrs does not list the voter %s, but it still counts towards the majority. If it is "
-                "permanently gone, remove it with: syncobj_admin -conn %s -remove %s",
+                "raft.partner_addrs does not list the voter %s, but it still counts towards the majority. If it will "
+                "not return, run with the daemon's Python: python3 -m pysyncobj.syncobj_admin -conn %s -remove %s",
                 *(address, own, address),
             )
 

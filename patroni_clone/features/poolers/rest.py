@@ -13,22 +13,34 @@ from ...rest.feature import RestFeature
 from ...rest.handlers import Handlers
 from ...rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
 from ...rest.metrics import MetricSource
-from ...rest.schemas import OBJECT, TEXT, object_of
+from ...rest.schemas import OBJECT, TEXT, described, object_of
 from ...rules.reporting import explain
 from .messages import LONGEST_HOLD, Inspection, Result, Step, StepName, hold_of
 
 T = TypeVar("T")
 _HOLD = object_of(
     {
-        "id": {"type": "string", "examples": ["5f3a"]},
-        "seconds": {"type": "number", "minimum": 0, "maximum": LONGEST_HOLD},
-        "databases": {"type": "object", "additionalProperties": {"type": "array", "items": TEXT}},
-        "step": {"enum": list(get_args(StepName))},
+        "id": described({"type": "string", "examples": ["5f3a"]}, "the identifier of this pause"),
+        "seconds": described(
+            {"type": "number", "minimum": 0, "maximum": LONGEST_HOLD},
+            "the time limit of the pause. 0 announces its end",
+        ),
+        "databases": described(
+            {"type": "object", "additionalProperties": {"type": "array", "items": TEXT}},
+            "the databases to pause, by pooler",
+        ),
+        "step": described({"enum": list(get_args(StepName))}, "the step to carry out. The default is `announce`"),
     },
     "id",
     "seconds",
 )
-_POOLERS = object_of({"action": {"enum": ["check", "resume"]}, "shared": {"type": "boolean"}}, "action")
+_POOLERS = object_of(
+    {
+        "action": described({"enum": ["check", "resume"]}, "whether to check the poolers, or to resume them first"),
+        "shared": described({"type": "boolean"}, "if false, skip the poolers of the dynamic configuration"),
+    },
+    "action",
+)
 
 
 class _PoolersRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -50,7 +62,8 @@ ENDPOINTS = (
         },
     ),
     Endpoint(
-        "POST", "/hold", _unattached, "The leader announces a pause of the poolers, or one of its steps", FORWARD,
+        "POST", "/hold", _unattached,
+        "The leader announces a pause of the poolers, or asks this member to carry out a step of it", FORWARD,
         guarded=True, forwarded=True, body=Body(_HOLD),
         answers={200: Answer("the result of the step", OBJECT), 400: text("the request is invalid")},
     ),

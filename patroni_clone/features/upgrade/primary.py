@@ -128,7 +128,7 @@ def _repeat_checks(state: LoopState, procedure: UpgradeServer) -> None:
     if obs.cluster.failover is not None and not obs.cluster.failover.empty:
         raise UpgradeError("a switchover or failover is in progress or scheduled")
     if candidates.candidates(obs) and not catchup.wait_for_catchup(state, position, seconds=LAG_SECONDS):
-        raise UpgradeError(f"no replica that can be promoted has received the leader's WAL within {LAG_SECONDS:.0f} s")
+        raise UpgradeError(f"no standby that can be promoted has received the leader's WAL within {LAG_SECONDS:.0f} s")
 
 
 def begin(procedure: UpgradeServer | FollowUpgrade, state: LoopState) -> Upgrade:
@@ -181,7 +181,7 @@ def _stop(state: LoopState, task: CriticalTask, seconds: int) -> ShutdownLsns:
     holders = catchup.wait_for_catchup(state, hand_over.lsns.checkpoint, seconds=seconds)
     obs = state.latest_observation()
     if not holders and obs is not None and candidates.candidates(obs):
-        raise UpgradeError(f"no replica has received all WAL within {seconds} seconds")
+        raise UpgradeError(f"no standby has received all WAL within {seconds} seconds")
     # pg_upgrade starts the old server again, and its WAL then ends beyond that of every standby.
     state.lease.stopped_cleanly(state.stopped_at(hand_over.lsns, holders))
     return hand_over.lsns
@@ -210,7 +210,7 @@ def _choose_rollback_member(
     strict = dynamic.synchronous_mode != "off" and dynamic.synchronous_mode_strict
     if able and not procedure.last and (len(complete) > 1 or not strict):
         return replace(key, holders=(able[-1],))
-    logger.warning("No replica can be spared to keep the old data, so a rollback will be impossible")
+    logger.warning("No standby is available to keep the old data, so a rollback will be impossible")
     return key
 
 

@@ -136,9 +136,10 @@ ENDPOINTS = (
         "POST", "/upgrade", post_upgrade, "Check, start, cancel, roll back or finish a major upgrade", OPERATION,
         guarded=True, commands=True, forwarded=True, body=Body(REQUEST_SCHEMA),
         answers={
-            200: Answer("the findings", EXAMINATION), 202: text("begun"), 400: text("the request is invalid"),
+            200: Answer("the findings of the check", EXAMINATION), 202: text("the action has begun"),
+            400: text("the request is invalid"),
             404: text("there is no upgrade to cancel, roll back or finish"),
-            409: text("another operation is in progress, or it is too late"),
+            409: text("another operation is in progress, or it is too late for this action"),
             412: text("this is not the leader, or the cluster is not ready"), 503: text("the upgrade did not begin"),
         },
     ),

@@ -334,7 +334,7 @@ def end_action(obs: Observation, running: RunningAction) -> Decision | None:
     if not possible.ok:
         return None
     if not stuck:
-        return done(f"cancelled {running.name} because the server cannot serve", CancelAction())
+        return done(f"cancelled {running.name} because the server cannot serve clients", CancelAction())
     text = f"{health.why}, which blocks {running.name}, so {WAYS[way]}"
     procedure = _procedure(obs, health, way, may_lag=lossy or _may_lag(obs, health))
     reasons = (Reason("able", text, warning=True), *possible.reasons)
@@ -484,7 +484,7 @@ def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
     for_seconds = f" for {now - health.since:.0f} s" if health.since is not None else ""
     error = f" ({health.error})" if health.error else ""
     verb = "is" if health.unable else "may be"
-    lines = [*spaces, f"{status.name} {verb} unable to serve: {health.why}{for_seconds}{error}"]
+    lines = [*spaces, f"{status.name} {verb} unable to serve clients: {health.why}{for_seconds}{error}"]
     for proof, tried in status.vitals.tried.items():
         good = (
             "has never succeeded"
@@ -501,6 +501,7 @@ def describe_faults(status: NodeStatus, now: float) -> tuple[str, ...]:
     lines.append(status.outlook.text or "the daemon is querying the other members")
     if status.outlook.better:
         lag = way == FENCE and dynamic.unable_may_lose
-        more = f". unable_primary.may_lose permits the loss of {dynamic.maximum_lag_on_failover} more bytes of WAL"
+        limit = dynamic.maximum_lag_on_failover
+        more = f". Up to {limit} bytes of flushed WAL may also be lost, because unable_primary.may_lose is on"
         lines += [WAYS[way], f"{LOSSES[way]}{more if lag else ''}"]
     return tuple(lines)

@@ -30,7 +30,7 @@ def _role_change(facts: Facts) -> tuple[str, ...]:
     section, demotion = facts.dynamic.standby_cluster, facts.cluster.status.demotion
     if section is None:
         return ()
-    repeat = "unless `patronictl swap-cluster` is still running, repeat it, or exchange its two files to go back"
+    repeat = "unless `patronictl swap-cluster` is still running, repeat it, or exchange its two files to reverse it"
     demoted_by_swap = is_true(section.get(YIELDS_KEY))
     if section.get(SWAP_ID_KEY) and not demoted_by_swap:
         return ("the swap that promotes this cluster has not finished, so perhaps no cluster accepts writes", repeat)

@@ -251,7 +251,7 @@ def test_insecure_keeps_the_rest_of_the_section(tmp_path: Path) -> None:
 )
 def test_unreachable_store_is_named_without_credentials(section: dict[str, Any], shown: str) -> None:
     text = unreachable_message({"etcd3": section}, Exception("no answer within 10 s."))
-    assert text.endswith(f" says that it is at {shown}")
+    assert text.endswith(f" or -d, names {shown}")
     assert "'etcd3'" in text
     assert "no answer within 10 s. Check" in text
     assert "secret" not in text

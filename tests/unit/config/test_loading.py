@@ -244,7 +244,7 @@ def test_secrets_are_in_no_message(tmp_path: Path, caplog: pytest.LogCaptureFixt
         tmp_path,
         {"restapi": {**MINIMAL["restapi"], "authentication": {"username": "a", "password": ["hunter2"]}}},
     )
-    assert "restapi.authentication.password: the value is not a text" in caplog.text
+    assert "restapi.authentication.password: the value is not a string" in caplog.text
     assert "hunter2" not in caplog.text
     assert "s3cret" not in repr(config)
 

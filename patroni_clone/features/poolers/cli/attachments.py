@@ -45,7 +45,8 @@ def checks(store: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iter
         text = f"pooler {pooler}: database {database} is paused, so its clients wait"
         yield warning("poolers", text, "If that is not intended, run: patronictl poolers --resume")
     if inspections and not paused and not any(problems.values()):
-        yield ok("poolers", f"{', '.join(sorted({found.name for found in inspections}))} can hold the clients")
+        names = ", ".join(sorted({found.name for found in inspections}))
+        yield ok("poolers", f"{names} can be paused for a switchover or restart")
 
 
 POOLERS = CliFeature(notes=notes, checks=checks)

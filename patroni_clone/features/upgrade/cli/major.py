@@ -152,7 +152,7 @@ def _cluster_findings(view: View, wish: Wish) -> Iterator[Finding]:
         yield Finding("state", "error", reason, f"For details, run patronictl explain {view.name}")
     for name in view.absent():
         fix = (
-            "Start it first, because it may be unable to run the new version. If it stays down for more than a day, "
+            "Start it first, to check that it can run the new version. If it stays down for more than a day, "
             "it needs a new base backup"
         )
         yield Finding("members", "warning", "is down, so it was not checked", fix, name)
@@ -189,7 +189,7 @@ def _rollback_findings(view: View, examined: Sequence[Examination], wish: Wish) 
             f"{', '.join(without)} cannot keep the old data as file clones, which require XFS or Btrfs, free space, "
             "and no tablespaces"
         )
-        yield Finding("keep", "error", text, "Use --keep replica or --keep copy to let a replica keep the old data")
+        yield Finding("keep", "error", text, "Use --keep replica or --keep copy to keep the old data on a standby")
         return
     able = [s.name for s in view.replicas if not s.tags.nofailover]
     room = {s.name: found.size for s, found in zip(view.servers, examined, strict=False) if s.name in able}
@@ -198,21 +198,22 @@ def _rollback_findings(view: View, examined: Sequence[Examination], wish: Wish) 
     if strict and len(able) < 2:  # Commits would have to wait for the copy.
         largest = 0
     if largest and (wish.keep == "copy" or (wish.keep == "auto" and len(able) < 2)):
-        text = f"a replica copies its {largest >> 20} MB to keep the old data, and cannot be promoted meanwhile"
-        yield Finding("keep", "warning", text, "To avoid the copy, give up the rollback with --keep none")
+        text = f"a standby copies its {largest >> 20} MB of data for a rollback, and cannot be promoted during the copy"
+        yield Finding("keep", "warning", text, "To skip the copy, use --keep none. A rollback is then impossible")
     elif wish.keep == "copy":
         text = (
-            "no replica can copy the old data. That requires a spare replica with enough free disk space and no "
-            "tablespaces"
+            "no standby can copy the old data for a rollback. The standby needs enough free disk space and no "
+            "tablespaces, and commits must not depend on it"
         )
-        yield Finding("keep", "error", text, "Free disk space on a replica, or give up the rollback with --keep none")
+        fix = "Free disk space on a standby, or use --keep none, which makes a rollback impossible"
+        yield Finding("keep", "error", text, fix)
     elif len(able) == 1 and wish.keep == "replica":
         text = f"{able[0]} stays down with the old data until `--finish`, and no other member can be promoted"
         yield Finding("keep", "error" if strict else "warning", text + (" or confirm commits" if strict else ""))
     elif len(able) < 2:
-        text = "no replica can be spared to keep the old data, so a rollback is impossible once the new version runs"
+        text = "there are too few standbys to keep the old data on one, so no rollback is possible after the upgrade"
         fix = "Take a backup first" + (
-            ", or use --keep replica to let the only replica keep the old data" if able else ""
+            ", or use --keep replica to keep the old data on the only standby" if able else ""
         )
         yield Finding("keep", "accept", text, fix)
 

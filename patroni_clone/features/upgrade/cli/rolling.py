@@ -265,7 +265,7 @@ class Rolling:
         if restart.successor and server.name == view.leader:
             return "is still the leader"
         if server.started == restart.before.started and self._options.wanted.needs(server):
-            return f"still runs {format_version(server.running)}, started {server.started}"
+            return f"still runs {format_version(server.running)}, which was started at {server.started}"
         if server.outdated:
             return f"runs {format_version(server.running)}, but {format_version(server.installed)} is installed"
         if server.name != view.leader and view.lag(server) > self._options.max_lag:
@@ -279,7 +279,7 @@ class Rolling:
         self._waiting_since = time.monotonic()
         version = format_version(server.running)
         if restart.successor:
-            text = f"switched over to {view.leader}, now {version}, streaming"
+            text = f"switched over to {view.leader}, and is streaming with {version}"
         elif server.name == view.leader:
             text = f"{version}, the leader ({self._waiting_since - restart.began:.0f} s)"
         else:
@@ -309,7 +309,9 @@ class Rolling:
                 self._busy[server.name] = _Restart(server, self._restart_request(server))
         if not self._busy:
             if len(view.synchronous) < self._synchronous:
-                self._wait_for([f"/sync names {len(view.synchronous)} standbys instead of {self._synchronous}"])
+                self._wait_for(
+                    [f"there are {len(view.synchronous)} synchronous standbys instead of {self._synchronous}"]
+                )
             elif not replicas:
                 self._begin_leader(view, left[0])
         return True

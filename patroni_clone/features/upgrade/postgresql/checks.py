@@ -342,10 +342,10 @@ class Checker:
         role = self._settings.rewind.username or ""
         found = self._query(_MAY_READ.format(role=role.replace("'", "''"))) if role else [(True,)]
         if not found:
-            text = f"the role {role} does not exist, and replicas need it to query the upgraded leader"
+            text = f"the role {role} does not exist, and standbys need it to query the upgraded leader"
             yield self._finding("rights", "error", text, "Create it, or remove postgresql.authentication.rewind")
         elif not found[0][0]:
-            text = f"{role} may not read the server's files, so each replica would need a new base backup"
+            text = f"{role} may not read the server's files, so each standby would need a new base backup"
             fix = (
                 f"In the database {self._settings.database}, run GRANT EXECUTE ON FUNCTION pg_stat_file(text, "
                 f'boolean), pg_read_binary_file(text, bigint, bigint, boolean) TO "{role}"'

@@ -184,7 +184,7 @@ class Upgrader(port.Upgrader):
             conversion.run(old, target, options[0].partition("=")[2], extra, self._runtime.commands)
             seconds = time.monotonic() - began
             size, links = seed.make(conversion.data_dir, conversion.new_dir, major, target.major)
-            text = "pg_upgrade took %.1f s. %d files are hard links, and each replica needs another %d MB"
+            text = "pg_upgrade took %.1f s. %d files are hard links, and each standby needs another %d MB"
             logger.info(text, seconds, links, size >> 20)
             new = controldata.read_head(conversion.new_dir).system_identifier
             seed.describe(conversion.new_dir, replace(upgrade, new=new))
@@ -221,7 +221,7 @@ class Upgrader(port.Upgrader):
                 seed.keep_wal(conversion.data_dir, conversion.new_dir, last)
         except OSError as error:
             logger.warning(
-                "Replicas that are down will need a new base backup, because no WAL can be kept for them: %s", error
+                "Standbys that are down will need a new base backup, because no WAL can be kept for them: %s", error
             )
             shutil.rmtree(os.path.join(conversion.new_dir, seed.WAL_PLACE), ignore_errors=True)
 
@@ -486,7 +486,7 @@ def _require_space(conversion: Conversion) -> None:
     for place in (conversion.new_dir, os.path.join(conversion.new_dir, "pg_wal")):
         free = shutil.disk_usage(place).free
         if free < _LEAST_FREE:
-            raise ConversionError(f"{place} has only {free >> 20} MB free, too little for the new server to start")
+            raise ConversionError(f"{place} has only {free >> 20} MB free, which is too little to start the new server")
 
 
 def unsettled(data_dir: str) -> bool:

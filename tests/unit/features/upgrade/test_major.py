@@ -44,9 +44,9 @@ def test_a_version_that_the_cluster_has_already(capsys: pytest.CaptureFixture[st
 
 
 def test_a_cancelled_upgrade_is_not_done(capsys: pytest.CaptureFixture[str]) -> None:
-    given_up = Upgrade("a", "15", "18", "a", "given up", why="no replica has received all WAL")
+    given_up = Upgrade("a", "15", "18", "a", "given up", why="no standby has received all WAL")
     assert _ended(view(), given_up, WISH) == 1
-    assert capsys.readouterr().err == "Error: batman still runs PostgreSQL 15: no replica has received all WAL\n"
+    assert capsys.readouterr().err == "Error: batman still runs PostgreSQL 15: no standby has received all WAL\n"
 
 
 def test_who_follows_this_cluster_from_outside_is_told() -> None:
@@ -97,7 +97,7 @@ def test_how_the_old_data_are_kept() -> None:
 
     assert found(one, clones, "auto") == found(one, clones, "clone") == found(two, room, "auto") == []
     [(level, text)] = found(one, room, "auto")
-    assert (level, text.split(" MB")[0]) == ("warning", "a replica copies its 5120")
+    assert (level, text.split(" MB")[0]) == ("warning", "a standby copies its 5120")
     assert [level for level, _ in found(two, room, "copy")] == ["warning"]
     assert [level for level, _ in found(two, room, "clone")] == ["error"]
     assert [level for level, _ in found(two, Examination(), "copy")] == ["error"]
