@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import signal
+from collections.abc import Iterator
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 # Tests run beside real servers on few cores: how long an example takes says nothing about the code.
@@ -14,6 +17,14 @@ settings.load_profile("shared")
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
     if signal.getsignal(number) is signal.SIG_IGN:
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+
+
+@pytest.fixture(autouse=True)
+def _keep_test_variables() -> Iterator[None]:
+    """Restore PATRONI_TEST_*, because a command that runs in this process removes all PATRONI_* variables."""
+    before = {name: value for name, value in os.environ.items() if name.startswith("PATRONI_TEST_")}
+    yield
+    os.environ.update(before)
 
 
 def pytest_unconfigure() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 import stat
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from patroni_clone.configtool.explain import Dynamic, Explained, explained
 from patroni_clone.configtool.sample import defaults, generate, own_address, server_version
 from tests.support.book import TOP
 
+TEST_VARIABLES = {name for name in os.environ if name.startswith("PATRONI_TEST_")}
 CONFIG = """\
 scope: demo
 name: n1
@@ -132,6 +134,11 @@ def test_the_command(member: str, tmp_path: Path, capsys: pytest.CaptureFixture[
     assert main(["--explain-config", member]) == 0
     assert f"ttl 50 [dynamic, {tmp_path}/data/patroni.dynamic.json]" in " ".join(capsys.readouterr().out.split())
     assert main(["--explain-config", str(tmp_path / "none.yml")]) == 1
+
+
+def test_later_tests_keep_their_variables() -> None:
+    """The command in the previous test removes all PATRONI_* variables from this process."""
+    assert set(os.environ) >= TEST_VARIABLES
 
 
 # ---------------------------------------------------------------- samples
