@@ -216,17 +216,28 @@ class _Daemon:
             time.sleep(RETRY_SECONDS)
 
     def _refuse_second_cluster(self) -> None:
-        """Refuse to create a Citus group while a cluster without groups runs in the same scope.
+        """Refuse to create a Citus group beside a cluster without groups that has the same scope.
 
-        That cluster's members would not see the group's leader lock, so both could have a primary. Releases up to 1.0.0
-        ignored `citus.group`, which makes this likely in a rolling update."""
-        group = self._dcs.settings.group
+        The group would see neither that cluster's leader lock nor its `/sync` key, so there could be two primaries, or
+        a standby that lacks commits could be promoted. Releases up to 1.0.0 ignored `citus.group`, which makes this
+        likely after an update."""
+        group, scope = self._dcs.settings.group, self._dcs.settings.scope
+        if group is None:
+            return
         with suppress(DcsError):  # A worker may be allowed to read only its own group and the coordinator's.
-            if group is not None and (leader := self._dcs.read_group(None).leader) is not None:
+            plain = self._dcs.read_group(None)
+            if plain.leader is not None:
                 raise Fatal(
-                    f"citus.group is {group}, but the cluster {self._dcs.settings.scope} is running without Citus "
-                    f"groups, with the leader {leader.name}. To join it, remove the section citus. To convert it to a "
-                    "Citus group, stop the daemons of all its members first"
+                    f"citus.group is {group}, but the cluster {scope} is running without Citus groups, with the leader "
+                    f"{plain.leader.name}. To join it, remove the section citus. To convert it to a Citus group, stop "
+                    "the daemons of all its members first"
+                )
+            # If a group exists, the keys are left from an earlier conversion, and removing them would remove it too.
+            if plain.initialize and not any(other.initialize for other in self._dcs.read_groups().values()):
+                raise Fatal(
+                    f"citus.group is {group}, but the DCS has the cluster {scope} without Citus groups. To keep that "
+                    "cluster as it is, remove the section citus. To convert it to a Citus group, run patronictl remove "
+                    f"{scope} with a configuration that has no such section, and then start the former primary first"
                 )
 
     @contextmanager

@@ -235,16 +235,26 @@ def test_a_citus_group_is_not_created_beside_a_running_cluster_without_groups(fo
         member.data_dir.chmod(0o700)
         before = fingerprint(member.data_dir)
         refused(member, "running without Citus groups, with the leader n2", "remove the section citus")
+        etcdctl(store, "del", f"/service/{cluster.scope}/leader")  # all members were stopped for the update
+        refused(member, "the DCS has the cluster batman without Citus groups", "remove the section citus")
         assert fingerprint(member.data_dir) == before
         assert cluster.stored("0/initialize").value == ""
 
 
-def test_a_citus_section_without_the_extension() -> None:
+def test_a_citus_section_without_the_extension(tmp_path: Path) -> None:
+    """The server's package need not include pg_config."""
     shared = subprocess.run([str(Path(bin_dir()) / "pg_config"), "--sharedir"], capture_output=True, text=True).stdout
     if Path(shared.strip(), "extension", "citus.control").exists():
         pytest.skip("this PostgreSQL has Citus")
-    section = {"group": 0, "database": "citus"}
-    with running_cluster(etcd=True, count=1, plain=True, change=lambda config: config.update(citus=section)) as cluster:
+    for program in Path(bin_dir()).iterdir():
+        if program.name != "pg_config":
+            (tmp_path / program.name).symlink_to(program)
+
+    def configure(config: dict[str, Any]) -> None:
+        config["citus"] = {"group": 0, "database": "citus"}
+        config["postgresql"]["bin_dir"] = str(tmp_path)
+
+    with running_cluster(etcd=True, count=1, plain=True, change=configure) as cluster:
         refused(cluster.members[0], "the Citus extension is not installed", "Install the Citus package")
         assert cluster.etcd is not None
         assert not etcdctl(cluster.etcd, "get", "--prefix", "/service").strip()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 
@@ -25,19 +26,24 @@ FACTS = """
 SELECT EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname = 'citus'),
        'citus' <> ALL (regexp_split_to_array(current_setting('output_plugin_libraries', true), '[\\s",]+'))
 """
+_OTHER_PLACES = {"extension_control_path", "extension_destdir"}
+"""With these parameters, the server also looks for extensions elsewhere. The second exists only in Debian's builds."""
 
 
 def missing_extension(settings: PgSettings) -> str:
-    """Return an error message if Citus is certainly not installed for the configured PostgreSQL, and '' otherwise."""
-    if "extension_control_path" in {str(name).lower() for name in settings.parameters}:
+    """Return an error message if Citus is certainly not installed for the configured PostgreSQL, and '' otherwise.
+
+    This asks initdb, because pg_config may be absent, or may belong to another version."""
+    if _OTHER_PLACES & {str(name).lower() for name in settings.parameters}:
         return ""
-    answer = run_tool([settings.program("pg_config"), "--sharedir"])
-    control = os.path.join(answer.stdout.strip(), "extension", "citus.control")
-    if not answer.ok or os.path.exists(control):
+    answer = run_tool([settings.program("initdb"), "--show"], data_dir=os.devnull)
+    shared = re.search(r"^share_path=(.+)$", answer.stderr, re.MULTILINE)
+    if shared is None or os.path.exists(control := os.path.join(shared[1], "extension", "citus.control")):
         return ""
     return (
         f"The configuration has a citus section, but the Citus extension is not installed: {control} does not exist. "
-        "Install the Citus package for this version of PostgreSQL, or correct postgresql.bin_dir"
+        "Install the Citus package for this version of PostgreSQL, or correct postgresql.bin_dir. If this cluster does "
+        "not use Citus, remove the section citus"
     )
 
 
