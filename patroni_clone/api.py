@@ -48,8 +48,8 @@ _PUBLIC_FIELDS = ("leader", "candidate", "member", "scheduled_at", "schedule", "
 class RestApi:
     """The REST API of `node`.
 
-    `config` is the effective configuration, of which `restapi`, `ctl`, `name` and `scope` are used. `logs` provides the
-    state of the log queue for the status document.
+    `config` is the effective configuration, of which `restapi`, `ctl`, `citus`, `name` and `scope` are used. `logs`
+    provides the state of the log queue for the status document.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class RestApi:
         self._node, self._session_lost, self._features = node, session_lost, features
         self._settings = read_settings(_section(config))
         self._access = Access(self._settings)
-        self._waiter = manual.Waiter(node)
+        self._waiter = manual.Waiter(node, citus=bool(config.get("citus")))
         self._forwarder = Forwarder(node, config)
         client_for = self._forwarder.client_for
         self._handlers = Handlers(

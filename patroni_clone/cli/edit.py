@@ -100,7 +100,9 @@ def _change(
     # A finding that cannot be forced may concern a password, which the diff must not show.
     if not quiet and all(finding.forcible for finding in validate_dynamic(wanted).findings):
         show_diff(before, after)
-    wanted = _validate(config.data, wanted, force, server_catalogue(store.session, cluster))
+    wanted = _validate(
+        config.data, wanted, force, server_catalogue(store.session, cluster), citus=store.group is not None
+    )
     refuse_unsafe_change(store, cluster, config.data, wanted, replaced=bool(changes.replace))
     if not force:
         if changes.from_stdin:
@@ -115,13 +117,13 @@ def _change(
 
 
 def _validate(
-    before: Mapping[str, Any], wanted: Mapping[str, Any], force: bool, catalogue: Catalogue
+    before: Mapping[str, Any], wanted: Mapping[str, Any], force: bool, catalogue: Catalogue, *, citus: bool = False
 ) -> dict[str, Any]:
     """Validate a change as `PATCH /config` does, and return the configuration to store. Raises ClickException.
 
     `force` writes a refused value anyway, if it is `forcible` and the members would not refuse the whole configuration.
     """
-    result = validate_edit(before, wanted, catalogue)
+    result = validate_edit(before, wanted, catalogue, citus=citus)
     errors = []
     for finding in result.findings:
         if finding.refused and (finding.whole or not (force and finding.forcible)):

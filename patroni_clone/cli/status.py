@@ -64,7 +64,7 @@ def _overview(session: Session, name: str | None, group: int | None) -> Overview
     def evidence(number: int | None, cluster: Cluster) -> Evidence:
         own = (scope, number) == (session.scope, session.citus_group)
         addresses = remembered_addresses(session.config) if own else {}
-        findings = tuple(configuration(cluster)) if cluster.initialized else ()
+        findings = tuple(configuration(cluster, citus=number is not None)) if cluster.initialized else ()
         return Evidence(scope, _OBSERVER, cluster, datetime.now(UTC), (), "", addresses, findings, number)
 
     default = session.citus_group if group is None else group

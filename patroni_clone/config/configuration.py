@@ -187,7 +187,7 @@ class Config:
             return False
         for warning in warnings:
             logger.warning("%s", warning)
-        result = validate_dynamic(data)
+        result = validate_dynamic(data, citus=bool(self.local.get("citus")))
         self._warn_once([finding.text for finding in result.problems])
         _log_changes("Dynamic configuration changed: %s: %s%s", [*changes(self.dynamic, data)] if self.dynamic else [])
         self.dynamic, self.timing, self._usable_dynamic = dict(data), timing, usable_dynamic(result)
@@ -215,7 +215,7 @@ class Config:
         except ValueError as error:
             place = self._where("bootstrap.dcs")
             raise ConfigError(f"{place}bootstrap.dcs cannot be used: {error}. Correct it in {self._source}.") from None
-        result = validate_dynamic(first)
+        result = validate_dynamic(first, citus=bool(self.local.get("citus")))
         wrong = [
             self._bootstrap_message(finding)
             for finding in result.findings
@@ -413,12 +413,17 @@ class Config:
         for path in _RESTART_ONLY:
             before, after = schema.lookup(self.local, path), schema.lookup(new, path)
             self._set_unapplied(path, "")
-            if not same_values(before or "", after or ""):
+            if not same_values(_or_empty(path, before), _or_empty(path, after)):
                 logger.warning("%s changed, but the change takes effect only when the daemon is restarted", path)
                 self._set_unapplied(path, f"The change of {path} takes effect only when the daemon is restarted")
                 parts = path.split(".")
                 new = schema.without(new, parts) if before is None else schema.with_value(new, parts, before)
         return new
+
+
+def _or_empty(path: str, value: object) -> object:
+    """Return '' for a value that means "not set". Group 0 is a value, namely the Citus coordinator."""
+    return value if value or (path == "citus.group" and value is not None) else ""
 
 
 def _initial_dynamic(local: Mapping[str, Any]) -> Any:

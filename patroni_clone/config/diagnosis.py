@@ -13,7 +13,7 @@ from .checks.parameters import NO_SERVER
 from .validation import validate_dynamic
 
 
-def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterator[CheckResult]:
+def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER, *, citus: bool = False) -> Iterator[CheckResult]:
     """Report what the members refuse, adjust or ignore in the dynamic configuration."""
     edit = "Correct it with: patronictl edit-config"
     if cluster.config is None:
@@ -27,7 +27,7 @@ def configuration(cluster: Cluster, catalogue: Catalogue = NO_SERVER) -> Iterato
         yield error("configuration", "the dynamic configuration is not a JSON object, so members ignore it", edit)
         return
     data = cluster.config.data
-    result = validate_dynamic(data, catalogue)
+    result = validate_dynamic(data, catalogue, citus=citus)
     for problem in result.problems:
         severity = hint if not problem.refused else error if problem.whole else warning
         yield severity("configuration", problem.text, edit)

@@ -51,14 +51,24 @@ def validate_local(data: Mapping[str, Any]) -> ValidationResult:
     return ValidationResult(normalize(data, schema.LOCAL), findings)
 
 
-def validate_dynamic(data: Mapping[str, Any], catalogue: Catalogue = NO_SERVER) -> ValidationResult:
-    """Check a whole dynamic configuration. `catalogue` lists the parameters of a server, if one could be queried."""
-    findings = tuple(finding for check in DYNAMIC_CHECKS for finding in check(data, catalogue))
+def validate_dynamic(
+    data: Mapping[str, Any], catalogue: Catalogue = NO_SERVER, *, citus: bool = False
+) -> ValidationResult:
+    """Check a whole dynamic configuration. `catalogue` lists the parameters of a server, if one could be queried.
+
+    `citus` is True for a Citus group, whose `wal_level` is always `logical`."""
+    checks = (check for check in DYNAMIC_CHECKS if not (citus and check is dynamic.wal_level))
+    findings = tuple(finding for check in checks for finding in check(data, catalogue))
     return ValidationResult(normalize(data, schema.DYNAMIC), findings)
 
 
 def validate_request(
-    before: Mapping[str, Any], content: Mapping[str, Any], *, patch: bool, catalogue: Catalogue = NO_SERVER
+    before: Mapping[str, Any],
+    content: Mapping[str, Any],
+    *,
+    patch: bool,
+    catalogue: Catalogue = NO_SERVER,
+    citus: bool = False,
 ) -> ValidationResult:
     """Check a change that merges `content` into the dynamic configuration `before` (`patch`), or replaces it.
 
@@ -67,18 +77,18 @@ def validate_request(
     meant = normalize(content, schema.DYNAMIC)
     after = patched(before, meant) if patch else meant
     asked = set(_paths(content)) if patch else set()
-    return ValidationResult(meant, _findings_of_change(before, after, content, asked, catalogue))
+    return ValidationResult(meant, _findings_of_change(before, after, content, asked, catalogue, citus))
 
 
 def validate_edit(
-    before: Mapping[str, Any], after: Mapping[str, Any], catalogue: Catalogue = NO_SERVER
+    before: Mapping[str, Any], after: Mapping[str, Any], catalogue: Catalogue = NO_SERVER, *, citus: bool = False
 ) -> ValidationResult:
     """Check a change that was made in a copy of the configuration.
 
     A null is an empty value here, whereas in a PATCH request it removes the key.
     """
     meant, change = normalize(after, schema.DYNAMIC), difference(before, after)
-    return ValidationResult(meant, _findings_of_change(before, meant, change, set(_paths(change)), catalogue))
+    return ValidationResult(meant, _findings_of_change(before, meant, change, set(_paths(change)), catalogue, citus))
 
 
 def _findings_of_change(
@@ -87,12 +97,13 @@ def _findings_of_change(
     content: Mapping[str, Any],
     asked: Set[str],
     catalogue: Catalogue,
+    citus: bool,
 ) -> tuple[Finding, ...]:
     """Return the findings that are new or fatal, or that concern a path in `asked`, and the notes about restarts."""
     known = {finding.text for finding in validate_dynamic(before, catalogue).findings}
     found = [
         finding
-        for finding in validate_dynamic(after, catalogue).findings
+        for finding in validate_dynamic(after, catalogue, citus=citus).findings
         if finding.whole or finding.text not in known or finding.path in asked
     ]
     misplaced = {finding.path for finding in found if finding.misplaced}

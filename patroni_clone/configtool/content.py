@@ -125,7 +125,7 @@ def _names(local: Mapping[str, Any]) -> Iterator[Finding]:
 def _bootstrap(local: Mapping[str, Any]) -> Iterator[Finding]:
     dynamic = schema.lookup(local, "bootstrap.dcs")
     if isinstance(dynamic, Mapping):
-        for finding in validate_dynamic(dynamic).findings:
+        for finding in validate_dynamic(dynamic, citus=bool(local.get("citus"))).findings:
             yield finding.in_section("bootstrap.dcs.")
         yield from _yaml_types(dynamic, schema.DYNAMIC, "bootstrap.dcs.")
 

@@ -63,8 +63,9 @@ SETTLE_SECONDS = 1.0
 class Waiter:
     """Submits requests to the HA loop and waits for its answers, until the API is closed."""
 
-    def __init__(self, node: Node) -> None:
-        self.node = node
+    def __init__(self, node: Node, *, citus: bool = False) -> None:
+        """`citus` is True if the member belongs to a Citus group."""
+        self.node, self.citus = node, citus
         self._closing: Future[None] = Future()
 
     def close(self) -> None:
@@ -134,7 +135,7 @@ def change_config(request: HttpRequest, waiter: Waiter, before: Mapping[str, Any
     """
     content, patch = json_object(request, required=True), request.method == "PATCH"
     before = waiter.node.status().dynamic.data if before is None else before
-    result = validate_request(before, content, patch=patch, catalogue=waiter.node.parameters())
+    result = validate_request(before, content, patch=patch, catalogue=waiter.node.parameters(), citus=waiter.citus)
     if result.refused:
         refuse(422, "\n".join(abridged([finding.text for finding in result.refused], "refusals")))
     if not patch and (refusal := changes.lost_standby(before, result.data)):

@@ -54,7 +54,8 @@ class Reporter:
         evidence = self._published()
         facts = [self._own(f) for f in self._ask(members_to_ask(evidence.cluster, evidence.addresses))]
         evidence = self._published()  # A failover may have happened meanwhile.
-        findings = () if evidence.dcs_error or not evidence.cluster.initialized else configuration(evidence.cluster)
+        known = evidence.cluster.initialized and not evidence.dcs_error
+        findings = configuration(evidence.cluster, citus=self._group is not None) if known else ()
         result = overview(replace(evidence, facts=facts, findings=tuple(findings)))
         self._last = time.monotonic(), result
         self._basis = _basis(evidence)

@@ -60,7 +60,7 @@ def examine(session: Session, name: str | None, group: int | None) -> Iterator[C
         yield warning("passwords", sentence, "Fix the file, its permissions or the command, which the daemon uses too")
     yield from cluster_checks.leadership(cluster)
     yield from sites.examine(session.config, cluster)
-    yield from cluster_checks.configuration(cluster, server_catalogue(session, cluster))
+    yield from cluster_checks.configuration(cluster, server_catalogue(session, cluster), citus=store.group is not None)
     facts = collect(session, cluster, known, store.name)
     delays = {f.name: f.delay for f in facts}
     yield from cluster_checks.replication(with_current_status(cluster, facts), delays, features=session.features)

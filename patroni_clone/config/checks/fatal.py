@@ -67,7 +67,7 @@ def _citus_errors(local: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         key = schema.LOCAL[f"citus.{name}"]
         value = schema.lookup(local, key.path)
         if value is None or not str(value).strip():
-            yield key.path, _missing_key_message(key)
+            yield key.path, f"{_missing_key_message(key)} If this cluster does not use Citus, remove the section citus."
         elif not key.is_valid(value):
             remedy = " Use 0 for the coordinator, and 1, 2 and so on for the workers." if name == "group" else ""
             yield key.path, f"{key.path} is {describe_value(value, key.path)}, but must be {key.expected}.{remedy}"

@@ -69,6 +69,21 @@ def test_a_restart_causes_no_error(formation: Formation) -> None:
     scenarios.restart_worker(formation)
 
 
+def test_a_switchover_causes_no_error_while_both_groups_are_paused(formation: Formation) -> None:
+    formation[1].until_synchronous()
+    for number in (0, 1):
+        formation[number].pause()
+    try:
+        with formation.writing() as writer:
+            formation[1].switch_over()
+            formation.until_written(writer)
+            formation.until_table(formation[0].leader())
+    finally:
+        for number in (0, 1):
+            formation[number].resume()
+    assert (writer.errors, writer.missing()) == ([], set())
+
+
 def test_a_stop_of_the_daemon_causes_no_error(formation: Formation) -> None:
     old = formation[1].until_synchronous()
     with formation.writing() as writer:
@@ -171,6 +186,17 @@ def test_the_slots_of_citus_are_kept(formation: Formation) -> None:
     since = leader.log_size()
     formation.wait(lambda: leader.log_text(since).count("the leader with the lock") >= 3, 60, "three cycles")
     sql(leader, "SELECT pg_drop_replication_slot(%s)", (name,))  # this fails if the daemon has dropped it
+
+
+def test_a_logical_slot_needs_no_wal_level(formation: Formation) -> None:
+    group, leader = formation[1], formation[1].leader()
+    slot = "slots.feed={type: logical, database: citus, plugin: pgoutput}"
+    formation.ctl("edit-config", "--group", "1", "--force", "--set", slot)
+    try:
+        group.until_value(leader, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'", 1)
+        assert "wal_level" not in str(leader.get("/overview")) + leader.log_text()
+    finally:
+        assert group.rest(leader, "PATCH", "/config", {"slots": None})[0] == 200
 
 
 def test_a_stale_password_and_asynchronous_replication_are_reported(formation: Formation) -> None:

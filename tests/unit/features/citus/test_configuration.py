@@ -12,6 +12,7 @@ import yaml
 from patroni_clone.api import RestApi
 from patroni_clone.config import Config, ConfigError
 from patroni_clone.config.sources import Source
+from patroni_clone.config.validation import validate_edit
 from patroni_clone.configtool.check import findings
 from patroni_clone.features.citus import events
 from patroni_clone.features.citus.server import required_parameters
@@ -38,7 +39,7 @@ def load(where: Path, citus: object, dcs: dict[str, Any] | None = None, **postgr
 @pytest.mark.parametrize(
     ("section", "message"),
     [
-        ({"group": 0}, "citus.database is not defined.*PATRONI_CITUS_DATABASE"),
+        ({"group": 0}, "citus.database is not defined.*PATRONI_CITUS_DATABASE.*remove the section citus"),
         ({"group": 0, "database": " "}, "citus.database is not defined"),
         ({"database": "app"}, "citus.group is not defined.*PATRONI_CITUS_GROUP"),
         ({"group": "one", "database": "app"}, "citus.group is .*one.*Use 0 for the coordinator"),
@@ -56,6 +57,33 @@ def test_an_invalid_variable_does_not_leave_the_group_of_the_file_in_effect(tmp_
     load(tmp_path, SECTION)
     with pytest.raises(ConfigError, match=r"PATRONI_CITUS_GROUP.*Use 0 for the coordinator"):
         Config.load(str(tmp_path / "n.yml"), {"PATRONI_CITUS_GROUP": "worker-2"})
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"group": 0, "database": "app"}, None),
+        (None, {"group": 0, "database": "app"}),
+        (SECTION, {**SECTION, "group": 0}),
+    ],
+)
+def test_a_reload_does_not_change_the_section(tmp_path: Path, before: object, after: object) -> None:
+    config = load(tmp_path, before)
+    load(tmp_path, after)
+    config.reload_local()
+    assert (config.effective.get("citus") or None) == before
+    assert "only when the daemon is restarted" in config.unapplied["citus.group"]
+
+
+@pytest.mark.parametrize("citus", [SECTION, None])
+def test_logical_slots_need_no_wal_level_with_citus(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, citus: object
+) -> None:
+    slots = {"slots": {"feed": {"type": "logical", "database": "app", "plugin": "pgoutput"}}}
+    load(tmp_path, citus, slots)
+    validator = [finding.text for finding in findings(Source(str(tmp_path / "n.yml"), {}).read(), other_machine=True)]
+    edit = [finding.text for finding in validate_edit({}, slots, citus=bool(citus)).findings]
+    assert ["wal_level" in str(said) for said in (caplog.text, validator, edit)] == [not citus] * 3
 
 
 def test_a_new_group_uses_quorum_commit_unless_told_otherwise(tmp_path: Path) -> None:
