@@ -105,6 +105,9 @@ def certificate(what: str, end_of: Callable[[], datetime | None], member: str | 
         end = end_of()
     except (TimeoutError, ConnectionRefusedError, socket.gaierror):
         return None
+    except tls.CitusCertificate as problem:
+        remedy = "If clients must verify the server, set ssl_cert_file and ssl_key_file to a certificate from your CA"
+        return hint("TLS", f"{what}: {problem}", remedy, member)
     except (OSError, ValueError) as problem:
         return warning("TLS", f"{what}: {problem}", "Check the file, or that the server accepts TLS", member)
     if end is None:

@@ -14,6 +14,10 @@ _SSL_REQUEST = bytes.fromhex("0000000804d2162f")  # SSLRequest (manual, section 
 _SEQUENCE, _VERSION, _UTC_TIME = 0x30, 0xA0, 0x17
 
 
+class CitusCertificate(ValueError):
+    """The server has the certificate that Citus generates. It expires when it is created, and is never verified."""
+
+
 def expiry_time(certificate: bytes) -> datetime:
     """Return the expiry time of a DER certificate. Raises ValueError if the bytes are not a certificate.
 
@@ -69,4 +73,6 @@ def server_expiry_time(host: str, port: int, *, postgresql: bool = False) -> dat
             certificate = wrapped.getpeercert(binary_form=True)
     if certificate is None:
         raise ValueError("the server presented no certificate")
+    if postgresql and b"citus-auto-ssl" in certificate:
+        raise CitusCertificate("the certificate that Citus has generated encrypts, but does not identify the server")
     return expiry_time(certificate)

@@ -59,6 +59,11 @@ def changed(member: Member, change: str, undo: str) -> Iterator[None]:
         sql(member, undo)
 
 
+def test_doctor_accepts_the_certificate_that_citus_has_generated(formation: Formation) -> None:
+    found = [f for f in findings(formation) if f["check"] == "TLS" and f["text"].startswith("PostgreSQL")]
+    assert [(f["severity"], "Citus has generated" in f["text"]) for f in found] == [("hint", True)]
+
+
 def test_doctor_compares_the_table_with_the_dcs(formation: Formation) -> None:
     until_healthy(formation)
     coordinator, worker = formation[0].leader(), formation[1].leader()
