@@ -106,6 +106,10 @@ class StartupGuard:
         except (ConfigError, ValueError, OSError) as problem:
             logger.error("PostgreSQL is not supervised until the DCS is reachable: %s", problem)
             return
+        if self._config.effective.get("citus"):
+            from .features.citus.server import required_parameters
+
+            server.runtime.adjust_parameters = required_parameters  # the loop may promote the restarted server
         with closing(server):  # two supervisors of one standby would terminate each other's connections
             while not self._answered.is_set():
                 try:

@@ -1,6 +1,6 @@
 """Keeps pg_dist_node equal to the DCS, and holds the writes to a worker while its primary changes.
 
-One thread does all of this, so at most one transaction is open, and the HA loop never waits for it.
+One thread changes the table, so at most one transaction is open, and the HA loop never waits for it.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from .table import NodeTable
 _POLL_SECONDS = 0.25
 """During a hold, the worker's keys are read this often, in case its last event is lost."""
 _RETRY_SECONDS = 1.0
+_REMARKS = "pg_dist_node"
 _ATTEMPTS = 3
 """For one event. A change can collide with the Citus process that copies the table to the workers."""
 
@@ -64,7 +65,7 @@ class Coordinator:
         self._context = context
         self._table = NodeTable(context.conn_kwargs, lambda: not context.is_primary())
         self._task = Task("citus", self._work)
-        self.wake = self._task.wake
+        self._allowlist = Task("citus members", self._refresh_members)
         self._lock = threading.Lock()
         self._requests: dict[int, _Request] = {}  # the newest of each group
         self._hold: _Hold | None = None
@@ -73,6 +74,11 @@ class Coordinator:
         self._failed: set[Change] = set()
 
     # ------------------------------------------------------------------------------------ for other threads
+
+    def wake(self) -> None:
+        self._task.wake()
+        if Section("restapi", self._context.config.effective["restapi"])["allowlist_include_members"]:
+            self._allowlist.wake()
 
     def receive(self, event: Event) -> None:
         """Queue an event. For `before_demote`, wait until the writes are held or the event's timeout has passed.
@@ -92,7 +98,7 @@ class Coordinator:
             if earlier := self._requests.get(event.group):
                 earlier.handled.set()
             self._requests[event.group] = request
-        self.wake()
+        self._task.wake()
         if event.type == "before_demote":
             request.handled.wait(timeout)
 
@@ -101,9 +107,21 @@ class Coordinator:
         members, valid = self._members
         return members if valid.remaining() else ()
 
+    def _refresh_members(self) -> None:
+        """Read the members for the allowlist before they expire. A change of the table may take longer than `ttl`."""
+        if self._members[1].remaining() < self._context.config.timing.ttl / 2:
+            self._read_groups()
+
     # ------------------------------------------------------------------------------------ the thread
 
     def _work(self) -> float | None:
+        try:
+            return self._work_once()
+        except Exception:
+            self._roll_back()  # otherwise the next change would commit half of this one
+            raise
+
+    def _work_once(self) -> float | None:
         if not self._context.is_primary():
             self._step_down()
             return None
@@ -112,19 +130,16 @@ class Coordinator:
         if self._hold is not None:
             self._check_hold(self._hold)
         if self._hold is not None:
-            if self._members[1].remaining() < self._context.config.timing.ttl / 2:
-                self._read_groups()  # for the allowlist
             return _POLL_SECONDS
         return 0 if self._requests else self._reconcile()
 
     def _step_down(self) -> None:
         self._roll_back()
+        self._context.server.remarks.put(_REMARKS)
         with self._lock:
             requests, self._requests = self._requests, {}
         for request in requests.values():
             request.handled.set()
-        if Section("restapi", self._context.config.effective["restapi"])["allowlist_include_members"]:
-            self._read_groups()
 
     def _roll_back(self) -> None:
         self._hold = None
@@ -225,16 +240,18 @@ class Coordinator:
     def _reconcile(self) -> float | None:
         """Try each planned change once. Return the seconds until the next attempt, if that cannot wait for a cycle."""
         tried: set[Change] = set()
-        failed: set[Change] = set()
+        failed: dict[Change, str] = {}
         while not self._requests and self._context.is_primary():
             change = next((change for change in self._plan() if change not in tried), None)
             if change is None:
                 break
             tried.add(change)
-            if not self._try(change):
-                failed.add(change)
-        urgent = any(isinstance(change, Move) for change in failed - self._failed)
-        self._failed = failed
+            if problem := self._try(change):
+                failed[change] = problem
+        urgent = any(isinstance(change, Move) for change in failed.keys() - self._failed)
+        # A single failure is normal while a server starts or stops, so only a repeated one becomes a remark.
+        self._context.server.remarks.put(_REMARKS, *(text for change, text in failed.items() if change in self._failed))
+        self._failed = set(failed)
         return _RETRY_SECONDS if urgent else None
 
     def _plan(self) -> list[Change]:
@@ -247,18 +264,20 @@ class Coordinator:
         self._log.forget("table")
         return rules.plan(rows, wanted)
 
-    def _try(self, change: Change) -> bool:
+    def _try(self, change: Change) -> str:
+        """Apply a change, and return an error message or ''."""
         topic = change.group if isinstance(change, rules.Add) else change.row.group, type(change)
         try:
             self._apply(change, self._context.config.timing.retry_timeout)
         except QueryError as error:
-            self._log.log(
-                logging.WARNING, "Could not %s in pg_dist_node, trying again later: %s", change, error, topic=topic
-            )
+            problem = f"Could not {change} in pg_dist_node, trying again later: {error}"
+            if isinstance(change, rules.Add) and change.role == rules.PRIMARY:
+                problem += ". All groups need the same citus.database and superuser, and pg_hba must admit that user"
+            self._log.log(logging.WARNING, "%s", problem, topic=topic)
             self._roll_back()
-            return False
+            return problem
         self._log.forget(topic)
-        return True
+        return ""
 
     def _apply(self, change: Change, cooldown: float) -> None:
         """Make one change in a transaction of its own. Raises QueryError."""
@@ -267,9 +286,5 @@ class Coordinator:
             self._table.update(change, cooldown)
             self._table.commit()
         else:
-            self._table.add_or_remove(change, cooldown, self._primary_is_changing)
+            self._table.add_or_remove(change, cooldown, give_way=lambda: bool(self._requests))
         logger.info("Changed pg_dist_node: %s", change)
-
-    def _primary_is_changing(self) -> bool:
-        with self._lock:
-            return any(request.event.type != "after_promote" for request in self._requests.values())

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
+import signal
 from typing import Any
 
-from tests.support.citus import running_formation
+import pytest
+
+from tests.support.citus import running_formation, sql, table
 from tests.support.etcd import etcdctl
 
 PASSWORD = 'it\'s a \\ "hidden" %s word'
@@ -55,3 +58,54 @@ def test_a_refusal_of_citus_is_logged_once() -> None:
         formation.wait(lambda: member.log_text().count(f"ERROR:  Node {refusal}") >= 3, 120, "three attempts")
         formation[0].until_logged(member, "WARNING: Could not add localhost", refusal)
         assert member.log_text().count("WARNING: Could not add") == 1
+        formation.wait(lambda: refusal in str(member.get("/overview")), 60, "the refusal in the overall state")
+        etcdctl(formation.etcd, "del", "--prefix", "/service/batman/1/")
+        formation.wait(lambda: member.get("/remarks") == [], 60, "no remarks")
+
+
+def test_a_server_that_is_demoted_at_startup_keeps_citus() -> None:
+    """The new daemon cannot reach the DCS, so it restarts the primary as a standby. Later it promotes that server."""
+    with running_formation({0: 1}) as formation:
+        formation.bootstrap()
+        group, (member,) = formation[0], formation.members
+        group.wait((member.data_dir / "patroni.dynamic.json").exists, 60, "the cached configuration")
+        member.send(signal.SIGKILL)
+        member.wait(60)
+        formation.etcd.kill()
+        member.start()
+        group.until_logged(member, "Demoting PostgreSQL until the DCS is reachable")
+        group.until_value(member, "SELECT pg_is_in_recovery()", True)
+        formation.etcd.restart()
+        group.leader()
+        assert sql(member, "SHOW shared_preload_libraries") == [("citus,pg_stat_statements",)]
+        assert sql(member, "SHOW wal_level") == [("logical",)]
+        assert "pending_restart" not in member.get("/patroni")
+
+
+@pytest.mark.timeout(900)
+def test_a_formation_of_standby_clusters_takes_over() -> None:
+    """Its table names the servers of the other site until its own groups are promoted."""
+    with running_formation({0: 1, 1: 1}) as source:
+
+        def follow(config: dict[str, Any]) -> None:
+            port = source[config["citus"]["group"]].members[0].pg_port
+            config["bootstrap"]["dcs"]["standby_cluster"] = {"host": "127.0.0.1", "port": port}
+
+        source.bootstrap()
+        with running_formation({0: 1, 1: 1}, follow) as standby:
+            for member in standby.members:
+                member.start()
+            with source.writing() as writer:
+                for group in standby.groups.values():
+                    group.until_logged(group.members[0], "the standby leader with the lock")
+            coordinator, rows = standby[0].members[0], f"SELECT count(*) FROM {writer.table}"
+            assert table(coordinator) == table(source[0].members[0])
+            for number in (0, 1):
+                assert source[number].stop_daemon(source[number].members[0]) == 0
+            for number in (1, 0):
+                group = standby[number]
+                assert group.rest(group.members[0], "PATCH", "/config", {"standby_cluster": None})[0] == 200
+                group.leader()
+            standby.settle()
+            assert sql(coordinator, rows) == [(len(writer.numbers),)]
+            sql(coordinator, f"INSERT INTO {writer.table} VALUES (-1)")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.citus import Formation, running_formation
+from tests.support.citus import Formation, running_formation, sql
+from tests.support.cluster import TTL
 from tests.support.etcd import etcdctl
 
 from . import scenarios
@@ -167,4 +169,34 @@ def test_a_primary_that_waits_for_the_coordinator_stops_when_it_loses_the_lock(
         finally:
             answer.set()
             etcdctl(formation.etcd, "del", "/service/batman/1/leader")
+    until_repaired(formation)
+
+
+@contextmanager
+def silent_group(formation: Formation) -> Iterator[None]:
+    """Make the DCS show a group 9 whose primary accepts connections, but never answers."""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        key = {"conn_url": f"postgres://127.0.0.1:{silent.getsockname()[1]}/x", "state": "running", "role": "primary"}
+        etcdctl(formation.etcd, "put", "/service/batman/9/members/new", json.dumps(key))
+        etcdctl(formation.etcd, "put", "/service/batman/9/leader", "new")
+        try:
+            yield
+        finally:
+            etcdctl(formation.etcd, "del", "--prefix", "/service/batman/9/")
+
+
+def test_a_slow_addition_gives_way_to_an_event(formation: Formation) -> None:
+    """A new worker does not answer. After a quick promotion, `after_promote` is the only event left in the queue."""
+    group, coordinator = formation[0], formation[0].leader()
+    event = {"type": "after_promote", "group": 1, "leader": formation[1].leader().name}
+    adding = "query ~ '^SELECT pg_catalog.citus_add_node' AND state = 'active'"
+    long_enough = f"SELECT 1 FROM pg_stat_activity WHERE {adding} AND now() - query_start > '{TTL + 1} s'"
+    sql(coordinator, "ALTER SYSTEM SET citus.node_connection_timeout = '2min'")
+    sql(coordinator, "SELECT pg_reload_conf()")
+    with silent_group(formation):
+        group.until_value(coordinator, long_enough, 1)
+        since = coordinator.log_size()
+        assert group.rest(coordinator, "POST", "/citus", event) == (200, "OK")  # the allowlist has not expired
+        group.until_logged(coordinator, "WARNING: Could not add", since=since)
+        assert "canceling statement due to user request" in coordinator.log_text(since)
     until_repaired(formation)
