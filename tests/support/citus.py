@@ -27,7 +27,7 @@ Row = tuple[int, str, str, int]
 """The group, role, host and port of a row of pg_dist_node."""
 Change = Callable[[dict[str, Any]], None]
 DATABASE = "citus"
-_BIN = os.environ.get("PATRONI_TEST_CITUS", "")  # read at import, because other tests remove the PATRONI_* variables
+_BIN = os.environ.get("PATRONI_TEST_CITUS", "")
 
 
 def citus_bin() -> str:
