@@ -14,7 +14,7 @@ from ..asking import AnswersNeeded
 from ..failover import candidates, election
 from ..memory import LoopMemory, election_memory, health_memory, observed_memory, rewind_memory
 from ..memory.rewind_memory import Rewind
-from ..model import Answers, Observation
+from ..model import Answers, DivergenceFacts, Observation
 from ..steps import Reason
 from .explanation import NONE_AHEAD, Candidacy, Facts
 
@@ -63,6 +63,13 @@ def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Clus
         replay_lsn=answer.position if answer.in_recovery else 0,
     )
     rewind = Rewind.FAILED if member.diverged else Rewind.INITIAL
+    # While paused, the election asks the former primary's server. A leader whose daemon responds will have stopped it.
+    stops = gone is not None and facts.request is not None and not facts.answer_of(gone).error
+    answers = Answers(
+        peers=_answers(facts, _names(facts), gone=gone),
+        history=timeline_ends(cluster),
+        divergence=DivergenceFacts(None, None) if stops else None,
+    )
     return Observation(
         name=member.name,
         now=0.0,
@@ -77,7 +84,7 @@ def _observation(facts: Facts, member: Member, answer: PeerAnswer, cluster: Clus
             faults=health_memory.HealthMemory(health=_health(answer)),
             divergence=rewind_memory.RewindMemory(rewind),
         ),
-        answers=Answers(peers=_answers(facts, _names(facts), gone=gone), history=timeline_ends(cluster)),
+        answers=answers,
         watchdog_healthy=not answer.watchdog_failed,
         vitals=Vitals(rooms=answer.rooms),
         site=member.site,

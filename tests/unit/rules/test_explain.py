@@ -335,6 +335,14 @@ def test_pause_is_awaited() -> None:
     assert "resume" in found.awaited[0]
 
 
+@pytest.mark.parametrize("leader", ["n0", None], ids=["switchover", "failover"])
+@pytest.mark.parametrize("promoted", [None, "n0"], ids=["first primary", "promoted primary"])
+def test_a_paused_cluster_can_change_its_leader_on_request(leader: str | None, promoted: str | None) -> None:
+    cluster = replace(view(), status=Status(100 * MB, announced=1 if promoted else None, announced_by=promoted))
+    found = explained(cluster, Failover(leader, "n1"), dynamic={"pause": True})
+    assert (found.refusal, found.able) == ((), ("n1",))
+
+
 def test_a_standby_cluster_has_no_primary_and_loses_nothing() -> None:
     source = {"host": "10.0.0.1,10.0.0.2", "port": 5432}
     told = {n: PeerAnswer(n, position=100 * MB, timeline=1) for n in ("n0", "n1", "n2")}
