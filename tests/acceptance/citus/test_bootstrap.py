@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import signal
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -109,3 +111,28 @@ def test_a_formation_of_standby_clusters_takes_over() -> None:
             standby.settle()
             assert sql(coordinator, rows) == [(len(writer.numbers),)]
             sql(coordinator, f"INSERT INTO {writer.table} VALUES (-1)")
+
+
+def test_a_cluster_is_converted_only_after_its_keys_were_removed() -> None:
+    """This follows "Convert an existing cluster" in docs/citus.md."""
+    with running_formation({0: 1}, lambda config: config.pop("citus") and None) as formation:
+        group, (member,) = formation[0], formation.members
+        group.bootstrap()
+        group.sql(member, "CREATE TABLE kept AS SELECT 7 AS n")
+        assert group.stop_daemon(member) == 0
+        plain = member.config_file.with_name("plain.yml")
+        plain.write_text(member.config_file.read_text())
+        member.config["citus"] = {"group": 0, "database": "postgres"}
+        member.write_config()
+        member.start()
+        assert member.wait(120) == 1
+        assert "run patronictl remove batman" in member.log_text()
+
+        command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(plain), "remove", "batman"]
+        subprocess.run(command, input="batman\nYes I am aware\n", text=True, env=member.environment, check=True)
+        member.start()
+        group.settle()
+        assert group.stored("initialize").value
+        assert group.value(member, "SELECT n FROM kept") == 7
+        group.sql(member, "CREATE EXTENSION citus")
+        group.until_value(member, "SELECT nodeport FROM pg_dist_node WHERE groupid = 0", member.pg_port)

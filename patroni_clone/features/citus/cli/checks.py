@@ -32,7 +32,10 @@ def check_groups(groups: Mapping[int, Cluster], examined: int) -> Iterator[Check
         yield error(_CHECK, "the DCS has no coordinator", "Start the members that have citus.group 0")
     for group, cluster in groups.items():
         if cluster.unlocked and group != examined:
-            yield error(_CHECK, f"group {group} has no leader", f"Run patronictl doctor --group {group} CLUSTER")
+            remedy = f"Run patronictl doctor --group {group} CLUSTER"
+            if not cluster.members:
+                remedy = f"Start its members. If you have removed it, run patronictl remove --group {group} CLUSTER"
+            yield error(_CHECK, f"group {group} has no leader", remedy)
         if dynamic(cluster).synchronous_mode == "off" and len(cluster.members) > 1:
             yield warning(
                 _CHECK,

@@ -82,5 +82,10 @@ def test_what_the_dcs_alone_shows() -> None:
     assert [text[:41] for text in results(asynchronous)[:-1]] == ["WARNING group 1 has no synchronous mode, "]
 
 
+def test_the_keys_of_a_removed_worker_are_named_as_a_cause() -> None:
+    found = [result.remedy for result in check_groups({**GROUPS, 3: Cluster(initialize="1")}, 0)]
+    assert any("patronictl remove --group 3" in remedy for remedy in found)
+
+
 def test_the_table_of_a_standby_cluster_is_not_compared() -> None:
     assert results({**GROUPS, 0: group("c", standby_cluster={"host": "remote"})}, rows=(C,)) == []
