@@ -20,6 +20,7 @@ SPEC = {
     "body empty; body {}; body bad; body optional",
     "2": "; ".join((*OPEN, *UNSAFE)),
     "3": "allowlist first; client certificate; no auth header; not authenticated; authenticated; members allowed; "
+    "the access test admits members; the access test refuses strangers; "
     "strangers with members; members without a view; failsafe is not for members; failsafe without a list; "
     "allowlist: bad entry; allowlist: host; mapped addresses; other sites; listen; listen missing or malformed; "
     "bind failure; connect_address; certfile; verify_client; keyfile_password; https headers; http headers; "
