@@ -302,7 +302,7 @@ def test_a_leader_that_loses_a_quarter_of_its_packets_goes_on() -> None:
 def test_a_leader_that_gives_up_at_the_first_late_answer_stops_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mutant of the test above."""
     monkeypatch.setattr(Lease, "stop_at", property(lambda lease: lease.confirmed_at + 1.0))
-    assert max(map(_longest_outage, range(20))) > 5.0
+    assert any(_longest_outage(seed) > 5.0 for seed in range(20))
 
 
 def test_a_release_without_an_answer_counts_although_an_earlier_one_had_none_either(
