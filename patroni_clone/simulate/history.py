@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
-from ..domain.cluster import CONFIG
+from ..domain.cluster import CONFIG, LEADER
+from ..domain.tags import Tags
 from ..domain.values import compact_json
-from . import faults
+from . import excuses, faults
 from . import sites as site_layout
 from .archive import Archive
 from .invariants import Violation
@@ -92,7 +93,17 @@ def _run_phases(world: World, minutes: float, focus: str | None) -> None:
     world.heal()
     world.finish_requests()
     world.store.put(CONFIG, compact_json(world.dynamic))
+    _remove_nofailover_if_needed(world)
     world.settle(300.0)
+
+
+def _remove_nofailover_if_needed(world: World) -> None:
+    """Remove the tag `nofailover`, as an operator must if there is no leader and `/sync` lists only tagged members."""
+    listed = [node for node in world.nodes.values() if not excuses.not_synchronous(world, node)]
+    if LEADER not in world.store.keys and all(excuses.nofailover(node) for node in listed):
+        for node in listed:
+            world.note(f"the tag nofailover of {node.name} is removed")
+            node.config.tags = Tags({**node.config.tags.raw, "nofailover": False})
 
 
 def _log_to_timeline(world: World, trace: bool) -> AbstractContextManager[None]:

@@ -104,3 +104,8 @@ def test_a_former_leader_with_nofailover_is_asked_for_its_vote() -> None:
 def test_a_former_leader_without_the_dcs_is_asked_for_its_vote() -> None:
     """It has restarted as a standby, and its member key expires while the candidate still needs its vote."""
     assert run(replace(SITES, mode="quorum"), 987).problem is None
+
+
+def test_a_cluster_whose_only_synchronous_member_has_nofailover_recovers_without_that_tag() -> None:
+    """An operator has promoted that member by hand, and `local_only` has found no standby in its site."""
+    assert run(replace(SITES, mode="strict"), 889).problem is None
