@@ -55,7 +55,7 @@ AwaitedLines = Callable[[Facts], Iterable[str]]
 class Candidacy(Struct, frozen=True):
     """Whether a member would take the free leader lock, with the reasons.
 
-    * `yields_to`: the member that keeps it from doing so, because that one has more WAL or is preferred.
+    * `yields_to`: the other member that goes first, because that member has more WAL or is preferred.
     * `lag_bytes`: how far it is behind the leader, or None if either position is unknown.
     * `stale`: its timeline is older than the leader's, so it would take the cluster back to the end of that timeline.
       `lag_bytes` then counts from there.
