@@ -29,6 +29,8 @@ HISTORIES = [
     ("failsafe", "store_outage"),
     ("standby", None),
     ("unable", "unable_leader"),
+    ("crash", None),
+    ("strict", "restore"),
 ]
 SEEDS = 6
 

@@ -9,6 +9,7 @@ from typing import Any, get_args, get_origin
 from msgspec import Struct
 from msgspec.structs import fields
 
+import patroni_clone.replay  # noqa: F401 (It loads the steps of the features.)
 from patroni_clone.rules.model import Observation
 from patroni_clone.rules.steps import Decision
 

@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 from msgspec import Struct
 
-from patroni_clone.features.upgrade.attachments import RECORDED_TYPES
+from patroni_clone.features.backup.restore import attachments as restore
+from patroni_clone.features.upgrade import attachments as upgrade
 from patroni_clone.loop.recorded_types import RecordedTypes, Registry, registry
 from patroni_clone.loop.wire import WireError, decode
 
+FEATURES = (upgrade.RECORDED_TYPES, restore.RECORDED_TYPES)
 RELEASED = Path(__file__).parents[1] / "released"
 RECORDINGS = [
     *RELEASED.glob("flight-*.jsonl"),
@@ -19,16 +21,16 @@ RECORDINGS = [
 ]
 
 
-@pytest.mark.parametrize("commit", ["73cc3a5", "fd71c4f", "9723a0c"])
+@pytest.mark.parametrize("commit", ["73cc3a5", "fd71c4f", "9723a0c", "d108b42"])
 def test_every_name_that_a_release_can_record_is_known(commit: str) -> None:
     """If this fails after a rename, add a row to the tables in `loop/recorded_types.py`."""
     lost = []
     for class_name, names in json.loads((RELEASED / f"recorded-names-{commit}.json").read_text()).items():
-        kind = registry((RECORDED_TYPES,)).find(class_name)
+        kind = registry(FEATURES).find(class_name)
         if issubclass(kind, Enum):
-            assert len({registry((RECORDED_TYPES,)).member(class_name, name) for name in names}) == len(names)
+            assert len({registry(FEATURES).member(class_name, name) for name in names}) == len(names)
         else:
-            lost += [f"{class_name}.{name}" for name in names if registry((RECORDED_TYPES,)).path(kind, name) is None]
+            lost += [f"{class_name}.{name}" for name in names if registry(FEATURES).path(kind, name) is None]
     assert lost == []
 
 
@@ -36,7 +38,7 @@ def test_every_name_that_a_release_can_record_is_known(commit: str) -> None:
 def test_a_released_recording_loses_no_field(path: Path) -> None:
     content = gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
     lost: list[str] = []
-    assert [decode(json.loads(line), lost.append) for line in content.splitlines()]
+    assert [decode(json.loads(line), lost.append, features=FEATURES) for line in content.splitlines()]
     assert set(lost) == set()
 
 

@@ -14,6 +14,7 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
+from patroni_clone import RELEASE
 from patroni_clone.config import Config
 from patroni_clone.domain.cluster import Cluster, Failover, RawKey, SyncState, ViewBuilder, encode_upgrade
 from patroni_clone.domain.model import HistoryLine, RemotePosition, Unfinished
@@ -26,7 +27,7 @@ from patroni_clone.rules.model import Memory
 from patroni_clone.rules.steps import Decision, Reason, Remember
 
 RELEASED = Path(__file__).parents[1] / "released"
-COMMITS = ("73cc3a5", "fd71c4f")
+COMMITS = ("73cc3a5", "fd71c4f", "d108b42")
 RECORDINGS = [f"n{number}.{kind}" for number in (1, 2, 3) for kind in ("flight", "idle", "journal")]
 ADDRESSES = ("listen", "connect_address")
 DECIDES_OTHERWISE: dict[str, str] = {}
@@ -46,6 +47,7 @@ class Run(NamedTuple):
 RUNS = {
     "73cc3a5": Run("7721218793063898797", (100761952, 100762448), 100762944, 100663296, 27608),
     "fd71c4f": Run("7723477036729528086", (100762008, 100770456), 100770912, 100770912, 22818),
+    "d108b42": Run("7724004428455678902", (100761952, 100770400), 100770856, 100770856, 28971),
 }
 
 
@@ -75,7 +77,8 @@ def test_a_flight_recording_replays_alike(files: Path, name: str, tmp_path: Path
         if then != now and f"{files.parent.name}/{name}:{count}" not in DECIDES_OTHERWISE:
             differing.append((f"{name}:{count}", found.recorded, found.now))
     assert differing == []
-    assert all(found.reworded for found in replay(tmp_path / f"{name}.jsonl"))
+    other_release = (files.parent.name, RELEASE) != ("d108b42", "1.2.0")
+    assert all(found.reworded is other_release for found in replay(tmp_path / f"{name}.jsonl"))
     assert count == len((tmp_path / f"{name}.jsonl").read_text().splitlines()) > 0
 
 
@@ -95,7 +98,7 @@ def test_a_journal_and_a_recording_are_continued(files: Path, tmp_path: Path) ->
     journal = (tmp_path / "n1.journal.jsonl").read_text()
     assert journal.startswith(before["n1.journal"])
     first, last = (json.loads(journal.splitlines()[number]) for number in (0, -1))
-    assert first.keys() <= last.keys() | {"steps"}
+    assert first.keys() <= last.keys() | {"steps", "kind"}
     assert last["message"] == "upgraded"
     flight = tmp_path / "n1.flight.jsonl"
     assert flight.read_text().startswith(before["n1.flight"] + before["n1.idle"])
@@ -201,9 +204,10 @@ def test_the_decision_logs_are_merged_whole(files: Path, tmp_path: Path) -> None
     assert journals(paths) == sorted(written, key=lambda entry: entry["time"])
 
 
-def test_status_and_upgrade_keys_are_written_back_whole() -> None:
+@pytest.mark.parametrize("commit", ["fd71c4f", "d108b42"])
+def test_status_and_upgrade_keys_are_written_back_whole(commit: str) -> None:
     """`tests/released/record_simulated.py` collected these values, which cover upgrades and standby clusters."""
-    lines = (RELEASED / "fd71c4f" / "simulated.keys.jsonl").read_text().splitlines()
+    lines = (RELEASED / commit / "simulated.keys.jsonl").read_text().splitlines()
     assert {json.loads(line)[0] for line in lines} == {"status", "upgrade"}
     for key, value in map(json.loads, lines):
         view = ViewBuilder().build({key: RawKey(value, 1)})

@@ -22,13 +22,13 @@ def _in_an_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.fixture(params=["current", "1.1.0"])
+@pytest.fixture(params=["current", "9723a0c", "d108b42"])
 def _created(request: pytest.FixtureRequest) -> None:
     if request.param == "current":
         run(*CREATE)
     else:
         command = [sys.executable, "-m", "patroni_clone.ctl", "setup", *CREATE]
-        environment = {**os.environ, "PYTHONPATH": str(released_tree("9723a0c"))}
+        environment = {**os.environ, "PYTHONPATH": str(released_tree(request.param))}
         subprocess.run(command, env=environment, capture_output=True, check=True)
 
 
