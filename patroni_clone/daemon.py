@@ -23,7 +23,6 @@ from .domain.cluster import Cluster
 from .domain.model import DataDir, Role, StopMode
 from .domain.node import NodeStatus
 from .domain.parameter import Catalogue
-from .domain.values import format_major
 from .features.upgrade import rest as upgrade_rest
 from .features.upgrade.attachments import UPGRADE
 from .ha import HaLoop
@@ -111,17 +110,6 @@ def run(path: str | None) -> int:
     return code
 
 
-def _check_data_version(data_dir: str) -> None:
-    """Raise Fatal if the data directory is older than the oldest supported version of PostgreSQL."""
-    from .postgresql.server.controldata import major_version  # only after `check_driver`
-
-    if 0 < (major := major_version(data_dir)) < 100000:
-        raise Fatal(
-            f"The data directory {data_dir} belongs to PostgreSQL {format_major(major)}, but version 10 or later is "
-            "required. Upgrade it with pg_upgrade, or correct postgresql.data_dir"
-        )
-
-
 class _Daemon:
     """Owns the parts, which it creates in this order: DCS, configuration, server, loop, REST API."""
 
@@ -159,9 +147,7 @@ class _Daemon:
         effective = self._config.effective
         names = effective["name"], effective["scope"], RELEASE, __version__
         logger.info("Member %s of cluster %s: patroni_clone %s, with the interfaces of Patroni %s", *names)
-        data_dir = str(effective["postgresql"]["data_dir"])
-        _check_data_version(data_dir)
-        self._claim = Claim(data_dir)
+        self._claim = Claim(str(effective["postgresql"]["data_dir"]))
         if self._claim.holder is not None:
             text = "Another daemon (pid %s) uses the same postgresql.data_dir, so this one does not touch PostgreSQL"
             logger.warning(text, self._claim.holder or "unknown")

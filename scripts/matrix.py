@@ -49,7 +49,7 @@ def main() -> None:
         for (module, _), outcome in outcomes.items():
             versions[_row(module)][column][outcome] += 1
     if versions:
-        found = sorted({column for row in versions.values() for column in row})
+        found = sorted({column for row in versions.values() for column in row}, key=float)
         print("\n".join(_table("PostgreSQL", found, versions, comparable=True)))
     for corner, columns in (("store", DCS_KINDS), ("newer store", ("etcd3", "etcd", "zookeeper"))):
         path = directory / f"{corner.replace(' ', '-')}s.xml"
@@ -68,7 +68,7 @@ def _by_version(directory: Path, system: str) -> dict[str, dict[tuple[str, str],
     for path in sorted(paths, key=lambda path: path.stat().st_mtime):
         column = path.stem.partition("-")[0]
         for module, name, outcome in _cases(path):
-            chosen = [part for part in re.split(r"[\[\]-]", name)[1:] if part == "system" or part.isdecimal()]
+            chosen = [part for part in re.split(r"[\[\]-]", name)[1:] if part in ("system", "9.6") or part.isdecimal()]
             version = chosen[0] if column in ("core", "versions") else column
             name = name.replace(f"[{chosen[0]}", "[") if chosen else name
             found[system if version == "system" else version][module, name] = outcome

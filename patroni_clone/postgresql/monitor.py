@@ -187,7 +187,7 @@ class Monitor:
     def _run_startup_checks(self) -> None:
         """Run the checks that are due once after each start. This runs in the background."""
         snapshot = self.live_status(published=True)
-        if self._examined == self._pid() or snapshot.in_recovery is None:
+        if self._examined == self._pid() or snapshot.in_recovery is None or self.runtime.known_major < 100000:
             return
         self._examined = self._pid()
         ask = partial(self.runtime.restapi.query, timeout=self.runtime.query_seconds)

@@ -74,7 +74,7 @@ def _server(facts: Facts) -> Iterator[Metric]:
     yield "xlog_replayed_location", "counter", "Replayed WAL position in bytes on a standby, otherwise 0.", applied
     yield "xlog_replayed_timestamp", "gauge", "Unix time of the last replayed transaction, or 0 if none.", replayed
     yield "xlog_paused", "gauge", "1 if replay is paused, else 0.", standby and server.replay_paused
-    if known and server.server_version:
+    if known and server.server_version >= 90600:
         state = server.replication_state if standby else None
         yield "postgres_streaming", "gauge", "1 if the standby is streaming, else 0.", state == "streaming"
         archive = state == "in archive recovery"

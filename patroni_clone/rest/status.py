@@ -197,7 +197,7 @@ class Facts:
     def _replication(self) -> dict[str, Any]:
         server = self.status.server
         result: dict[str, Any] = {"timeline": server.timeline or None}
-        if self.role is not Role.PRIMARY and server.replication_state:
+        if self.role is not Role.PRIMARY and server.replication_state and server.server_version >= 90600:
             result["replication_state"] = server.replication_state
         if server.walsenders:
             keys = ("usename", "application_name", "client_addr", "state", "sync_state", "sync_priority")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import shlex
+from typing import Any
 
 import pytest
 
@@ -33,12 +35,23 @@ def use_mode(cluster: TestCluster, mode: str, count: int, state: str) -> Member:
     return leader
 
 
+def adapt_to_version_9(config: dict[str, Any]) -> None:
+    """Replace SCRAM and `--waldir`, which PostgreSQL 9.6 lacks."""
+    config.update(json.loads(json.dumps(config).replace("scram-sha-256", "md5").replace('"waldir"', '"xlogdir"')))
+    words = shlex.split(config["bootstrap"]["post_bootstrap"])
+    config["bootstrap"]["post_bootstrap"] = shlex.join(word for word in words if "SCRAM" not in word)
+
+
 @pytest.mark.parametrize("version", chosen(*OLDER, *BINARIES))
 def test_the_primary_moves_in_each_replication_mode(version: str) -> None:
     """PostgreSQL 18 runs on the newest etcd, because the other tests already cover it on the system's etcd."""
     etcd = release(RELEASES[-1 if version == "18" else 0])
     dynamic = {"loop_wait": 1, "retry_timeout": 8}
-    with programs_in({**OLDER, **BINARIES}[version]), running_cluster(etcd=etcd, dynamic=dynamic) as cluster:
+    change = adapt_to_version_9 if version == "9.6" else None
+    with (
+        programs_in({**OLDER, **BINARIES}[version]),
+        running_cluster(etcd=etcd, dynamic=dynamic, change=change) as cluster,
+    ):
         cluster.bootstrap()
         scenarios.one_leader_and_streaming_replicas(cluster)
         scenarios.node_death(cluster, after_death=expire_lock)
@@ -46,7 +59,8 @@ def test_the_primary_moves_in_each_replication_mode(version: str) -> None:
         use_mode(cluster, "on", 2, "sync")
         scenarios.switchover(cluster)
 
-        leader = use_mode(cluster, "quorum", 1, "quorum")
+        # PostgreSQL 9.6 has no quorum commit.
+        leader = use_mode(cluster, "on", 2, "sync") if version == "9.6" else use_mode(cluster, "quorum", 1, "quorum")
         with cluster.writing() as writer:
             leader.kill()
             expire_lock(cluster)

@@ -270,22 +270,12 @@ def test_data_directory_of_another_major_version(single: TestCluster, foreign_da
     shutil.copytree(foreign_data, member.data_dir)
     member.data_dir.chmod(0o700)
     version = (member.data_dir / "PG_VERSION").read_text().strip()
-    (member.data_dir / "PG_VERSION").write_text("10\n")
+    (member.data_dir / "PG_VERSION").write_text("9.6\n")
     control = (member.data_dir / "global/pg_control").read_bytes()
     member.start()
-    keeps_saying(single, member, "PostgreSQL 10", version)
+    keeps_saying(single, member, "9.6", version)
     assert (member.data_dir / "global/pg_control").read_bytes() == control
     assert member.postmaster() is None
-
-
-def test_data_directory_older_than_postgresql_10(single: TestCluster) -> None:
-    member = single.members[0]
-    member.data_dir.mkdir(0o700)
-    (member.data_dir / "PG_VERSION").write_text("9.6\n")
-    refused(member, str(member.data_dir), "PostgreSQL 9.6", "version 10 or later", "pg_upgrade")
-    assert [path.name for path in member.data_dir.iterdir()] == ["PG_VERSION"]
-    assert single.etcd is not None
-    assert not etcdctl(single.etcd, "get", "--prefix", "/service").strip()
 
 
 def second_member(change: Any) -> Any:

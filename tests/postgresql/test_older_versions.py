@@ -10,14 +10,14 @@ from patroni_clone.domain.model import RecoveryChange, RewindResult, Role, Start
 from patroni_clone.domain.values import parse_lsn
 from patroni_clone.features.upgrade.postgresql.checks import collation_versions
 from tests.support.postgres import Member, eventually, member_config, standby
-from tests.support.versions import OLDER, chosen
+from tests.support.versions import chosen
 
 DYNAMIC = {"postgresql": {"parameters": {"max_connections": 50, "wal_keep_segments": 4}}}
 ROWS = "SELECT array_agg(n ORDER BY n) FROM t"
 
 
 @pytest.mark.versions
-@pytest.mark.parametrize("postgres_version", chosen(*OLDER) if OLDER else [], indirect=True)
+@pytest.mark.parametrize("postgres_version", chosen("10", "11", "12", "13", "14"), indirect=True)
 def test_from_bootstrap_to_the_return_of_a_former_primary(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     one = Member.of(member_config(tmp_path), DYNAMIC)
     try:

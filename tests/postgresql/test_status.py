@@ -297,7 +297,9 @@ def test_program_versions(text: str, version: int) -> None:
 
 
 def test_statement_uses_only_what_a_version_has() -> None:
-    ten, newest = (monitoring_statement(major) for major in (100000, 180000))
+    oldest, ten, newest = (monitoring_statement(major) for major in (90600, 100000, 180000))
+    assert "pg_current_xlog_flush_location" in oldest
+    assert "_lsn(" not in oldest
     assert "wal_status, failover, synced" not in ten
     assert "failover, synced" in newest
     assert "written_lsn" not in ten.split("received_lsn")[0]

@@ -20,7 +20,7 @@ BINARIES = {"system": bin_dir(), **_fetched("15", "16", "17", "18", "19")}
 ONLY = os.environ.get("PATRONI_TEST_VERSION", "")
 """The version of `BINARIES` or `OLDER` that all tests are to run on; '': the system's, and others where it matters."""
 
-OLDER = _fetched("10", "11", "12", "13", "14")
+OLDER = _fetched("9.6", "10", "11", "12", "13", "14")
 """These versions run only the core set, and the tests that name them."""
 
 

@@ -32,7 +32,7 @@ _ASSIGNMENT = re.compile(rb"^\s*([A-Za-z_][A-Za-z0-9_$]*)\s*(?:=|\s)")
 _INCLUDE = re.compile(rb"^\s*include(?:_dir)?\s*=?\s*'([^']+)'", re.IGNORECASE)
 _SERVER_SPECIFIC = ("data_directory", "external_pid_file")
 HBA_QUERY = "SELECT type IS NOT NULL, line_number, error FROM pg_catalog.pg_hba_file_rules"
-"""Shows whether the server can parse each rule in the file on disk, even before a reload."""
+"""Shows whether the server can parse each rule in the file on disk, even before a reload (PostgreSQL 10 and later)."""
 # These are not parameters in 12 and later.
 NEVER_CONF = frozenset(("standby_mode", "trigger_file", "pause_at_recovery_target"))
 

@@ -267,6 +267,8 @@ class Configuration:
             return False
         self.reload_server(announce=False)
         if wait_until(lambda: self._load_time() is not None, self.runtime.settings.limits.reload, 0.05):
+            if self.runtime.major < 100000:
+                return True
             return self._check_hba(former, self.runtime.settings.limits.reload)
         self.files.put_back_hba(former)
         self.reload_server(announce=False)
@@ -345,7 +347,9 @@ class Configuration:
         """Write pg_hba.conf and let the running server check it. Return True if the content has changed."""
         if not self.files.write_hba(self.runtime.config_role):
             return False
-        return not former or self._check_hba(former, self.runtime.query_seconds)
+        if self.runtime.major < 100000 or not former:
+            return True
+        return self._check_hba(former, self.runtime.query_seconds)
 
     def _check_hba(self, former: bytes, timeout: float) -> bool:
         rules = self.runtime.heartbeat.query(HBA_QUERY, timeout=timeout)

@@ -159,7 +159,7 @@ def _standby_values(settings: PgSettings, upstream: Upstream | None, role: str, 
 
 def _conninfo_text(settings: PgSettings, upstream: Upstream, role: str, major: int) -> str:
     conn = primary_conninfo(settings, upstream, major, standby_leader=role == "standby_leader")
-    if conn.get("password"):
+    if major >= 100000 and conn.get("password"):
         del conn["password"]
         conn["passfile"] = settings.pgpass
     return conninfo(conn, PRIMARY_CONNINFO_KEYS)
@@ -167,7 +167,7 @@ def _conninfo_text(settings: PgSettings, upstream: Upstream, role: str, major: i
 
 def passfile_lines(settings: PgSettings, upstream: Upstream | None, major: int) -> list[str]:
     """Return the lines of the walreceiver's password file, or none if it needs no such file."""
-    if upstream is None or not upstream.conn_kwargs.get("host"):
+    if upstream is None or major < 100000 or not upstream.conn_kwargs.get("host"):
         return []
     return pgpass_lines(primary_conninfo(settings, upstream, major, standby_leader=False))
 
@@ -348,7 +348,7 @@ def fixed_until_restart(written: Mapping[str, str], major: int) -> dict[str, str
 def recovery_conf_rows(settings: PgSettings) -> list[SettingRow]:
     """Return the settings in recovery.conf (before PostgreSQL 12), or none if it cannot be read."""
     values = _read_settings(os.path.join(settings.data_dir, RECOVERY_CONF))
-    return [] if values is None else remembered_rows(values, 100000)
+    return [] if values is None else remembered_rows(values, 90600)
 
 
 def _context(name: str, major: int) -> str:

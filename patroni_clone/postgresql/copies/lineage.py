@@ -46,7 +46,7 @@ def same_wal(
     first = (end - 1) // size * size
     start = max(first, end - _BYTES)
     mine = os.path.join(settings.wal_dir, _segment(start, local.timeline, local.history, size))
-    theirs = f"pg_wal/{_segment(start, remote.timeline, remote.history, size)}"
+    theirs = f"{os.path.basename(settings.wal_dir)}/{_segment(start, remote.timeline, remote.history, size)}"
     sql = f"SELECT pg_catalog.pg_read_binary_file('{theirs}', {start - first}, {end - start}, true)"
     try:
         with open(mine, "rb") as file, open_session(conn) as session:

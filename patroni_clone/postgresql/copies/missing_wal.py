@@ -27,7 +27,7 @@ from .source_sessions import open_session
 
 logger = logging.getLogger(__name__)
 
-_MISSING_SEGMENT = re.compile(r'could not (?:open file "[^"]*/pg_wal/|restore file ")([0-9A-F]{24})"')
+_MISSING_SEGMENT = re.compile(r'could not (?:open file "[^"]*/pg_(?:wal|xlog)/|restore file ")([0-9A-F]{24})"')
 _ENDLESS = 1 << 64
 _PIECE = 4 << 20  # bytes read from the source per query
 _PIECE_SECONDS = 60.0
@@ -113,7 +113,7 @@ class MissingWal:
         if not size or segment >= segment_name(timeline, end, size):
             return False
         path = os.path.join(directory, segment)
-        name = f"pg_wal/{segment}"
+        name = f"{os.path.basename(directory)}/{segment}"
         try:
             with open_session(conn) as session, replacing(path, sync=False, temporary=f"{path}.new") as file:
                 while file.tell() < size:

@@ -153,10 +153,12 @@ class ReplicaBuilder:
         conn |= keepalives(self._settings)
         argv = [self._settings.program("pg_basebackup"), "--pgdata=.", "-X", "stream"]
         argv += ["--progress", "--verbose", f"--dbname={public_conninfo(conn)}", *arguments]
-        syncing = not {"--no-sync", "--nosync"} & set(arguments)
+        modern = self._version("postgres") >= 100000
+        syncing = modern and not {"--no-sync", "--nosync"} & set(arguments)
         if syncing:
             argv.append("--no-sync")  # see make_durable
-        argv.append("--no-clean")  # it would also empty a WAL directory that was mounted in the meantime
+        if modern:
+            argv.append("--no-clean")  # it would also empty a WAL directory that was mounted in the meantime
         spaces = TablespaceCopies(self._settings, source, arguments)
         what = f"pg_basebackup from {source.name}"
         watch = SourceWatch(self._settings, source, what)
@@ -261,8 +263,8 @@ class ReplicaBuilder:
         the data.
         """
         data, programs = major_version(self._settings.data_dir), self._version("postgres")
-        same = not programs or programs // 10000 == data // 10000
-        return "" if same or self._version_of(source) // 10000 == data // 10000 else format_major(data)
+        same = not programs or _major(programs) == data
+        return "" if same or _major(self._version_of(source)) == data else format_major(data)
 
     def _backup_problem(self, source: Upstream | None) -> str:
         if source is None or not source.conn_kwargs.get("host"):
@@ -432,6 +434,10 @@ class ReplicaBuilder:
             return [f"--{key}={value}" for key, value in given.items() if key not in _CONTROL_KEYS]
         given.update(scope=self._settings.scope, role="replica", datadir=self._settings.data_dir, connstring=connstring)
         return [f"--{key}={value}" for key, value in given.items()]
+
+
+def _major(version: int) -> int:
+    return version - version % (10000 if version >= 100000 else 100)
 
 
 def _kerberos(settings: PgSettings) -> dict[str, str]:

@@ -12,7 +12,7 @@ logger = logging.getLogger(__name__)
 
 NAME = "pgsql_tmp.reserve"
 """PostgreSQL's tools skip names with this prefix: pg_basebackup, pg_rewind and pg_checksums."""
-_DIRECTORIES = ("", "pg_wal")
+_DIRECTORIES = ("", "pg_wal", "pg_xlog")
 _SCARCE_SIZES = 2  # free space in ballast sizes; a shutdown writes all dirty pages and a WAL segment
 _SCARCE_BYTES = 64 << 20  # the minimum free space if the ballast is small
 

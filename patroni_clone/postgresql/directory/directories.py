@@ -25,7 +25,7 @@ _VERSION_DIRECTORY = re.compile(r"PG_([0-9.]+)_\d+")
 
 def link_paths(data_dir: str) -> list[str]:
     """Return the paths that may be symbolic links: the WAL directory and the tablespaces."""
-    links = [os.path.join(data_dir, "pg_wal")]
+    links = [os.path.join(data_dir, name) for name in ("pg_wal", "pg_xlog")]
     tablespaces = os.path.join(data_dir, "pg_tblspc")
     with contextlib.suppress(OSError):
         links += [os.path.join(tablespaces, name) for name in os.listdir(tablespaces) if name.isdigit()]
@@ -229,7 +229,7 @@ def undo_interrupted(data_dir: str) -> None:
     PostgreSQL would otherwise start without the tablespace. Raises OSError.
     """
     spaces = os.path.join(data_dir, "pg_tblspc")
-    links = [os.path.join(data_dir, "pg_wal")]
+    links = [os.path.join(data_dir, name) for name in ("pg_wal", "pg_xlog")]
     with contextlib.suppress(FileNotFoundError):
         links += [os.path.join(spaces, name) for name in os.listdir(spaces) if name.isdigit()]
     for link in links:

@@ -36,6 +36,7 @@ from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
 
+_WAL = ("pg_wal", "pg_xlog")
 _PROGRAMS = frozenset(("postgres", "postmaster", "edb-postgres", "pg_basebackup"))
 _HALF = "half-a-copy."  # prefix for a directory of an incomplete tablespace
 ASIDE = ".failed"  # suffix for a renamed WAL directory
@@ -130,7 +131,7 @@ class ExternalDirs:
         record = self._read()
         directories = {os.path.realpath(path): identity for path, identity in record.places.items()}
         for link, target in linked_directories(self._data_dir).items():
-            earlier = self._own is None and target in directories and os.path.basename(link) == "pg_wal"  # see `empty`
+            earlier = self._own is None and target in directories and os.path.basename(link) in _WAL  # see `empty`
             try:
                 if (
                     earlier
@@ -205,7 +206,7 @@ def _links(data_dir: str, timeout: float) -> Collection[str] | None:
 
     def look() -> None:
         with contextlib.suppress(OSError):
-            found.add(os.path.realpath(os.path.join(data_dir, "pg_wal")))
+            found.update(os.path.realpath(os.path.join(data_dir, name)) for name in _WAL)
             found.update(linked_directories(data_dir).values())
         looked.set()
 

@@ -26,6 +26,7 @@ logger = logging.getLogger(__name__)
 _KEPT = re.compile(r"^\.kept-(\d{8}T\d{6}Z)(-\d+)?$")
 _DAY = 86400
 _SPACE_FACTOR = 1.05  # a base backup also contains WAL
+_WAL = ("pg_wal", "pg_xlog")
 _WAL_BYTES = 64 << 20  # the minimum space for a new clone's WAL
 
 
@@ -38,12 +39,12 @@ def _by_file_system(path: str, *, wal: bool = True) -> dict[int, tuple[str, int]
     """Return, for each device, the directory in which a new clone would go and the disk usage, optionally without
     WAL."""
     found: dict[int, tuple[str, int]] = {}
-    links = {link: root for link, root in linked_directories(path).items() if wal or os.path.basename(link) != "pg_wal"}
+    links = {link: root for link, root in linked_directories(path).items() if wal or os.path.basename(link) not in _WAL}
     for top in (path, *links):
         total, root = 0, os.path.realpath(top)
         for where, directories, names in os.walk(root):
             if top == path and where == root and not wal:
-                directories[:] = [name for name in directories if name != "pg_wal"]
+                directories[:] = [name for name in directories if name not in _WAL]
             for name in names:
                 with contextlib.suppress(OSError):
                     total += os.lstat(os.path.join(where, name)).st_blocks * 512
@@ -176,7 +177,8 @@ class Keeper:
     def _wal_space_problem(self, checked: Container[int]) -> str:
         """Check a separate WAL disk, where kept WAL could make every clone fail. `checked` has the devices already
         checked."""
-        directory = linked_directories(self._data_dir).get(os.path.join(self._data_dir, "pg_wal"))
+        links = linked_directories(self._data_dir)
+        directory = next((root for link, root in links.items() if os.path.basename(link) in _WAL), None)
         if directory is None:
             return ""
         try:

@@ -76,12 +76,12 @@ def copy_back(data_dir: str, suffix: str, cancelled: Callable[[], bool]) -> None
     logger.info("Copying %s to %s for the replica method, which has keep_data", kept, data_dir)
     noted = unfinished.begin(data_dir, Unfinished.COPY)
     links = {link: target for link, target in linked_directories(kept).items() if target.endswith(suffix)}
-    wal = os.path.join(kept, "pg_wal")
-    skipped = {_control(kept), os.path.join(kept, "postmaster.pid"), wal, *linked_directories(kept)}
+    wal = [os.path.join(kept, name) for name in ("pg_wal", "pg_xlog")]
+    skipped = {_control(kept), os.path.join(kept, "postmaster.pid"), *wal, *linked_directories(kept)}
     _copy_tree(kept, data_dir, skipped, cancelled)
     for link, target in links.items():
         os.symlink(target.removesuffix(suffix), os.path.join(data_dir, os.path.relpath(link, kept)))
-        if link != wal:
+        if link not in wal:
             _copy_tree(target, target.removesuffix(suffix), set(), cancelled)
     if noted and os.path.exists(_control(kept)):
         _copy_file(_control(kept), _control(data_dir), cancelled)

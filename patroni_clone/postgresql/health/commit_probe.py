@@ -108,6 +108,9 @@ class CommitProbe:
                     self._sent = number
                     history.goes_on(time.monotonic())
 
+        if self._runtime.known_major < 90600:
+            history.skipped(time.monotonic())
+            return
         if postmaster := self._runtime.held_postmaster:
             self._children = Children(postmaster.pid)
         self._session = commit(self._runtime.long_conn_kwargs(), ended, skipped, sent)

@@ -9,6 +9,7 @@ import time
 
 from ...domain.health import DISKS, SCARCE, DiskSpace, Fault, Probe, Vitals, segment_fits
 from ...domain.model import PgState
+from ..server.controldata import wal_dir
 from ..server.runtime import ServerRuntime
 from .disk import DiskAnswer, DiskProber
 from .probe_history import ProbeHistory, fault_of, words
@@ -178,7 +179,8 @@ class DiskProbes:
 
     def _update_wal_prober(self, apart: bool) -> None:
         if apart and Probe.WAL not in self.probers:
-            self.probers[Probe.WAL] = DiskProber(self._runtime.settings.wal_dir, watch_space=True)
+            directory = wal_dir(self._runtime.settings.data_dir, self._runtime.known_major)
+            self.probers[Probe.WAL] = DiskProber(directory, watch_space=True)
         elif not apart and Probe.WAL in self.probers:
             self.probers.pop(Probe.WAL).close()
             self._answers.pop(Probe.WAL, None)

@@ -166,13 +166,16 @@ def has_tablespaces(directory: str) -> int:
 
 def wal(directory: str) -> tuple[int, int]:
     """Return the size of a WAL segment, and whether the WAL directory is on another file system."""
-    path = os.path.join(directory, "pg_wal")
-    try:
-        apart = os.stat(path).st_dev != os.stat(directory).st_dev
-        with os.scandir(path) as entries:
-            return next((e.stat().st_size for e in entries if len(e.name) == 24 and e.is_file()), 0), int(apart)
-    except OSError:
-        return 0, 0
+    for name in ("pg_wal", "pg_xlog"):
+        path = os.path.join(directory, name)
+        try:
+            apart = os.stat(path).st_dev != os.stat(directory).st_dev
+            with os.scandir(path) as entries:
+                size = next((e.stat().st_size for e in entries if len(e.name) == 24 and e.is_file()), 0)
+        except OSError:
+            continue
+        return size, int(apart)
+    return 0, 0
 
 
 def device(directory: str) -> int:

@@ -14,7 +14,7 @@ SELECT slot_name, plugin FROM pg_catalog.pg_replication_slots WHERE plugin <> AL
     pg_catalog.regexp_split_to_array(pg_catalog.current_setting('output_plugin_libraries', true), '[\\s",]+')
 ) ORDER BY 1
 """
-"""Returns no rows if the server does not know the parameter."""
+"""For PostgreSQL 10 and later. It returns no rows if the server does not know the parameter."""
 
 
 def complaint(rows: Sequence[Sequence[Any]]) -> str:

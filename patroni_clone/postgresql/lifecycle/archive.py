@@ -19,7 +19,7 @@ from ...domain.model import ControlData
 from ...system.files import fsync_directory
 from ..configuration.parameters import value_after_restart
 from ..server.commands import Commands, Completed
-from ..server.controldata import read_head
+from ..server.controldata import major_version, read_head, wal_dir
 from ..server.cut_off import segment_name
 from ..server.settings import PgSettings
 
@@ -42,7 +42,7 @@ def run_command(
     Like the server, this runs the command in the data directory with a relative path. Commands with relative paths
     therefore work, and so does a data directory whose name contains a space.
     """
-    path = os.path.join("pg_wal", name or segment)
+    path = os.path.join(os.path.basename(wal_dir(data_dir, major_version(data_dir))), name or segment)
     values = {"p": path, "f": segment, "r": _OLDEST_SEGMENT, "%": "%"}
     text = re.sub(r"%(.)", lambda m: values.get(m[1], m[0]), command)
     # In asynchronous mode, pgBackRest pushes only the files that PostgreSQL has marked. Here it must push exactly the

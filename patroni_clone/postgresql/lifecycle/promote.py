@@ -224,6 +224,8 @@ def _terminate_conflicts(runtime: ServerRuntime, before: int) -> int:
     Even after a promotion request, the replay waits for them as long as `max_standby_streaming_delay` allows.
     """
     lsn = "pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_last_wal_replay_lsn(), '0/0')::bigint"
+    if runtime.known_major < 100000:
+        return before  # pg_stat_activity does not show the startup process
     try:
         if runtime.known_major < 130000:
             runtime.heartbeat.query(_RESUME, timeout=_QUERY_SECONDS)

@@ -39,6 +39,7 @@ from .crash_recovery import recall_archived
 logger = logging.getLogger(__name__)
 
 _POLL_SECONDS = 0.015  # short, because clients are waiting for this server
+_PROBE_EVERY = 0.25  # running pg_isready costs ten times as much as reading the pid file
 _LOG_LINES = 5
 _STANDBY_STATES = ("in archive recovery", "shut down in recovery", "")
 _STARTUP = re.compile(r"postgres: (?:.*: )?startup\b")
@@ -148,7 +149,7 @@ class Starter:
     def _compare_versions(self, major: int) -> None:
         done = controldata.run_tool([self.runtime.settings.program("postgres"), "--version"])
         version = controldata.parse_version(done.stdout) if done.ok else 0
-        program_major = version // 10000 * 10000
+        program_major = version // 10000 * 10000 if version >= 100000 else version // 100 * 100
         if program_major and program_major != major:
             logger.error(
                 "The data directory belongs to PostgreSQL %s, but the programs in postgresql.bin_dir are version %s. "
@@ -192,7 +193,7 @@ class Starter:
             cancelled = self.runtime.commands.cancelled and self.runtime.role in (Role.REPLICA, Role.STANDBY_LEADER)
             if cancelled or time.monotonic() >= end:
                 return StartResult.STARTING
-            postmaster.wait(_POLL_SECONDS)
+            postmaster.wait(_POLL_SECONDS if self.runtime.major >= 100000 else _PROBE_EVERY)
 
     def look(self) -> bool:
         """Return True if the server is up. If it was starting, update the state to RUNNING or START_FAILED."""
@@ -232,8 +233,8 @@ class Starter:
         )
 
     def accepting(self, postmaster: Postmaster) -> bool:
-        """Check the status line in the server's pid file or, if the data directory is unreadable, run pg_isready."""
-        if self.runtime.major:
+        """Check the status line in the server's pid file or, before PostgreSQL 10, run pg_isready."""
+        if self.runtime.major >= 100000:
             pid_file = read_pid_file(self.runtime.settings.data_dir)
             ready = pid_file is not None and pid_file.pid == postmaster.pid and pid_file.status == "ready"
             if ready and postmaster.pid == self._recovering:

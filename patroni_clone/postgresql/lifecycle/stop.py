@@ -446,6 +446,8 @@ def _checkpointer_suspended(runtime: ServerRuntime, postmaster: Postmaster, mode
 
 
 def _logical_walsenders(runtime: ServerRuntime) -> frozenset[int]:
+    if runtime.known_major < 100000:
+        return frozenset()
     try:
         rows = runtime.heartbeat.query(_CONSUMERS, timeout=_QUESTION_SECONDS, connect=False)
         return frozenset(pid for (pid,) in rows)

@@ -26,12 +26,31 @@ LONG_SESSION_OPTIONS = f"{LONG_ROLE_OPTIONS} {UNTRACKED}"
 _names = Names(0.0, wait_seconds=0.5)
 """A member may return with another address, so the cached addresses are used only if DNS is slow or down."""
 _SINCE = {
+    "passfile": 100000,
+    "target_session_attrs": 100000,
     "gssencmode": 120000,
     "channel_binding": 130000,
     "sslpassword": 130000,
     "sslcrldir": 140000,
     "sslnegotiation": 170000,
 }
+_XLOG_NAMES = {
+    "pg_wal_lsn_diff": "pg_xlog_location_diff",
+    "pg_walfile_name": "pg_xlogfile_name",
+    "pg_current_wal_lsn": "pg_current_xlog_location",
+    "pg_current_wal_insert_lsn": "pg_current_xlog_insert_location",
+    "pg_current_wal_flush_lsn": "pg_current_xlog_flush_location",
+    "pg_last_wal_receive_lsn": "pg_last_xlog_receive_location",
+    "pg_last_wal_replay_lsn": "pg_last_xlog_replay_location",
+    "pg_is_wal_replay_paused": "pg_is_xlog_replay_paused",
+    "pg_wal_replay_resume": "pg_xlog_replay_resume",
+    "pg_switch_wal": "pg_switch_xlog",
+}
+
+
+def with_xlog_names(sql: str) -> str:
+    """Rewrite the schema-qualified calls of WAL functions for PostgreSQL 9.6, in which they have other names."""
+    return re.sub(r"(?<=pg_catalog\.)\w+(?=\()", lambda name: _XLOG_NAMES.get(name[0], name[0]), sql)
 
 
 def _parse_timestamp(text: str | bytes | None, cursor: Any) -> Any:
@@ -152,7 +171,7 @@ class Connection:
 
     def _run(self, sql: str, parameters: Sequence[Any] | None, deadline: Deadline | None) -> list[tuple[Any, ...]]:
         with self._session.cursor() as cursor:
-            cursor.execute(sql, parameters)
+            cursor.execute(with_xlog_names(sql) if 0 < self.server_version < 100000 else sql, parameters)
             _await(self._session, deadline)
             return list(cursor.fetchall()) if cursor.description else []
 

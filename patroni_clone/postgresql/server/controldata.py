@@ -83,8 +83,8 @@ def parse_version(text: str) -> int:
 
 
 def wal_dir(data_dir: str, major: int = 0) -> str:
-    """Return the WAL directory. `major` is ignored, because the name is the same in all supported versions."""
-    return os.path.join(data_dir, "pg_wal")
+    """Return the WAL directory of this version, without accessing the disk."""
+    return os.path.join(data_dir, "pg_xlog" if 0 < major < 100000 else "pg_wal")
 
 
 def inspect(data_dir: str) -> tuple[DataDir, str]:
@@ -138,7 +138,8 @@ def run_waldump(
     settings: PgSettings, timeline: int, lsn: int, *options: str, timeout: float = _TOOL_SECONDS
 ) -> Completed:
     """Run pg_waldump on the local WAL from `lsn` on."""
-    argv = [settings.program("pg_waldump"), "-t", str(timeline), "-s", format_lsn(lsn), *options]
+    program = "pg_xlogdump" if 0 < major_version(settings.data_dir) < 100000 else "pg_waldump"
+    argv = [settings.program(program), "-t", str(timeline), "-s", format_lsn(lsn), *options]
     return run_tool(argv, data_dir=settings.data_dir, timeout=timeout)
 
 

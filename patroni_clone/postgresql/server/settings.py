@@ -29,7 +29,7 @@ UNTRACKED = "-c pg_stat_statements.track=none"
 # A hot standby refuses all statements of a session whose default isolation level is serializable.
 PLAIN = "-c default_transaction_isolation=read\\ committed -c default_transaction_read_only=off"
 _TIMEOUTS = {
-    "idle_in_transaction_session_timeout": 100000,
+    "idle_in_transaction_session_timeout": 90600,
     "idle_session_timeout": 140000,
     "transaction_timeout": 170000,
 }
@@ -283,7 +283,9 @@ class PgSettings:
 
     @property
     def wal_dir(self) -> str:
-        return os.path.join(self.data_dir, "pg_wal")
+        """The WAL directory, which is `pg_xlog` in PostgreSQL 9.6. Finding it accesses the disk."""
+        current, former = (os.path.join(self.data_dir, name) for name in ("pg_wal", "pg_xlog"))
+        return former if os.path.lexists(former) and not os.path.lexists(current) else current
 
     @property
     def pg_ctl_timeout(self) -> int:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from ...domain.model import ServerSnapshot, SlotInfo, WalSender
 from ...domain.values import parse_int
+from .connection import with_xlog_names
 from .runtime import Positions
 
 _PRIMARY = "NOT pg_catalog.pg_is_in_recovery()"
@@ -43,14 +44,19 @@ def _slots(major: int) -> str:
     wal_status = "wal_status" if major >= 130000 else "NULL"
     failover = "failover, synced" if major >= 170000 else "false AS failover, false AS synced"
     database = "(SELECT datname FROM pg_catalog.pg_database WHERE oid = datoid)"
+    temporary = "WHERE NOT temporary" if major >= 100000 else ""
     return _json_rows(
         "SELECT slot_name AS name, slot_type AS type, active, "
         "xmin IS NOT NULL OR (slot_type = 'physical' AND catalog_xmin IS NOT NULL) AS xmin, "
         f"{_bytes('restart_lsn')} AS restart_lsn, {_bytes('confirmed_flush_lsn')} AS confirmed_flush_lsn, "
         f"{wal_status} AS wal_status, {database} AS database, plugin::text AS plugin, "
-        f"catalog_xmin::text::bigint AS catalog_xmin, {failover} "
-        "FROM pg_catalog.pg_get_replication_slots() WHERE NOT temporary"
+        f"catalog_xmin::text::bigint AS catalog_xmin, {failover} FROM pg_catalog.pg_get_replication_slots() {temporary}"
     )
+
+
+def _redo(major: int) -> str:
+    column = "redo_location" if 0 < major < 100000 else "redo_lsn"
+    return f"(SELECT {_bytes(column)} FROM pg_catalog.pg_control_checkpoint())"
 
 
 def _receiver(major: int) -> str:
@@ -63,6 +69,18 @@ def _receiver(major: int) -> str:
         f"SELECT {sender}pid, {silent} AS silent_seconds, {heard} AS heard, status, received_tli, slot_name, conninfo, "
         f"{_bytes(position)} AS written_lsn, {_bytes('latest_end_lsn')} AS latest_end_lsn "
         "FROM pg_catalog.pg_stat_get_wal_receiver() WHERE pid IS NOT NULL"
+    )
+
+
+def _replaying(major: int) -> str:
+    """Return an expression that is true while a standby replays its local WAL after a start, before it requests
+    more."""
+    if 0 < major < 100000:
+        return "false"  # pg_stat_activity does not show the startup process
+    return (
+        "CASE WHEN pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_last_wal_receive_lsn() IS NULL THEN NOT EXISTS "
+        f"(SELECT FROM {_PROCESSES} WHERE backend_type = 'startup' AND wait_event IN "
+        "('RecoveryWalAll', 'RecoveryWalStream', 'RecoveryRetrieveRetryInterval')) ELSE false END"
     )
 
 
@@ -81,13 +99,6 @@ def reload_pending(major: int) -> str:
     )
 
 
-_REDO = f"(SELECT {_bytes('redo_lsn')} FROM pg_catalog.pg_control_checkpoint())"
-_REPLAYING = (
-    "CASE WHEN pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_last_wal_receive_lsn() IS NULL THEN NOT EXISTS "
-    f"(SELECT FROM {_PROCESSES} WHERE backend_type = 'startup' AND wait_event IN "
-    "('RecoveryWalAll', 'RecoveryWalStream', 'RecoveryRetrieveRetryInterval')) ELSE false END"
-)
-"""True while a standby replays its local WAL after a start, before it requests more."""
 _NOT_PUBLISHED = {
     "deaf": "false",
     "control_timeline": "0",
@@ -118,7 +129,7 @@ def monitoring_statement(major: int, *, published: bool = False) -> str:
         "receive": f"COALESCE({_bytes('pg_catalog.pg_last_wal_receive_lsn()')}, 0)",
         "replay": f"COALESCE({_bytes('pg_catalog.pg_last_wal_replay_lsn()')}, 0)",
         "paused": f"CASE WHEN {recovery} THEN pg_catalog.pg_is_wal_replay_paused() ELSE false END",
-        "replaying": _REPLAYING,
+        "replaying": _replaying(major),
         "replayed_at": f"CASE WHEN {recovery} THEN pg_catalog.pg_last_xact_replay_timestamp() END",
         "control_timeline": "(SELECT timeline_id FROM pg_catalog.pg_control_checkpoint())",
         "restore_command": restore,
@@ -127,10 +138,15 @@ def monitoring_statement(major: int, *, published: bool = False) -> str:
         "synchronous_standby_names": "pg_catalog.current_setting('synchronous_standby_names')",
         "walsenders": _walsenders(major),
         "slots": _slots(major),
-        "redo": f"CASE WHEN {_PRIMARY} THEN {_REDO} ELSE 0 END",
+        "redo": f"CASE WHEN {_PRIMARY} THEN {_redo(major)} ELSE 0 END",
         **(_NOT_PUBLISHED if published else {}),
     }
-    return "SELECT " + ", ".join(f"{columns[name]} AS {name}" for name in StatusRow.__struct_fields__)
+    text = "SELECT " + ", ".join(f"{columns[name]} AS {name}" for name in StatusRow.__struct_fields__)
+    if 0 < major < 100000:
+        text = with_xlog_names(text)
+        for name in ("sent", "write", "flush", "replay"):
+            text = text.replace(f"diff({name}_lsn,", f"diff({name}_location,")
+    return text
 
 
 CONNECTIONS_QUERY = (

@@ -100,8 +100,8 @@ def test_connection_by_version(member):
     """Hazard: An old libpq does not know a connection keyword."""
     login = {"username": "r", "password": "p'w d", "sslpassword": "s", "sslcrldir": "/c", "sslmode": "require"}
     settings = member(authentication={"replication": login}, krbsrvname="k", database="app")
-    assert recovery_settings(settings, LEADER, "replica", 100000)["primary_conninfo"] == (
-        f"dbname=app user=r passfile={settings.pgpass} host=10.0.0.2 port=5433 sslmode=require "
+    assert recovery_settings(settings, LEADER, "replica", 90600)["primary_conninfo"] == (
+        r"dbname=app user=r password=p\'w\ d host=10.0.0.2 port=5433 sslmode=require "
         "application_name=Node-1.a krbsrvname=k"
     )
     newest = parse_conninfo(recovery_settings(settings, LEADER, "replica", 170000)["primary_conninfo"])

@@ -30,7 +30,7 @@ _REPLACING = ("pg_hba.conf", "pg_ident.conf")
 _NOT_TAKEN = (
     *("PG_VERSION", "postmaster.", "postgresql.auto.conf", "recovery.", "standby.signal", "backup_label"),
     *("backup_manifest", "tablespace_map", "current_logfiles", "patroni.guardian", "pg_hba.conf.refused"),
-    *("pg_upgrade_output.d", "pgsql_tmp"),
+    *("pg_xlog", "pg_clog", "pg_upgrade_output.d", "pgsql_tmp"),
 )
 """Prefixes of names that belong to the old server. Directories that the new initdb has made are skipped as well."""
 _LOGS = (".log", ".csv", ".gz")

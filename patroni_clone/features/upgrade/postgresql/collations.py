@@ -90,6 +90,8 @@ def _actual(major: int) -> str:
 
 def used(query: Query, major: int) -> list[Collation]:
     """Return the collations in use in the database of `query`. Raises QueryError."""
+    if major < 100000:
+        return []
     return [Collation(*row) for row in query(_USED.replace("{actual}", _actual(major)))]
 
 

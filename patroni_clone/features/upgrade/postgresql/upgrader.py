@@ -311,6 +311,8 @@ class Upgrader(port.Upgrader):
 
     def awaits_wal(self) -> bool:
         """See `port.Upgrader`."""
+        if self._runtime.major < 100000:
+            return True  # these versions do not show the startup process
         try:
             rows = self._query(_STARTUP_PROCESS)
         except QueryError:
