@@ -84,23 +84,25 @@ need_etcd_of() { # need_etcd_of SUITE...
     done
 }
 
-# The PgBouncer of a later Debian release, as bin/pgbouncer-SUITE. It needs that release's libraries and their loader.
-need_pgbouncer_of() { # need_pgbouncer_of SUITE
-    local new file place=$cache/pgbouncer-$1
+# A program of a later Debian release, as bin/PACKAGE-SUITE. It gets that release's libraries and their loader. A wrapper
+# script would not do, because pgBackRest starts its own workers.
+need_program_of() { # need_program_of PACKAGE SUITE
+    local new file program place=$cache/$1-$2
     local -a apt
-    [ ! -x "$cache/bin/pgbouncer-$1" ] || return 0
+    [ ! -x "$cache/bin/$1-$2" ] || return 0
     new=$(mktemp -d "$cache/new.XXXXXX")
-    say "fetching PgBouncer of Debian $1"
-    if ! (cd "$new" && debian_suites "$1" &&
-        apt-cache "${apt[@]}" depends pgbouncer | sed -n 's/^ *Depends: \(lib.*\)/\1/p' |
+    say "fetching $1 of Debian $2"
+    if ! (cd "$new" && (need_program patchelf patchelf) && debian_suites "$2" &&
+        apt-cache "${apt[@]}" depends "$1" | sed -n 's/^ *Depends: \(lib.*\|zlib.*\)/\1/p' |
         xargs apt-get "${apt[@]}" --simulate install | sed -n 's/^Inst \(lib[^ ]*\|zlib[^ ]*\) .*/\1/p' |
-            xargs apt-get "${apt[@]}" download pgbouncer &&
+            xargs apt-get "${apt[@]}" download "$1" &&
         for file in *.deb; do dpkg-deb -x "$file" root || exit; done &&
-        rm -rf "$place" && mv root "$place" && chmod -R a+rX "$place" && file=$(echo "$place"/usr/lib/*-linux-*/ld-linux-*) &&
-        printf '#!/bin/sh\nexec "%s" --library-path "%s" "%s" "$@"\n' "$file" "${file%/*}" "$place/usr/sbin/pgbouncer" >run &&
-        chmod 755 run && ./run --version && mkdir -p "$cache/bin" &&
-        mv run "$cache/bin/pgbouncer-$1") >"$place.log" 2>&1 </dev/null; then
-        say "without PgBouncer of Debian $1 (log: $place.log)"
+        rm -rf "$place" && mkdir -p "$place/bin" "$cache/bin" && program=$place/bin/$1 &&
+        mv root/usr/*bin/"$1" "$program" && mv root/usr/lib/*-linux-* "$place/lib" &&
+        patchelf --set-interpreter "$place"/lib/ld-linux-* --force-rpath --set-rpath "$place/lib" "$program" &&
+        chmod -R a+rX "$place" && "$program" --version &&
+        ln -sfn "$program" "$cache/bin/$1-$2") >"$place.log" 2>&1 </dev/null; then
+        say "without $1 of Debian $2 (log: $place.log)"
     fi
     rm -rf "$new"
 }
