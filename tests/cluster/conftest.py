@@ -9,8 +9,8 @@ import pytest
 from tests.support.postgres import programs_in
 from tests.support.versions import BINARIES, OLDER, ONLY
 
-ON_THE_SYSTEM_VERSION = ("test_restore", "test_upgrade_major")
-"""The system's pgBackRest may not support a newer PostgreSQL, and the major upgrade starts from the system's."""
+ON_THE_SYSTEM_VERSION = ("test_staging_copy", "test_upgrade_major")
+"""The first covers the system's pgBackRest, and the major upgrade starts from the system's PostgreSQL."""
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -18,9 +18,17 @@ from patroni_clone.demo.members import Member
 
 from . import layout
 from .cluster import TestCluster, running_cluster
+from .postgres import bin_dir
+from .versions import BINARIES
 
 SCHEDULE = {"every": "365d", "full_every": "365d"}
 """A section `backup` with which only the required and the requested backups are taken."""
+
+
+def _program() -> Path:
+    """Return the system's pgBackRest for the system's PostgreSQL, and Debian's newest one for the other versions."""
+    name = "pgbackrest" if bin_dir() == BINARIES["system"] else "pgbackrest-sid"
+    return Path(shutil.which(name) or pytest.skip(f"{name} is not installed")).resolve()
 
 
 class Backups:
@@ -28,13 +36,14 @@ class Backups:
 
     def __init__(self, cluster: TestCluster, repository: Mapping[str, object] | None = None) -> None:
         """`repository` holds options of pgBackRest. By default the repository is the directory `self.directory`."""
-        if shutil.which("pgbackrest") is None:
-            pytest.skip("pgBackRest is not installed")
+        self.program = _program()
         self.cluster, self.directory = cluster, cluster.where / "repository"
         self._options = {"repo1-path": self.directory, "repo1-retention-full": 99, **(repository or {})}
         for member in cluster.members:
             self.configure(member)
             member.environment["PGBACKREST_CONFIG"] = str(self.file_of(member))
+            if self.program != Path(shutil.which("pgbackrest") or "").resolve():
+                member.environment["PATH"] = f"{self.program.parent}:{member.environment['PATH']}"
 
     def file_of(self, member: Member) -> Path:
         return self.cluster.where / f"{member.name}-pgbackrest" / "pgbackrest.conf"
@@ -54,7 +63,7 @@ class Backups:
     def pgbackrest(self, *arguments: str, member: Member | None = None) -> str:
         """Run pgBackRest with a member's file and the cluster's stanza, and return its output. It must succeed."""
         config = self.file_of(member or self.cluster.members[0])
-        argv = ["pgbackrest", f"--config={config}", f"--stanza={self.cluster.scope}", *arguments]
+        argv = [str(self.program), f"--config={config}", f"--stanza={self.cluster.scope}", *arguments]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=120)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout

@@ -112,14 +112,16 @@ def read_archives(pgbackrest: PgBackRest, repository: Repository) -> tuple[Archi
 
     def read(database: Database) -> Archive:
         path = f"archive/{repository.stanza}/{database.archive_id}"
-        files = _parse_listing(lister.run("repo-ls", "--recurse", "--output=json", path))
+        files = file_times(lister, path, "--recurse")
         backups = [backup for backup in repository.backups if backup.database == database.id]
         return build_archive(database, backups, files, lambda name: pgbackrest.read_file(f"{path}/{name}"))
 
     return tuple(map(read, repository.databases))
 
 
-def _parse_listing(output: str) -> dict[str, float]:
+def file_times(pgbackrest: PgBackRest, path: str, *options: str) -> dict[str, float]:
+    """Return the time at which each file in a directory of the repository was written. Raises BackupError."""
+    output = pgbackrest.run("repo-ls", *options, "--output=json", path)
     try:
         return {name: float(entry["time"]) for name, entry in json.loads(output).items() if entry["type"] == "file"}
     except (ValueError, TypeError, KeyError, AttributeError) as error:

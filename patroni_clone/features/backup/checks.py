@@ -8,10 +8,12 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from ...postgresql.server.connection import QueryError
+from .archives import file_times
 from .context import Context
 from .messages import Check, CheckRequest
 from .pgbackrest import PgBackRest
-from .repository import BackupError
+from .repository import BackupError, Repository
+from .requirements import require_backups
 from .schedule import foreign_stanza, stanza_state
 
 _NO_TOOL = ("", "(disabled)", ":", "true", "/bin/true", "/usr/bin/true", "cd .", "exit 0")
@@ -34,8 +36,8 @@ def check(context: Context, request: CheckRequest) -> Check:
         if (context.config.local.get("backup") or {}).get("stanza"):
             raise BackupError(f"backup.stanza in this member's file selects {settings.stanza}. Remove that setting")
         settings = replace(settings, stanza=request.stanza)
-    tool, marker = PgBackRest(settings), f"patroni-check-{request.marker}"
-    version, repository = tool.version(), tool.info()
+    tool = PgBackRest(settings)
+    version, repository = require_backups(tool, context.major_version()), tool.info()
     identifier = context.snapshot().system_identifier or context.state.view.initialize or ""
     state = stanza_state(repository, identifier, context.state.view.upgrade)
     if request.step in ("mark", "create"):
@@ -43,16 +45,24 @@ def check(context: Context, request: CheckRequest) -> Check:
             raise BackupError("This member is not the primary. Repeat the command")
         if state == "foreign":
             raise BackupError(foreign_stanza(repository, identifier))
-    if request.step == "mark":
-        tool.run("repo-put", "--raw", marker)
-    elif request.step == "unmark":
-        tool.run("repo-rm", marker)
-    elif request.step == "create" and state == "missing":
-        tool.create_stanza(context.server.settings.data_dir)
-        state = "ready"
-    marked = bool(request.step == "inspect" and request.marker and tool.list_files("", f"^{marker}$"))
-    found = Check(time=int(time.time()), stanza=settings.stanza, version=version, state=state, marked=marked)
+        if state == "missing":
+            tool.create_stanza(context.server.settings.data_dir)
+            state = "ready"
+    found = Check(
+        time=int(time.time()),
+        stanza=settings.stanza,
+        version=version,
+        state=state,
+        marked=state in ("ready", "outdated"),
+        fingerprint=_fingerprint(tool, repository) if request.marker else "",
+    )
     return _with_server(context, found)
+
+
+def _fingerprint(tool: PgBackRest, repository: Repository) -> str:
+    """Return the time at which the stanza was created or upgraded, and the label of its newest backup."""
+    created = file_times(tool, f"archive/{repository.stanza}").get("archive.info", 0) if repository.exists else 0
+    return " ".join([f"{created:.0f}", *(backup.label for backup in repository.backups[-1:])])
 
 
 def _with_server(context: Context, found: Check) -> Check:

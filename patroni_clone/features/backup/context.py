@@ -34,6 +34,10 @@ class Context:
         last = self.state.last
         return last.server if last else ServerSnapshot()
 
+    def major_version(self) -> int:
+        """Return the major version of PostgreSQL, such as 18, or 0 if the member has no data."""
+        return self.server.major // 10000
+
     def is_primary(self) -> bool:
         """Return True if this member holds the leader lock and its server is running as the primary."""
         server = self.server

@@ -43,8 +43,9 @@ class Status(Struct, frozen=True):
 class CheckRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """The body of `POST /repository`.
 
-    To prove that all members see one repository, the leader writes an empty file (`mark`), each member looks for it
-    (`inspect`), and the leader removes it (`unmark`). `create` creates the stanza if it is missing."""
+    To show that all members see one repository, the leader creates the stanza if it is missing (`mark` or `create`),
+    and each member describes it (`inspect`). Release 1.2.0 writes a file named after `marker` instead, and removes it
+    with `unmark`."""
 
     step: CheckStep = "inspect"
     stanza: str = ""
@@ -60,13 +61,15 @@ class Check(Struct, frozen=True, kw_only=True):
     """The version of pgBackRest."""
     state: StanzaState
     marked: bool = False
-    """True if the member sees the requested marker."""
+    """True if the member sees a stanza of this cluster."""
     archive_mode: str = ""
     """The value in the running server, or '' if it is down."""
     other_tool: bool = False
     """True if the server archives with a command of another program. The command may hold secrets, so it is omitted."""
     overridden: tuple[str, ...] = ()
     """The archiving parameters that the daemon cannot set, because ALTER SYSTEM or a library takes precedence."""
+    fingerprint: str = ""
+    """A value that is equal on members that see the same stanza. It is set if the request has a marker."""
 
 
 class Listing(Struct, frozen=True, kw_only=True):

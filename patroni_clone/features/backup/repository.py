@@ -14,6 +14,8 @@ from ...domain.values import lookup, parse_lsn
 BackupType = Literal["full", "diff", "incr"]
 ANNOTATION = ("taken-by", "patroni")
 """The key and the value with which the daemon marks its backups."""
+CLUSTER, REPLACES, DAMAGED = "patroni-cluster", "patroni-replaces", "patroni-damaged"
+"""The keys of the other annotations. See the fields of `Backup`."""
 
 _READABLE = (0, 2)  # The status codes `ok` and `no valid backups`.
 _MISSING = (1, 3)  # The status codes `missing stanza path` and `missing stanza data`.
@@ -71,6 +73,12 @@ class Backup(Struct, frozen=True, kw_only=True):
     """True if pgBackRest has found pages with a wrong checksum."""
     by_daemon: bool = False
     """True if the daemon took it, which proves that its timeline was the cluster's and not that of a copy."""
+    cluster: str = ""
+    """The scope of the cluster whose daemon took it. Release 1.2.0 did not record that."""
+    replaces: str = ""
+    """That cluster's setting `backup.replaces`."""
+    damaged: bool = False
+    """True if a restore has found a damaged file in it, or in a backup that it depends on."""
 
 
 class Repository(Struct, frozen=True, kw_only=True):
@@ -133,7 +141,9 @@ def _repository(entry: Mapping[str, Any]) -> Repository:
         )
         for database in in_first("db")
     )
-    backups = (_backup(backup) for backup in in_first("backup") if backup["archive"]["stop"])  # omits offline backups
+    online = [backup for backup in in_first("backup") if backup["archive"]["stop"]]
+    damaged = {backup["label"] for backup in online if lookup(backup, f"annotation.{DAMAGED}")}
+    backups = (_backup(backup, damaged) for backup in online)
     return Repository(
         stanza=entry["name"],
         databases=tuple(sorted(databases, key=lambda database: database.id)),
@@ -142,7 +152,7 @@ def _repository(entry: Mapping[str, Any]) -> Repository:
     )
 
 
-def _backup(entry: Mapping[str, Any]) -> Backup:
+def _backup(entry: Mapping[str, Any], damaged: set[str]) -> Backup:
     return Backup(
         label=entry["label"],
         type=entry["type"],
@@ -159,6 +169,9 @@ def _backup(entry: Mapping[str, Any]) -> Backup:
         prior=entry.get("prior") or "",
         checksum_errors=bool(entry.get("error")),
         by_daemon=lookup(entry, f"annotation.{ANNOTATION[0]}") == ANNOTATION[1],
+        cluster=lookup(entry, f"annotation.{CLUSTER}") or "",
+        replaces=lookup(entry, f"annotation.{REPLACES}") or "",
+        damaged=not damaged.isdisjoint((entry["label"], *(entry.get("reference") or ()))),
     )
 
 

@@ -36,7 +36,7 @@ _CHECK = object_of(
         "stanza": described(TEXT, "the stanza, if it is not the configured one"),
         "marker": described(
             {"type": "string", "pattern": MARKER_PATTERN},
-            "the identifier of a file that shows whether the members share the repository",
+            "a random identifier, which requests the test of whether the members share the repository",
         ),
     }
 )

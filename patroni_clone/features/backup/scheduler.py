@@ -7,7 +7,8 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from msgspec.structs import replace
@@ -25,6 +26,7 @@ from .messages import BackupRequest, Job, Status
 from .pgbackrest import PgBackRest
 from .report import Failure, LastBackup, Report, Running, leader_report
 from .repository import Backup, BackupError, BackupType, Repository
+from .requirements import require_backups
 from .settings import Settings
 
 FIRST_RETRY, LONGEST_RETRY = 60.0, 3600.0
@@ -203,7 +205,8 @@ class Scheduler:
         usable, plan = self._assess(term, repository)
         if self._context.is_paused() or self._term is not term or not self._context.is_primary():
             raise Refused(self._obstacle(term) or _NOT_PRIMARY)
-        self._prepare_stanza(term, tool, repository)
+        with self._explaining(tool):
+            self._prepare_stanza(term, tool, repository)
         if request and request.since:
             for backup in usable:
                 if backup.started >= request.since and request.type in (None, backup.type):
@@ -223,6 +226,16 @@ class Scheduler:
         kind = "full" if plan.required else wanted or plan.type
         why = "An operator requested it." if request else _NO_FULL if plan.required else "It was due by the schedule."
         return self._reported(kind, why, lambda: self._back_up(term, tool, repository, kind))
+
+    @contextmanager
+    def _explaining(self, tool: PgBackRest) -> Iterator[None]:
+        """Report a pgBackRest that is too old instead of the error that this causes."""
+        try:
+            yield
+        except BackupError as error:
+            if error.code is not None:
+                require_backups(tool, self._context.major_version())
+            raise
 
     def _reported(self, kind: BackupType, why: str, back_up: Callable[[], LastBackup]) -> LastBackup:
         """Take a backup, and record its beginning and its end for `patronictl events`."""
@@ -294,7 +307,8 @@ class Scheduler:
         if os.path.exists(os.path.join(server.settings.wal_dir, history := timelines.file_name(term.timeline))):
             tool.archive(server.settings.data_dir, history)
         expire = schedule.may_expire(term.settings, self._context.state.view.restore, time.time())
-        tool.backup(kind, server.settings.data_dir, server.long_conn_kwargs(), on_progress, abort, expire=expire)
+        with self._explaining(tool):
+            tool.backup(kind, server.settings.data_dir, server.long_conn_kwargs(), on_progress, abort, expire=expire)
         term.retry = None
         usable, plan = self._assess(term, tool.info())
         if not usable or usable[-1] in before.backups or plan.required:

@@ -60,8 +60,21 @@ def test_a_member_with_a_repository_of_its_own_is_refused(backups: Backups) -> N
     standby = backups.cluster.replicas()[0]
     backups.configure(standby, {"repo1-path": backups.cluster.where / "local"})
     with nothing_changes(backups):
-        assert f"The repository of {standby.name} is not that of" in backups.refusal("backup", "enable", "--force")
+        for _ in ("without the stanza", "with the stanza"):
+            said = backups.refusal("backup", "enable", "--stanza", "apart", "--force")
+            assert f"The repository of {standby.name} is not that of" in said
     backups.configure(standby)
+
+
+def test_a_repository_host_is_refused_if_pgbackrest_is_too_old(backups: Backups) -> None:
+    if backups.pgbackrest("help").split()[1] >= "2.55":
+        pytest.skip("this pgBackRest supports a repository host")
+    standby = backups.cluster.replicas()[0]
+    backups.configure(standby, {"repo1-host": "127.0.0.1", "cmd-ssh": "/bin/false"})
+    with nothing_changes(backups):
+        said = backups.refusal("backup", "enable", "--force")
+    backups.configure(standby)
+    assert "takes backups only on that host. Upgrade it to 2.55" in said
 
 
 def test_a_malformed_secret_is_not_quoted(backups: Backups) -> None:
@@ -101,7 +114,7 @@ def test_a_member_of_an_earlier_release_is_refused(backups: Backups) -> None:
 def test_the_stanza_of_another_cluster_is_refused(backups: Backups) -> None:
     other, config = backups.cluster.where / "other", backups.file_of(backups.cluster.members[0])
     subprocess.run([f"{bin_dir()}/initdb", "--no-sync", str(other)], check=True, capture_output=True)
-    create = ["pgbackrest", f"--config={config}", "--stanza=other", f"--pg1-path={other}", "--no-online"]
+    create = [backups.program, f"--config={config}", "--stanza=other", f"--pg1-path={other}", "--no-online"]
     subprocess.run([*create, "stanza-create"], check=True, capture_output=True)
     with nothing_changes(backups):
         said = backups.refusal("backup", "enable", "--stanza", "other", "--force")

@@ -52,6 +52,7 @@ def enable(
     leader = leader_of(cluster)
     _confirm_replacement(checks, force)
     _create_stanza(dcs, cluster, checks[leader.name])
+    _check_shared(dcs, cluster, checks[leader.name].stanza)
     _write(dcs, config, {"backup": section, **_without_placeholder(config)})
     click.echo(
         f"Enabled a backup every {section['every']} and a full backup every {section['full_every']}, counted from "
@@ -63,6 +64,7 @@ def enable(
     before = leader_report(cluster)
     if before is None or before.stanza != first.stanza or not before.standby_ready:  # Otherwise only the times change.
         take_backup(dcs, BackupRequest("full", since=first.time))
+        _check_shared(dcs, dcs.read(), first.stanza)  # Only a new backup tells a repository from an exact copy of it.
 
 
 def disable(session: Session, name: str | None, *, force: bool) -> None:
@@ -128,18 +130,25 @@ def _ask(dcs: Store, member: Member, request: CheckRequest) -> Check:
     return ask(dcs, member, "POST", "/repository", Check, request, REPOSITORY_SECONDS)
 
 
-def _check_members(dcs: Store, cluster: Cluster, stanza: str) -> dict[str, Check]:
-    """Check that all members have one version of pgBackRest and one repository. Raises ClickException."""
+def _check_members(dcs: Store, cluster: Cluster, stanza: str, marker: str = "0") -> dict[str, Check]:
+    """Check that the members agree about pgBackRest and the stanza, and change nothing. Raises ClickException."""
+    leader, request = leader_of(cluster), CheckRequest("inspect", stanza, marker)
+    for _ in range(2):  # A backup may end between two requests.
+        checks = {member.name: _ask(dcs, member, request) for member in cluster.members}
+        if not (problem := disagreement(checks, leader.name)):
+            return checks
+    raise click.ClickException(problem)
+
+
+def _check_shared(dcs: Store, cluster: Cluster, stanza: str) -> None:
+    """Check that the leader may use the stanza, and that all members can read it. Raises ClickException."""
     leader, marker = leader_of(cluster), secrets.token_hex(8)
     _ask(dcs, leader, CheckRequest("mark", stanza, marker))
     try:
-        checks = {member.name: _ask(dcs, member, CheckRequest("inspect", stanza, marker)) for member in cluster.members}
+        _check_members(dcs, cluster, stanza, marker)
     finally:
         with suppress(click.ClickException):  # An empty file that is left behind does no harm.
             _ask(dcs, leader, CheckRequest("unmark", stanza, marker))
-    if problem := disagreement(checks, leader.name):
-        raise click.ClickException(problem)
-    return checks
 
 
 def disagreement(checks: Mapping[str, Check], leader: str) -> str:
@@ -150,7 +159,7 @@ def disagreement(checks: Mapping[str, Check], leader: str) -> str:
     if len({check.stanza for check in checks.values()}) > 1:
         shown = ", ".join(f"{name} {check.stanza}" for name, check in checks.items())
         return f"The members use different stanzas: {shown}. Remove backup.stanza from their configuration files"
-    if apart := [name for name, check in checks.items() if not check.marked]:
+    if apart := [name for name, check in checks.items() if not _sees_same_stanza(check, checks[leader])]:
         return (
             f"The repository of {', '.join(apart)} is not that of {leader}. Configure the same repository in "
             "pgBackRest's file on every member. A directory must be on a file system that all of them mount"
@@ -162,6 +171,13 @@ def disagreement(checks: Mapping[str, Check], leader: str) -> str:
                 "settings. Remove it there, with ALTER SYSTEM RESET if ALTER SYSTEM has set it, and reload the server"
             )
     return ""
+
+
+def _sees_same_stanza(check: Check, leader: Check) -> bool:
+    """Compare two members. A daemon of release 1.2.0 reports no fingerprint, and another meaning of `marked`."""
+    if bool(check.fingerprint) != bool(leader.fingerprint):
+        return check.state == leader.state
+    return (check.marked, check.fingerprint) == (leader.marked, leader.fingerprint)
 
 
 def _confirm_replacement(checks: Mapping[str, Check], force: bool) -> None:
@@ -177,12 +193,10 @@ def _confirm_replacement(checks: Mapping[str, Check], force: bool) -> None:
 
 
 def _create_stanza(dcs: Store, cluster: Cluster, found: Check) -> None:
-    """Create the stanza before any server archives into it, and check that every member can read it."""
+    """Create the stanza before any server archives into it."""
     if found.state == "missing":
         _ask(dcs, leader_of(cluster), CheckRequest("create", found.stanza))
         click.echo(f"Created the stanza {found.stanza} with pgBackRest {found.version}")
-        for member in cluster.members:  # This fails on a member that has another passphrase.
-            _ask(dcs, member, CheckRequest("inspect", found.stanza))
 
 
 def _without_placeholder(config: Mapping[str, Any]) -> dict[str, Any]:

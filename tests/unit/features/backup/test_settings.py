@@ -17,6 +17,8 @@ from patroni_clone.domain.timing import Timing
 from patroni_clone.features.backup.cli.enable import disagreement
 from patroni_clone.features.backup.messages import Check
 from patroni_clone.features.backup.pgbackrest import archive_command, limited_restore_command
+from patroni_clone.features.backup.repository import BackupError
+from patroni_clone.features.backup.requirements import require_version
 from patroni_clone.features.backup.server import with_archiving, with_restore_command
 from patroni_clone.features.backup.settings import Settings, read_settings
 from patroni_clone.postgresql.configuration.recovery import limit_exit_code
@@ -121,3 +123,18 @@ def test_an_invalid_option_is_refused_before_the_dcs_is_read(option: str, value:
 def test_members_must_agree(other: Check, expected: str) -> None:
     assert disagreement({"n1": CHECK, "n2": CHECK}, "n1") == ""
     assert expected in disagreement({"n1": CHECK, "n2": other}, "n1")
+
+
+def test_members_with_separate_stanzas_of_one_cluster_are_refused() -> None:
+    checks = {"n1": replace(CHECK, fingerprint="1"), "n2": replace(CHECK, fingerprint="2")}
+    assert "The repository of n2 is not that of n1" in disagreement(checks, "n1")
+
+
+@pytest.mark.parametrize(
+    ("postgresql", "too_old", "lowest"),
+    [(12, "2.9", "2.41"), (16, "2.45", "2.46"), (17, "2.53", "2.53.1"), (18, "2.54.2", "2.55"), (20, "2.58.0", "2.59")],
+)
+def test_pgbackrest_must_support_the_version_of_postgresql(postgresql: int, too_old: str, lowest: str) -> None:
+    require_version(lowest, postgresql)
+    with pytest.raises(BackupError, match=f"need pgBackRest {lowest} or later, but {too_old} is installed"):
+        require_version(too_old, postgresql)

@@ -1,0 +1,16 @@
+"""PATRONI_TEST_VERSION selects another PostgreSQL than the system's, and with it Debian's newest pgBackRest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.postgres import programs_in
+from tests.support.versions import BINARIES, OLDER, ONLY
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _version() -> Iterator[None]:
+    with programs_in({**OLDER, **BINARIES}[ONLY or "system"]):
+        yield
