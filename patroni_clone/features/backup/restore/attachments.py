@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ....domain.model import DataDir
-from ....domain.restoring import RestoredData, Stage
+from ....domain.restoring import RestoredData, RestorePhase, Stage
 from ....loop.feature import Feature
 from ....loop.long_action import LongAction
 from ....loop.recorded_types import RecordedTypes
@@ -21,6 +21,7 @@ from .procedures import Procedures
 RULES = FeatureRules(rules.decide)
 RECORDED_TYPES = RecordedTypes(
     roots=(
+        RestorePhase,  # The key declares its phase as a string.
         *HANDLERS,
         *(steps.PrepareData, steps.FinishData, steps.CommitData, steps.AdoptData, steps.DiscardData),
         *(steps.StopDiscarded, steps.RejoinAfterRestore, steps.CheckStanza),
