@@ -274,6 +274,7 @@ class _Daemon:
 
     def _make_supervision(self) -> None:
         """Create the parts that watch the server and the other members, and the recorder."""
+        from .postgresql.directory import note_names
         from .postgresql.directory.sidecar_notes import Note
         from .postgresql.health import HealthChecker
 
@@ -291,7 +292,9 @@ class _Daemon:
         self._health_checker = HealthChecker(
             self._server.runtime, self._watchdog.execute, self._server_streams, self._watchdog.ready
         )
-        self._known_peers = KnownPeers(config.effective["name"], Note(settings.data_dir, "members"), self._peers.ask)
+        self._known_peers = KnownPeers(
+            config.effective["name"], Note(settings.data_dir, note_names.MEMBERS), self._peers.ask
+        )
 
     def _make_loop(self) -> None:
         from .features.upgrade.versions import VersionSwitch
@@ -352,12 +355,13 @@ class _Daemon:
 
     def _follow_data_directory(self) -> None:
         """Move the claim, the guardian and the known peers to the data directory of another major version."""
+        from .postgresql.directory import note_names
         from .postgresql.directory.sidecar_notes import Note
 
         data_dir = str(self._config.effective["postgresql"]["data_dir"])
         self._claims.append(Claim(data_dir))
         self._guard.move_to(data_dir)
-        self._known_peers.move_to(Note(data_dir, "members"))
+        self._known_peers.move_to(Note(data_dir, note_names.MEMBERS))
 
     def _guardian_killed(self, text: str) -> None:
         self._recorder.noted(done("the guardian killed PostgreSQL", reasons=(Reason(Code.GUARDIAN, text),)))

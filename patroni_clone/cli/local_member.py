@@ -22,10 +22,11 @@ def remembered_addresses(config: Mapping[str, Any]) -> dict[str, str]:
     name, restapi = config.get("name"), config.get("restapi")
     addresses: dict[str, str] = {}
     with suppress(ConfigError, ImportError):  # The package `postgresql` needs a driver, which patronictl does not.
+        from ..postgresql.directory import note_names
         from ..postgresql.directory.sidecar_notes import Note
 
         if data_dir := lookup(of_this_machine(config), "postgresql.data_dir"):
-            note = Note(os.path.abspath(os.path.expanduser(str(data_dir))), "members")
+            note = Note(os.path.abspath(os.path.expanduser(str(data_dir))), note_names.MEMBERS)
             addresses |= KnownPeers(str(name), note, lambda members: {}).addresses
     if name and isinstance(restapi, Mapping):
         with suppress(RestConfigError):

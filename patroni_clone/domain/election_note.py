@@ -27,8 +27,17 @@ class ElectionNote(Struct, frozen=True, omit_defaults=True):
 
 
 def parse_election_note(text: str) -> ElectionNote:
-    """Parse the result of `ElectionNote.encode`. A damaged note counts as missing."""
+    """Parse the result of `ElectionNote.encode`. A damaged note yields the default value."""
     try:
         return msgspec.json.decode(text, type=ElectionNote)
     except msgspec.DecodeError:
         return ElectionNote()
+
+
+def is_damaged(text: str) -> bool:
+    """Return True if `text` is not a result of `ElectionNote.encode`."""
+    try:
+        msgspec.json.decode(text, type=ElectionNote)
+    except msgspec.DecodeError:
+        return True
+    return False

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ..dcs import DcsError
 from ..domain.cluster import CleanStop, Cluster, Status
 from ..domain.dynamic import Dynamic
-from ..domain.election_note import parse_election_note
+from ..domain.election_note import is_damaged, parse_election_note
 from ..domain.incidents import Incident
 from ..domain.model import Role, ShutdownLsns
 from ..domain.node import Answer, ScheduledRestart
@@ -178,6 +178,9 @@ class LoopState:
             self.apply(rewind_memory.verdict_loaded(Rewind(known)))
         if text := note.read() if note is not None else "":
             self.apply(election_memory.noted(parse_election_note(text)))
+            if is_damaged(text):
+                logger.warning("The election note is damaged, so the DCS counts as outdated until there is a primary")
+                self.apply(election_memory.DCS_BEHIND)
 
     def forget_checkpoint(self) -> None:
         """Discard the result of a running checkpoint, because it belongs to an earlier promotion."""

@@ -37,6 +37,16 @@ def test_start_is_seen(server: Member) -> None:
     assert server.server.observe().running
 
 
+def test_a_look_before_the_postmaster_exists_reports_no_crash(server: Member) -> None:
+    def observe_concurrently() -> bool:
+        server.server._starter.look()
+        return True
+
+    assert server.server.stop()
+    assert server.server.start(Role.PRIMARY, task=CriticalTask(observe_concurrently)) is StartResult.UP
+    assert not server.server.runtime.crashes
+
+
 def test_a_server_that_only_waits_for_its_last_session_is_seen(server: Member) -> None:
     assert not server.server.observe().closing
     os.kill(server.pid(), signal.SIGTERM)

@@ -11,6 +11,7 @@ from contextlib import closing, suppress
 from msgspec import DecodeError, Struct, json
 from msgspec.structs import replace
 
+from ...postgresql.directory import note_names
 from ...postgresql.directory.sidecar_notes import Note
 from ...postgresql.server.connection import QueryError
 from ...rules.reason_codes import Code
@@ -20,7 +21,7 @@ from ...system.threads import start_thread
 from ...system.worker_pool import map_in_parallel
 from .context import Context, logger
 from .events import run_event
-from .messages import HOLD, Step
+from .messages import Step
 from .pgbouncer import TIMEOUT, Console
 from .settings import Pooler
 
@@ -90,7 +91,7 @@ class Fallback:
                     self.announce(replace(saved.step, seconds=min(left, saved.step.seconds)))
 
     def _note(self) -> Note:
-        return Note(self._context.server().data_dir, HOLD)
+        return Note(self._context.server().data_dir, note_names.HOLD)
 
     def _run(self) -> None:
         while True:

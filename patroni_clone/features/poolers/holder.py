@@ -18,13 +18,14 @@ from contextlib import suppress
 from msgspec import Struct, json
 from msgspec.structs import replace
 
+from ...postgresql.directory import note_names
 from ...postgresql.directory.sidecar_notes import Note
 from ...postgresql.server.connection import QueryError
 from ...system.threads import start_thread
 from ...system.worker_pool import map_in_parallel
 from .events import Occasion
 from .inspection import inspect_all
-from .messages import HOLD, Outcome, Problem, Result, Step
+from .messages import Outcome, Problem, Result, Step
 from .pause import Pause, Unit
 from .probe import Identity, identify
 from .settings import Pooler
@@ -215,5 +216,5 @@ def main() -> None:
         holder.resume_all()
     if not outcome.stuck:
         with suppress(OSError):
-            Note(order.data_dir, HOLD).remove()
+            Note(order.data_dir, note_names.HOLD).remove()
     _send(outcome)

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import logging
+import re
 import threading
 from collections.abc import Callable
 
 from ...system.log_once import LogOnce
 from ...system.worker_pool import WorkerPool
+from . import note_names
 from .kept_verdict import data_identity
 from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
 
 _CLOSE_SECONDS = 5.0
+_HEADER = re.compile(r"\d+\.-?\d+ ")
 
 
 class ElectionFile:
@@ -34,7 +37,11 @@ class ElectionFile:
         return identity and f"{identity} {self._scope}"
 
     def read(self) -> str:
-        header, _, text = (Note(self._data_dir(), "election").read() or "").rpartition("\n")
+        """Return the text, which cannot be parsed if the file is damaged, or '' if these data have no note."""
+        note = Note(self._data_dir(), note_names.ELECTION)
+        header, _, text = (note.read() or "").rpartition("\n")
+        if not (_HEADER.match(header) and text) and self._header() and note.exists():
+            return "damaged"
         return text if header and header == self._header() else ""
 
     def write(self, text: str) -> None:
@@ -48,7 +55,7 @@ class ElectionFile:
         self._pool.close()
 
     def _save(self) -> None:
-        text, note = self._wanted, Note(self._data_dir(), "election")
+        text, note = self._wanted, Note(self._data_dir(), note_names.ELECTION)
         try:
             if header := self._header():  # The data may be missing only because their volume is not mounted.
                 note.write(f"{header}\n{text}")

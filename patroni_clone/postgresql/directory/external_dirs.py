@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from ...system.files import read_or_empty
 from ...system.threads import try_start_thread
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
+from . import note_names
 from .directories import (
     check_tablespace_mounts,
     empty_directory,
@@ -58,7 +59,7 @@ class ExternalDirs:
     def __init__(self, data_dir: str, programs: Collection[str] = ()) -> None:
         """`programs` has any other names that the server and pg_basebackup have on this machine."""
         self._data_dir, self._programs = data_dir, programs
-        self._note = Note(data_dir, "tablespaces")
+        self._note = Note(data_dir, note_names.TABLESPACES)
         self._own: _Record | None = None
         """The record of the backup that this object has begun. The note on disk is for a later daemon."""
         self._began = 0.0  # its start by the monotonic clock, because the wall clock may be stepped

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from collections.abc import Callable
 
+from . import note_names
 from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
+
+_VALID = re.compile(r"(failed|foreign) (\d+\.-?\d+)?")
 
 
 def data_identity(data_dir: str) -> str:
@@ -30,11 +34,17 @@ class NotedVerdict:
         self._last: str | None = None
 
     def _note(self) -> Note:
-        return Note(self._location(), "diverged")
+        return Note(self._location(), note_names.DIVERGED)
 
     def read(self) -> str:
-        text, _, data = (self._note().read() or "").partition(" ")
-        self._last = text if data and data == data_identity(self._location()) else ""
+        note, identity = self._note(), data_identity(self._location())
+        if match := _VALID.fullmatch(note.read() or ""):
+            self._last = match[1] if match[2] == identity else ""
+        elif identity and note.exists():
+            logger.warning("%s is damaged, so the data count as diverged until they are compared with a leader", note)
+            self._last = "failed"
+        else:
+            self._last = ""
         return self._last
 
     def write(self, text: str) -> None:

@@ -13,6 +13,7 @@ import shutil
 from ...system.files import fsync_directory
 from ..server.durable import make_durable
 from ..server.permissions import inside
+from . import note_names
 from .directories import empty_directory, entries_of, link_paths, vacate
 from .external_dirs import user_of
 from .sidecar_notes import Note
@@ -33,7 +34,7 @@ def remember(data_dir: str) -> None:
     if not links:
         return forget(data_dir)
     try:
-        Note(data_dir, "links").write(json.dumps(links))
+        Note(data_dir, note_names.LINKS).write(json.dumps(links))
     except OSError as error:
         logger.warning(
             "The symbolic links to %s could not be saved, so the new data directory may lack them: %s",
@@ -43,13 +44,16 @@ def remember(data_dir: str) -> None:
 
 
 def forget(data_dir: str) -> None:
-    Note(data_dir, "links").discard()
+    Note(data_dir, note_names.LINKS).discard()
 
 
 def remembered(data_dir: str) -> dict[str, str]:
     """Return the targets of the previous links by their relative paths, such as `pg_wal` and `pg_tblspc/16400`."""
     try:
-        return {str(name): str(target) for name, target in json.loads(Note(data_dir, "links").read() or "{}").items()}
+        return {
+            str(name): str(target)
+            for name, target in json.loads(Note(data_dir, note_names.LINKS).read() or "{}").items()
+        }
     except (ValueError, AttributeError):
         return {}
 

@@ -6,11 +6,12 @@ The marker cannot be inside the directory, because pg_rewind removes files that 
 
 from __future__ import annotations
 
+from . import note_names
 from .sidecar_notes import Note
 
 
 def _note(data_dir: str) -> Note:
-    return Note(data_dir, "rewinding")
+    return Note(data_dir, note_names.REWINDING)
 
 
 def mark_path(data_dir: str) -> str:

@@ -15,6 +15,7 @@ import time
 
 from ...system.files import fsync_directory
 from ..server.permissions import write_atomically
+from . import note_names
 
 logger = logging.getLogger(__name__)
 
@@ -22,7 +23,7 @@ _NOT_HERE = (errno.EACCES, errno.EPERM, errno.EROFS)
 
 
 class Note:
-    """One note. The methods that change it raise OSError."""
+    """One of the notes in `note_names`. The methods that change it raise OSError."""
 
     def __init__(self, data_dir: str, what: str) -> None:
         self._data_dir = data_dir.rstrip("/")
@@ -35,6 +36,10 @@ class Note:
             return self.path
         return f"the attribute {self._attribute} of {self._data_dir}"
 
+    def exists(self) -> bool:
+        """Return True if the note is known to exist, even if it is damaged."""
+        return os.path.isfile(self.path) or self._in_attribute() is not None
+
     def read(self) -> str | None:
         """Return the note's text. The result is None if there is no note, and '' if it cannot be read."""
         try:
@@ -43,7 +48,7 @@ class Note:
         except FileNotFoundError:
             return self._in_attribute()
         except OSError:
-            return ""
+            return self._in_attribute() if os.path.isdir(self.path) else ""
 
     def _in_attribute(self) -> str | None:
         try:
@@ -68,7 +73,8 @@ class Note:
 
     def remove(self) -> None:
         """Remove the note durably. If it reappeared after a power failure, complete data would count as incomplete."""
-        if os.path.lexists(self.path):  # a read-only file system refuses even to unlink a missing file
+        # A read-only file system refuses even to unlink a missing file.
+        if os.path.lexists(self.path) and not os.path.isdir(self.path):
             os.unlink(self.path)
             fsync_directory(os.path.dirname(self.path) or ".")
         if self._in_attribute() is not None:
@@ -103,9 +109,12 @@ class Note:
 
 
 def upgrading(data_dir: str) -> bool:
-    """Return True if a daemon has recorded that it is upgrading these data. An unrelated file of that name does not
-    count."""
-    return '"new_dir"' in (Note(data_dir, "upgrade").read() or "")
+    """Return True if a daemon has recorded that it is upgrading these data, even if that note is damaged.
+
+    An operator's text file of that name, such as a script, does not count."""
+    note = Note(data_dir, note_names.UPGRADE)
+    text = (note.read() or "").strip()
+    return note.exists() and (text[:1] in ("", "{") or any(mark in text for mark in ('"new_dir"', "\0", "\ufffd")))
 
 
 def noted_place(data_dir: str, what: str) -> str:

@@ -15,13 +15,14 @@ from ...config import CACHE
 from ...domain.model import DataDir, Unfinished
 from ...system.files import fsync_directory
 from ..server.controldata import inspect
+from . import note_names
 from .sidecar_notes import Note
 
 logger = logging.getLogger(__name__)
 
 
 def _note(data_dir: str) -> Note:
-    return Note(data_dir, "unfinished")
+    return Note(data_dir, note_names.UNFINISHED)
 
 
 def place(data_dir: str) -> tuple[int, int] | None:

@@ -16,7 +16,7 @@ from ...domain.values import format_major, parse_bool
 from ..configuration import Configuration, recovery
 from ..configuration.configfiles import ConfigError
 from ..configuration.conninfo import parse_conninfo
-from ..directory import links, primary_slots, rewind_marker
+from ..directory import links, note_names, primary_slots, rewind_marker
 from ..directory.directories import undo_interrupted
 from ..directory.external_dirs import missing_external_dirs
 from ..directory.sidecar_notes import Note, upgrading
@@ -53,6 +53,7 @@ class Starter:
         self.runtime = runtime
         self.configuration = configuration
         self._logged: Mapping[str, int] = {}  # sizes of the server's log files before its start
+        self._spawning = False  # True while the state is "starting" but the postmaster does not exist yet
         self._recovering = 0  # pid of a postmaster whose pid file wrongly shows "ready"
         self._reported_at = 0.0  # when a long start was last logged
 
@@ -78,20 +79,23 @@ class Starter:
         runtime.close_sessions()
         runtime.set_start_aborted(False)
         runtime.set_role(role)
+        self._spawning = True
         runtime.set_state(PgState.BOOTSTRAP_STARTING if self.configuration.trusting else PgState.STARTING)
         runtime.pending_callback = callback
         try:
             argv = self._prepare(role, standby)
             started = self._spawn(argv, task)
+            if started is None:
+                logger.info("The start of PostgreSQL has been cancelled")
+                runtime.set_state(PgState.STOPPED)
+                return StartResult.FAILED
         except (ConfigError, OSError) as error:
             self._report_failure(f"PostgreSQL cannot be started: {error}")
             runtime.set_state(PgState.START_FAILED)
             runtime.crashed()
             return StartResult.FAILED
-        if started is None:
-            logger.info("The start of PostgreSQL has been cancelled")
-            runtime.set_state(PgState.STOPPED)
-            return StartResult.FAILED
+        finally:
+            self._spawning = False
         return self.await_ready(started, runtime.settings.pg_ctl_timeout if timeout is None else timeout)
 
     def expect_ready(self, callback: Action | None) -> None:
@@ -109,9 +113,16 @@ class Starter:
         if rewind_marker.marked(settings.data_dir):
             raise ConfigError(rewind_marker.refusal(settings.data_dir))
         if upgrading(settings.data_dir):
-            raise ConfigError("an upgrade to another major version is in progress, or is being rolled back")
-        if Note(settings.data_dir, "restore").read() is not None:
-            raise ConfigError("the data directory holds a point-in-time restore that is not committed")
+            raise ConfigError(
+                "an upgrade to another major version is in progress, or is being rolled back, according to "
+                f"{Note(settings.data_dir, note_names.UPGRADE)}. If that note is damaged, remove it and "
+                "reinitialize this member"
+            )
+        if (note := Note(settings.data_dir, note_names.RESTORE_STATE)).exists():
+            raise ConfigError(
+                f"the data directory holds a point-in-time restore that is not committed, according to {note}. "
+                "Restart the daemon, which then continues the restore or clones the primary"
+            )
         if problem := orphans.stop_orphans(settings.data_dir, settings.limits):
             raise ConfigError(problem)
         kill_backends(settings.data_dir)
@@ -198,7 +209,7 @@ class Starter:
     def look(self) -> bool:
         """Return True if the server is up. If it was starting, update the state to RUNNING or START_FAILED."""
         runtime = self.runtime
-        if not runtime.starting:
+        if not runtime.starting or self._spawning:
             return runtime.state is PgState.RUNNING
         postmaster = runtime.postmaster()
         if postmaster is None:

@@ -181,15 +181,14 @@ def test_the_members_keep_their_data_if_the_primary_has_crashed_before_the_commi
 
 def test_a_stray_note_deletes_no_data(backups: Backups) -> None:
     cluster, mistake = backups.cluster, Mistake(backups)
-    (marker := mistake.other.data_dir / "of-the-operator").touch()
     note = Path(f"{mistake.other.data_dir}.restore-state")
-    for text in ("unrelated", '{"data": {"id": "forgotten"}}'):
-        assert marker.exists()
+    for text in ("damaged", '{"data": {"id": "forgotten"}}'):
+        (marker := mistake.other.data_dir / f"of-the-operator-{len(text)}").touch()
         cluster.stop_daemon(mistake.other)
         note.write_text(text)
         mistake.other.start()
         mistake.check(200)
-    assert any((directory / marker.name).exists() for directory in kept(mistake.other))
+        assert any((directory / marker.name).exists() for directory in kept(mistake.other))
 
 
 def test_the_restored_cluster_has_the_current_passwords(backups: Backups) -> None:

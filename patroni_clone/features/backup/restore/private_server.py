@@ -33,11 +33,11 @@ from ....postgresql.server.connection import QueryError, run_once
 from ..repository import without_secrets
 from ..target import Target, parse_target
 from .port import RestoreError
+from .record import PRIVATE_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
-DIRECTORY = "pitr"
-"""The server's own directory within the data directory."""
+DIRECTORY = PRIVATE_DIRECTORY
 _FROZEN, _MISSED = f"{DIRECTORY}/frozen", f"{DIRECTORY}/missed"
 """While the first file exists, nothing is fetched from the archive. The second shows that the last fetch has failed."""
 _LONGEST_SOCKET_DIRECTORY = 90  # bytes; the whole path may have 107

@@ -11,8 +11,6 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-from msgspec import Struct
 from msgspec.structs import replace
 
 from ....config import Config
@@ -21,6 +19,7 @@ from ....domain.restoring import Reached, RestoredData, RestorePlan, Stage
 from ....domain.values import format_lsn, mapping_at, parse_lsn
 from ....postgresql import Postgresql
 from ....postgresql.configuration.configfiles import ConfigError
+from ....postgresql.directory import note_names
 from ....postgresql.directory.sidecar_notes import Note
 from ....postgresql.lifecycle import archive
 from ....postgresql.server import controldata, orphans, timelines
@@ -31,6 +30,7 @@ from ..pgbackrest import PgBackRest
 from ..repository import BackupError
 from ..settings import Settings, is_enabled, read_settings
 from .port import RestoreError
+from .record import Record, RecordFile
 
 if TYPE_CHECKING:
     from .private_server import PrivateServer
@@ -41,24 +41,22 @@ _TIMELINE = re.compile(r"([0-9A-F]{8})(?:[0-9A-F]{8}|\.history)")
 _UNARCHIVED = re.compile(r"[0-9A-F]{24}\.ready")
 
 
-class _Record(Struct, frozen=True):
-    """The note `<data_dir>.restore-state`. While it exists, the daemon starts no ordinary server in the directory."""
-
-    data: RestoredData
-    plan: RestorePlan | None = None
-    """The plan for which the backup has been copied completely, if any."""
-
-
 class PgBackRestRestorer:
     """See `port.Restorer`. The modules that do the work are imported only when a restore begins."""
 
     def __init__(self, config: Config, server: Postgresql) -> None:
         self._config, self._server, self._runtime = config, server, server.runtime
         self._private: PrivateServer | None = None
-        self._section = _parse_section(self._note("backup-section").read())
+        note = self._note(note_names.BACKUP_SECTION)
+        self._section = _parse_section(note.read())
+        self._section_damaged = not self._section and note.exists()
 
-    def _note(self, what: str = "restore-state") -> Note:
-        return Note(self._server.settings.data_dir, what)
+    def _note(self, name: str) -> Note:
+        return Note(self._server.settings.data_dir, name)
+
+    @property
+    def _record(self) -> RecordFile:
+        return RecordFile(self._server.settings)
 
     def _private_server(self) -> PrivateServer:
         from .private_server import PrivateServer
@@ -86,20 +84,28 @@ class PgBackRestRestorer:
 
     def remember_section(self, section: Mapping[str, Any]) -> None:
         """Save the section beside the data directory, where it survives the loss of the data and of the DCS."""
-        if section == self._section or self._runtime.disk_silent():
+        if (section == self._section and not self._section_damaged) or self._runtime.disk_silent():
             return
-        self._section, note = section, self._note("backup-section")
+        self._section, self._section_damaged = section, False
+        note = self._note(note_names.BACKUP_SECTION)
         try:
             note.write(json.dumps(dict(section))) if section else note.remove()
         except OSError as error:
             logger.warning("Could not write %s: %s", note.path, error.strerror or error)
 
     def had_backups(self) -> bool:
-        return bool(self._section)
+        return bool(self._section) or self._section_damaged
 
     def stanza_has_backups(self) -> bool:
         method = self._server.settings.bootstrap.get("method") or "initdb"
-        if not self.section() or mapping_at(self._server.settings.bootstrap, str(method)).get("command"):
+        if mapping_at(self._server.settings.bootstrap, str(method)).get("command"):
+            return False
+        if not self.section():
+            if self._section_damaged and (note := self._note(note_names.BACKUP_SECTION)).exists():
+                raise RestoreError(
+                    f"{note} is damaged. Add the section backup to bootstrap.dcs and restart the daemon, or remove "
+                    "that file to begin with an empty cluster"
+                )
             return False
         with self._reporting():
             return bool(self._tool().info().backups)
@@ -118,18 +124,8 @@ class PgBackRestRestorer:
 
     # ------------------------------------------------------------------------------------ the note
 
-    def _read(self) -> _Record | None:
-        """Return None unless a daemon has written the note. It does so atomically, so any other text is unrelated."""
-        try:
-            return msgspec.json.decode(self._note().read() or "", type=_Record)
-        except msgspec.DecodeError:
-            return None
-
-    def _write(self, record: _Record) -> None:
-        self._note().write(msgspec.json.encode(record).decode())
-
     def restored_data(self) -> RestoredData | None:
-        record = self._read()
+        record = self._record.read()
         if record is not None:
             self._hide()
         return record.data if record else None
@@ -143,7 +139,7 @@ class PgBackRestRestorer:
         runtime.set_state(PgState.CREATING_REPLICA)
 
     def _hand_back(self, role: Role) -> None:
-        self._note().remove()
+        self._record.remove()
         runtime = self._runtime
         runtime.set_converting(False)
         runtime.set_role(role)
@@ -157,7 +153,7 @@ class PgBackRestRestorer:
     def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
         from .copying import copy_backup
 
-        private, before, settings = self._private_server(), self._read(), self._server.settings
+        private, before, settings = self._private_server(), self._record.read(), self._server.settings
         self._hide()
         with self._reporting(), self._stopping_on_failure():
             private.stop()
@@ -167,10 +163,10 @@ class PgBackRestRestorer:
             if before is None or not (
                 controldata.recovery_marker(settings.data_dir) and _continues(before, plan, again)
             ):
-                self._write(_Record(RestoredData(restore_id)))
+                self._record.write(Record(RestoredData(restore_id)))
                 copy_backup(self._server, self._tool(), plan)
                 again = False
-            self._write(_Record(RestoredData(restore_id), plan))
+            self._record.write(Record(RestoredData(restore_id), plan))
             command = pgbackrest.restore_command(self.settings(), os.path.abspath(settings.data_dir))
             reached = private.recover(plan, command, again=again)
             if private.has_locked_tables():
@@ -188,9 +184,9 @@ class PgBackRestRestorer:
             raise
 
     def finish(self, least_timeline: int) -> tuple[int, int]:
-        record, settings = self._read(), self._server.settings
+        record, settings = self._record.read(), self._server.settings
         if record is None or record.plan is None:
-            raise RestoreError(f"{self._note()} has been removed or changed")
+            raise RestoreError(f"{self._record.note} has been removed or changed")
         with self._reporting(), self._stopping_on_failure():
             self._runtime.set_progress(Progress("pgbackrest", "ending recovery"))
             wanted = self._begin_timeline(record.plan, least_timeline)
@@ -203,7 +199,7 @@ class PgBackRestRestorer:
                 raise RestoreError(f"Another server has also begun timeline {timeline} meanwhile. Repeat the restore")
             self._correct_history(timeline)
             position = parse_lsn(control.labels["Latest checkpoint location"])
-            self._write(_Record(replace(record.data, stage=Stage.FINISHED, timeline=timeline, position=position)))
+            self._record.write(Record(replace(record.data, stage=Stage.FINISHED, timeline=timeline, position=position)))
             return timeline, position
 
     def _begin_timeline(self, plan: RestorePlan, least: int) -> int:
@@ -242,28 +238,15 @@ class PgBackRestRestorer:
     def discard(self) -> None:
         with self._reporting():
             self._private_server().stop()
-            keep = "" if self._holds_restored_data() else "it does not contain the data of the cancelled restore"
-            self._write(_Record(RestoredData("")))
-            links = self._note("links").read()  # The clone needs the member's own links, not those of the backup.
+            restored = self._record.describes_data(self._record.read())
+            keep = "" if restored else "it does not contain the data of the cancelled restore"
+            self._record.write(Record(RestoredData("")))
+            links = self._note(note_names.LINKS).read()  # The clone needs the member's links, not the backup's.
             if not self._server.clear_data_directory(keep):
                 raise RestoreError("The data directory cannot be emptied")
             if links:
-                self._note("links").write(links)
+                self._note(note_names.LINKS).write(links)
             self._hand_back(Role.UNINITIALIZED)
-
-    def _holds_restored_data(self) -> bool:
-        """Return False if the copy has not begun, or if the operator has put other data into the directory."""
-        from .private_server import DIRECTORY
-
-        settings, record = self._server.settings, self._read()
-
-        def exists(name: str) -> bool:
-            return os.path.lexists(os.path.join(settings.data_dir, name))
-
-        if exists(DIRECTORY) or exists("backup.manifest") or not exists("global/pg_control"):
-            return True
-        location = controldata.read_control_data(settings).labels.get("Latest checkpoint location")
-        return record is not None and location is not None and parse_lsn(location) == record.data.position
 
     def archive_remaining_wal(self) -> bool:
         settings = self._server.settings
@@ -274,7 +257,7 @@ class PgBackRestRestorer:
             return False
 
 
-def _continues(before: _Record, plan: RestorePlan, again: bool) -> bool:
+def _continues(before: Record, plan: RestorePlan, again: bool) -> bool:
     """Return True if the data of an earlier preparation have not passed the new target, so that a restart suffices."""
     from ..target import parse_target
 

@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 from ....domain.values import format_major
 from ....postgresql.configuration.guc import quoted
+from ....postgresql.directory import note_names
 from ....postgresql.directory.directories import empty_directory, remove_data_directory
 from ....postgresql.directory.kept_copies import move_kept_copies
 from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
@@ -45,9 +46,9 @@ logger = logging.getLogger(__name__)
 END_SECONDS = 20.0
 REPLACED = ".replaced"
 """The suffix for the old data directory if its path contains no version."""
-KEPT = "before"
+KEPT = note_names.BEFORE
 """The note beside the new data that names the old data directory if it is kept; see `kept`."""
-FORMER = "former"
+FORMER = note_names.FORMER
 """The note that names the old data directory if it is to be removed."""
 _ALL = 2**31 - 1  # the largest value of an integer parameter
 _POLL_SECONDS = 0.02
@@ -94,7 +95,7 @@ class Conversion(Struct, frozen=True):
     @classmethod
     def noted(cls, data_dir: str) -> Conversion | None:
         """Return the conversion that an earlier daemon has begun and not finished, or None."""
-        text = Note(data_dir, "upgrade").read()
+        text = Note(data_dir, note_names.UPGRADE).read()
         try:
             return cls(**json.loads(text)) if text else None
         except (ValueError, TypeError):
@@ -103,9 +104,9 @@ class Conversion(Struct, frozen=True):
     @staticmethod
     def name_taken(data_dir: str, target_dir: str) -> str:
         """Return an error message if an unrelated file has the name of one of the notes, or else ''."""
-        notes = [Note(data_dir, "upgrade")] if Conversion.noted(data_dir) is None else []
+        notes = [Note(data_dir, note_names.UPGRADE)] if Conversion.noted(data_dir) is None else []
         notes += [Note(target_dir, what) for what in (KEPT, FORMER) if not noted_place(target_dir, what)]
-        taken = next((note for note in notes if note.read() is not None), None)
+        taken = next((note for note in notes if os.path.lexists(note.path) or note.exists()), None)
         return f"{taken} was not created by this daemon, which needs that name for its own state" if taken else ""
 
     # -- beginning
@@ -147,7 +148,7 @@ class Conversion(Struct, frozen=True):
 
     def write_note(self) -> None:
         text = json.dumps({name: getattr(self, name) for name in self.__struct_fields__})
-        Note(self.data_dir, "upgrade").write(text)
+        Note(self.data_dir, note_names.UPGRADE).write(text)
 
     def completed(self) -> None:
         """Flush the new data and record that they are complete, so that the next daemon may use them. Raises
@@ -228,7 +229,7 @@ class Conversion(Struct, frozen=True):
         if os.path.exists(f"{control}.old") and not os.path.exists(control):
             os.rename(f"{control}.old", control)
             fsync_directory(os.path.dirname(control))
-        Note(self.data_dir, "upgrade").remove()
+        Note(self.data_dir, note_names.UPGRADE).remove()
 
     def end_processes(self) -> None:
         """Stop all processes that pg_upgrade has started, under this daemon or an earlier one."""
@@ -295,7 +296,7 @@ class Conversion(Struct, frozen=True):
                 os.rename(self.data_dir, self.replaced_dir)
             elif os.path.isdir(self.target_dir):
                 os.rmdir(self.target_dir)  # the check has found it empty
-            for note in ("unfinished", "rewinding"):  # these notes would refer to earlier data at this path
+            for note in (note_names.UNFINISHED, note_names.REWINDING):  # They would refer to earlier data here.
                 Note(self.target_dir, note).remove()
             if not self.aside:
                 Note(self.target_dir, KEPT if self.keep else FORMER).write(self.replaced_dir)
@@ -303,7 +304,7 @@ class Conversion(Struct, frozen=True):
             fsync_directory(os.path.dirname(self.target_dir))
         move_kept_copies(self.data_dir, self.target_dir)
         shutil.rmtree(self.work_dir, ignore_errors=True)
-        Note(self.data_dir, "upgrade").remove()
+        Note(self.data_dir, note_names.UPGRADE).remove()
 
 
 def _kill_unless_server(pid: int) -> psutil.Process | None:

@@ -1,0 +1,91 @@
+"""Records on disk that the data directory holds a restore that is not committed.
+
+The record is the note `<data_dir>.restore-state`. Once the data could be started, they also contain a copy of it, which
+is used if the note is damaged or has been lost, as with a container whose volume holds only the data directory.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from ....domain.restoring import RestoredData, RestorePlan, Stage
+from ....domain.values import parse_lsn
+from ....postgresql.directory import note_names
+from ....postgresql.directory.sidecar_notes import Note
+from ....postgresql.server import controldata, postmaster
+from ....postgresql.server.permissions import write_atomically
+from ....postgresql.server.settings import PgSettings
+from ....system.files import fsync_directory
+
+logger = logging.getLogger(__name__)
+
+PRIVATE_DIRECTORY = "pitr"
+"""The private server's own directory within the data directory."""
+_COPY = "patroni.restore-state"
+
+
+class Record(Struct, frozen=True):
+    """The content of the note. While it exists, the daemon starts no ordinary server in the directory."""
+
+    data: RestoredData
+    plan: RestorePlan | None = None
+    """The plan for which the backup has been copied completely, if any."""
+
+
+class RecordFile:
+    """The record of one data directory. The methods that change it raise OSError."""
+
+    def __init__(self, settings: PgSettings) -> None:
+        self._settings, self._data_dir = settings, Path(settings.data_dir)
+        self.note = Note(settings.data_dir, note_names.RESTORE_STATE)
+
+    def read(self) -> Record | None:
+        """Return the record, or None if there is none. A damaged one belongs to no restore, so it is never adopted."""
+        with suppress(msgspec.DecodeError):
+            return msgspec.json.decode(self.note.read() or "", type=Record)
+        with suppress(OSError, ValueError, msgspec.DecodeError):
+            copy = msgspec.json.decode((self._data_dir / _COPY).read_bytes(), type=Record)
+            if self.describes_data(copy):
+                return copy
+        if not self.note.exists() or self._ordinary_server_runs():
+            return None
+        logger.warning("%s is damaged, so the data count as a restore that is not committed", self.note)
+        return Record(RestoredData(""))
+
+    def _ordinary_server_runs(self) -> bool:
+        """Return True if a server runs that may be the primary, and that must therefore stay visible to the loop."""
+        program = os.path.basename(self._settings.program("postgres"))
+        return not self._contains(PRIVATE_DIRECTORY) and postmaster.find(self._settings.data_dir, program) is not None
+
+    def _contains(self, name: str) -> bool:
+        return os.path.lexists(self._data_dir / name)
+
+    def describes_data(self, record: Record | None) -> bool:
+        """Return False if the copy has not begun, or if the operator has put other data into the directory."""
+        if any(map(self._contains, (PRIVATE_DIRECTORY, "backup.manifest"))) or not self._contains("global/pg_control"):
+            return True
+        location = controldata.read_control_data(self._settings).labels.get("Latest checkpoint location")
+        return record is not None and location is not None and parse_lsn(location) == record.data.position
+
+    def write(self, record: Record) -> None:
+        text = msgspec.json.encode(record).decode()
+        self.note.write(text)
+        if record.plan is not None or record.data.stage is Stage.FINISHED:
+            write_atomically(str(self._data_dir / _COPY), text, mode=0o600)
+        else:
+            self._remove_copy()
+
+    def remove(self) -> None:
+        self._remove_copy()
+        self.note.remove()
+
+    def _remove_copy(self) -> None:
+        if self._contains(_COPY):
+            (self._data_dir / _COPY).unlink()
+            fsync_directory(str(self._data_dir))
