@@ -145,6 +145,16 @@ class WalSender(Struct, frozen=True):
     pid: int = 0
 
 
+class LocalCommitter(Struct, frozen=True, omit_defaults=True):
+    """Something whose synchronous_commit is `off` or `local`. The names are quoted for SQL.
+
+    `kind` is `subscription`, `role`, `database`, `server` (a configuration file) or `system` (ALTER SYSTEM)."""
+
+    kind: str
+    name: str = ""
+    database: str = ""
+
+
 class PendingChange(Struct, frozen=True):
     """A parameter change that needs a restart. The values include units; '' means none and '?' means unknown."""
 
@@ -277,6 +287,14 @@ class ServerSnapshot(Struct, frozen=True):
     """Recovery has paused or ended because the WAL requires higher values of these parameters."""
     redo_lsn: int = 0
     """On a primary, the position at which crash recovery would begin."""
+    local_committers: tuple[LocalCommitter, ...] = ()
+    """What does not wait for the synchronous standbys of this primary, according to the last successful check."""
+    waiting_sessions: int = 0
+    """The number of sessions if all are known to wait for synchronous standbys by default, and otherwise 0."""
+    stored_slots: tuple[str, ...] = ()
+    """The replication slots in the data directory of a primary that is down or starting."""
+    archiving_stalled: bool = False
+    """Such a primary has WAL that has long been waiting to be archived."""
 
     @property
     def recovery_seconds(self) -> float | None:

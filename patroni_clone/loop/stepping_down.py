@@ -20,7 +20,6 @@ from ..rules.health import assessment, step_down
 from ..rules.memory import health_memory, recovery_memory, rewind_memory
 from ..rules.model import Answers
 from ..rules.reason_codes import Code
-from ..rules.replication import sync
 from ..rules.steps import GracefulDemote, Reason, StartAfterDemotion, StepDown, done
 from .catchup import wait_for_catchup, wait_for_remaining_wal
 from .demotion import graceful_demote
@@ -164,7 +163,7 @@ def _restart_read_only(procedure: StepDown, state: LoopState, task: CriticalTask
 def _sync_standby_suffices(procedure: StepDown, state: LoopState) -> bool:
     """Return True if a synchronous standby can replace a leader without disk space although it lacks some WAL."""
     planned = candidates.requested(state.view) is not None
-    covered = state.last is not None and sync.commits_are_replicated(state.last)
+    covered = state.last is not None and step_down.all_commits_wait(state.last)
     return covered and procedure.for_room and not planned and _may_lag(procedure, state)
 
 

@@ -22,6 +22,7 @@ from .configuration.parameters import TRANSLATED
 from .configuration.recovery import Receiver
 from .directory import unfinished
 from .health import collations, plugins
+from .health.commit_settings import CommitSettings
 from .health.wal_end import replayed_all
 from .lifecycle.replication_monitor import ReplicationMonitor
 from .lifecycle.start import Starter
@@ -72,6 +73,7 @@ class Monitor:
         self._logged_error = ""
         self._examined = 0  # pid of the postmaster for which `_run_startup_checks` has run
         self._collations = collations.CollationCheck(runtime)
+        self._commit_settings = CommitSettings(runtime)
 
     @contextmanager
     def acting(self) -> Iterator[None]:
@@ -132,6 +134,7 @@ class Monitor:
         self._logged_error, self._version, self._redo_lsn = "", row.server_version, int(row.redo)
         self.runtime.set_positions(row.positions())
         self.receiver = Receiver(*row.receiver_conninfo()) if row.in_recovery else None
+        self._commit_settings.refresh(synchronous_primary=not row.in_recovery and bool(row.synchronous_standby_names))
         filled = row.fill(self._facts(look=False))
         if self._adopting:
             self._finish_adoption(row)
@@ -287,6 +290,8 @@ class Monitor:
             standbys_required=self.configuration.synchronous_standby_names is not None,
             progress=runtime.progress,
             unfinished=runtime.unfinished,
+            local_committers=self._commit_settings.local_committers,
+            waiting_sessions=self._commit_settings.waiting_sessions,
         )
 
     def _system_identifier(self, pid: int) -> str:

@@ -238,7 +238,7 @@ def _required_position(obs: Observation, health: Health, way: str) -> int | None
     A candidate can still receive what it lacks from a server that will run read-only. It receives nothing from a server
     that is down, so the operator gets a second `after` to repair that server if WAL is known to be missing. A server
     that crashes now and then can serve meanwhile, and does not wait for a candidate that lacks much."""
-    if way == ABANDON and not _waited_twice(obs, health) and not sync.commits_are_replicated(obs):
+    if way == ABANDON and not _waited_twice(obs, health) and not all_commits_wait(obs):
         return obs.cluster.status.optime
     return 0 if way == READ_ONLY and health.trouble is not Fault.CRASHES else None
 
@@ -253,10 +253,15 @@ def _waited_twice(obs: Observation, health: Health) -> bool:
     return health.unable_at is not None and obs.now >= health.unable_at + _second_timeout(obs)
 
 
+def all_commits_wait(obs: Observation) -> bool:
+    """Return True if there are synchronous standbys, and nothing is known to commit without them."""
+    return sync.commits_are_replicated(obs) and not obs.server.local_committers
+
+
 def _may_lag(obs: Observation, health: Health) -> bool:
     """Return True if a candidate may lack some WAL of the running server: a synchronous standby has every acknowledged
     commit, or `may_lose` is set and its wait is over."""
-    return sync.commits_are_replicated(obs) or (obs.dynamic.unable_may_lose and _waited_twice(obs, health))
+    return all_commits_wait(obs) or (obs.dynamic.unable_may_lose and _waited_twice(obs, health))
 
 
 def _called_off(obs: Observation) -> bool:
@@ -444,7 +449,7 @@ def replay_timed_out(obs: Observation) -> bool:
 
     It may unless every other member is known to lack WAL that this server is about to pass on."""
     published = obs.cluster.status.optime
-    return sync.commits_are_replicated(obs) or any((member.lsn or 0) >= published > 0 for member in candidates(obs))
+    return all_commits_wait(obs) or any((member.lsn or 0) >= published > 0 for member in candidates(obs))
 
 
 def _wait_for_probes(obs: Observation) -> Decision | None:

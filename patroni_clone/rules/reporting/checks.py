@@ -17,6 +17,7 @@ from ...domain.dynamic import Dynamic
 from ...domain.health import DISKS
 from ...domain.member import shortened
 from ...domain.values import format_size, format_version, parse_int
+from . import local_commits
 
 CLOCK_SECONDS = 2.0
 """A larger clock difference is reported, because scheduled operations follow the leader's clock."""
@@ -85,6 +86,7 @@ def leadership(cluster: Cluster) -> Iterator[CheckResult]:
         yield error("cluster", "no member holds the leader lock", remedy)
         return
     yield ok("cluster", f"{leader.name} holds the leader lock")
+    yield from local_commits.findings(cluster)
     if leader.name not in cluster.by_name:
         remedy = "Read the log of its daemon, which does not publish its state"
         yield error("cluster", "holds the leader lock but has no member key", remedy, leader.name)

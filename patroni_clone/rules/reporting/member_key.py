@@ -16,6 +16,7 @@ from ..memory.promotion_memory import Checkpoint
 from ..model import Observation
 from ..replication import fallbacks
 from ..startup import divergence
+from . import local_commits
 
 _WITH_POSITION = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
 
@@ -86,6 +87,7 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["progress"] = server.progress.published()
     if obs.pause:
         data["pause"] = True
+    data |= local_commits.member_fields(server.local_committers)
     _add_health(data, obs)
     return data
 

@@ -11,6 +11,7 @@ from ...domain.cluster import Cluster
 from ...domain.dynamic import Dynamic
 from ...domain.health import Watch
 from ..health import assessment, leader_changes
+from . import local_commits
 
 _START_SECONDS = 1  # An election and a promotion take this long, and so does a start without WAL to replay.
 _STOP_SECONDS = 2  # The next cycle decides to step down, and the server stops.
@@ -32,7 +33,7 @@ def expected(cluster: Cluster, dynamic: Dynamic, wall: datetime, recovery_second
     `recovery_seconds` is the primary's estimate of its crash recovery, or None if it has reported none."""
     if dynamic.standby_cluster is not None:
         return ()
-    synchronous = dynamic.synchronous_mode != "off" and bool(cluster.sync.voters)
+    synchronous = dynamic.synchronous_mode != "off" and bool(cluster.sync.voters) and not local_commits.names(cluster)
     seconds = dynamic.timing.ttl + dynamic.primary_race_backoff + _START_SECONDS
     machine = Outage("machine", seconds, f"if the primary's machine fails: up to {seconds} s")
     crash = _crash(dynamic, recovery_seconds, synchronous)

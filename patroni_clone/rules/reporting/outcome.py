@@ -12,6 +12,7 @@ from msgspec import Struct
 from ...domain.values import format_lsn
 from ..failover import clean_stop, history
 from ..model import Observation
+from . import local_commits
 
 _RECENT_SECONDS = 600.0  # An older commit shows only that the cluster was idle.
 
@@ -92,6 +93,8 @@ def loss(facts: Facts) -> tuple[str, bool]:
     if facts.own_timeline == won.server.timeline >= max(newest, 1) and end >= known:
         return f"no commit was lost, because {me} was the last primary", True
     if (won.sync_active or won.quorum_active) and not facts.unproven:
+        if before is not None and (unprotected := local_commits.names(before)):
+            return f"the last commits of {unprotected} may be lost, because they did not wait for a standby", False
         return f"no commit that waited for synchronous replication was lost, because {me} has all of them", True
     if 0 < won.server.timeline < newest:
         return f"commits on timeline {newest} may be lost, because {me} had not reached that timeline", False

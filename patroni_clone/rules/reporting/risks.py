@@ -5,7 +5,7 @@ from __future__ import annotations
 from ...domain.demotion import SWAP_ID_KEY, YIELDS_KEY, YIELDS_TO_KEY
 from ...domain.dynamic import Dynamic
 from ...domain.values import format_size, is_true
-from . import outages
+from . import local_commits, outages
 from .explanation import Candidacy, Facts, Guarantees
 
 POLL_SECONDS = 2  # A candidate waits this long for members that do not answer.
@@ -69,6 +69,8 @@ def of_failure(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
     if expected:
         timing = (timing[0], _WORST_CASE, *timing[1:])
     if dynamic.synchronous_mode != "off" and facts.cluster.sync.active and facts.cluster.sync.voters:
+        if unprotected := local_commits.risks(facts.cluster):
+            return Guarantees(None, seconds, (*unprotected, *timing), expected)
         voters = facts.cluster.sync.voters
         where = voters[0] if len(voters) == 1 else f"at least one of {', '.join(voters)}"
         return Guarantees(
@@ -93,6 +95,8 @@ def of_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | None:
     names, mode, sync = " or ".join(c.name for c in eligible), facts.dynamic.synchronous_mode, facts.cluster.sync
     listed = sync.active and all(sync.lists(c.name) for c in eligible)
     if mode == "on" and listed:  # In quorum mode, a listed member may lack commits that others confirmed.
+        if unprotected := local_commits.risks(facts.cluster):
+            return Guarantees(None, seconds, unprotected)
         return Guarantees(0, seconds, (f"no acknowledged commit is lost, because each is on {names}",))
     lags = [c.lag_bytes for c in eligible]
     loss = None if None in lags else max(lag for lag in lags if lag is not None)

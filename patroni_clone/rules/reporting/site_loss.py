@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ...domain.model import PeerAnswer
 from ..replication import cross_site
+from . import local_commits
 from .explain import explain
 from .explanation import Facts, SiteLoss
 from .risks import amount_of_wal
@@ -38,6 +39,8 @@ def _loss_of_home_site(facts: Facts, site: str) -> SiteLoss:
         risk = f"commits that have not arrived there are lost (currently {amount_of_wal(loss)})"
         if facts.dynamic.standby_cluster is not None or (facts.dynamic.synchronous_mode != "off" and loss == 0):
             risk = "no acknowledged commit is lost"
+        elif facts.dynamic.synchronous_mode != "off" and (unprotected := local_commits.names(facts.cluster)):
+            risk = f"the last commits of {unprotected} can be lost"
         role = "is promoted" if facts.dynamic.standby_cluster is None else "becomes the standby leader"
         return SiteLoss(site, lost, found.able, loss, f"{' or '.join(found.able)} {role}, and {risk}")
     tagged = {member.name for member in facts.cluster.members if member.tags.nofailover}

@@ -1,0 +1,68 @@
+"""Report the subscriptions, roles and databases that the synchronous modes do not protect.
+
+Their `synchronous_commit` is `off` or `local`, so their commits do not wait for a standby. The primary publishes them
+in its member key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from msgspec import ValidationError, convert, to_builtins
+
+from ...domain.cluster import Cluster
+from ...domain.diagnosis import CheckResult, warning
+from ...domain.model import LocalCommitter
+
+_FIELD = "local_committers"
+_MAX_PUBLISHED = 20
+_SETTING = "synchronous_commit = on"
+
+
+def member_fields(committers: Sequence[LocalCommitter]) -> dict[str, object]:
+    """Return the fields for the member key."""
+    return {_FIELD: to_builtins(list(committers[:_MAX_PUBLISHED]))} if committers else {}
+
+
+def findings(cluster: Cluster) -> Iterator[CheckResult]:
+    """Yield a warning for each one, with the statement that makes it wait."""
+    for committer in _published(cluster):
+        text = f"commits of {_describe(committer)} do not wait for a standby, so a failover can lose them"
+        yield warning("cluster", text, _remedy(committer))
+
+
+def risks(cluster: Cluster) -> tuple[str, ...]:
+    """Return the findings as lines of `explain`."""
+    return tuple(f"{finding.text}. {finding.remedy}" for finding in findings(cluster))
+
+
+def names(cluster: Cluster) -> str:
+    """Return a phrase that names them, or an empty string if there are none."""
+    committers = _published(cluster)
+    return ", ".join(map(_describe, committers)) + (" and perhaps others" if len(committers) >= _MAX_PUBLISHED else "")
+
+
+def _published(cluster: Cluster) -> list[LocalCommitter]:
+    leader = cluster.leader_member
+    try:
+        return convert(leader.data.get(_FIELD, []) if leader else [], list[LocalCommitter])
+    except ValidationError:
+        return []
+
+
+def _describe(committer: LocalCommitter) -> str:
+    if committer.name in ("", "ALL"):
+        return "sessions with the default synchronous_commit"
+    return f"{committer.kind} {committer.name}" + (f" in database {committer.database}" if committer.database else "")
+
+
+def _remedy(committer: LocalCommitter) -> str:
+    kind, name, database = committer.kind, committer.name, committer.database
+    if kind == "subscription":
+        return f"In that database, run: ALTER SUBSCRIPTION {name} SET ({_SETTING})"
+    if kind == "system":
+        return "On each member, run: ALTER SYSTEM RESET synchronous_commit; SELECT pg_reload_conf()"
+    if kind == "server":
+        return "Remove the parameter from the members' files, and run: patronictl edit-config -p synchronous_commit=on"
+    target = f"{kind.upper()} {name}" + (f" IN DATABASE {database}" if database else "")
+    return f"To protect new sessions, run: ALTER {target} SET {_SETTING}"

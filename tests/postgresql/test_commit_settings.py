@@ -1,0 +1,63 @@
+"""A primary reports whatever does not wait for its synchronous standbys, with a statement that fixes it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from patroni_clone.domain.diagnosis import CheckResult
+from patroni_clone.rules.reporting import local_commits
+from tests.support.api import member, view
+from tests.support.postgres import Member, connect, eventually, member_config, primary
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
+    with primary(member_config(tmp_path_factory.mktemp("settings"))) as running:
+        run(running, "ALTER SYSTEM SET synchronous_standby_names = 'absent'; SELECT pg_reload_conf()")
+        yield running
+
+
+def run(server: Member, statements: str) -> None:
+    for statement in statements.split(";"):
+        server.query(statement, options="-c synchronous_commit=local")
+
+
+def findings(server: Member) -> list[CheckResult]:
+    fields = local_commits.member_fields(server.server.observe().local_committers)
+    return list(local_commits.findings(view(members=(member("n0", **fields),))))
+
+
+def test_each_lowered_setting_is_named_and_its_remedy_works(server: Member) -> None:
+    causes = {
+        'role "Bulk Load" do': 'CREATE ROLE "Bulk Load"; ALTER ROLE "Bulk Load" SET synchronous_commit = \'No\'',
+        "role app in database": "CREATE ROLE app; ALTER ROLE app IN DATABASE postgres SET synchronous_commit=0",
+        "database template1": "ALTER DATABASE template1 SET synchronous_commit = local",
+        "ALTER ROLE ALL": "ALTER ROLE ALL SET synchronous_commit = off",
+        "ALTER SYSTEM": "ALTER SYSTEM SET synchronous_commit = off; SELECT pg_reload_conf()",
+    }
+    if server.server.runtime.major >= 100000:
+        causes["subscription feed in database postgres"] = (
+            f"CREATE SUBSCRIPTION feed CONNECTION 'host={server.settings.data_dir}' PUBLICATION p "
+            "WITH (connect = false); ALTER SUBSCRIPTION feed ENABLE"
+        )
+    run(server, "ALTER ROLE CURRENT_USER SET synchronous_commit = remote_apply")  # This hides the server's value.
+    server.server.runtime.close_sessions()
+    run(server, ";".join(causes.values()))
+    eventually(lambda: len(findings(server)) == len(causes))
+    found = findings(server)
+    assert [name for name in causes if not any(name in each.text + each.remedy for each in found)] == []
+    assert server.server.observe().waiting_sessions == 0
+    for finding in found:
+        run(server, finding.remedy.partition("run: ")[2])
+    eventually(lambda: not findings(server))
+
+
+def test_commits_are_not_known_to_wait_while_a_catalog_is_locked(server: Member) -> None:
+    eventually(lambda: server.server.observe().waiting_sessions)
+    with closing(connect(server.settings)) as session, session.cursor() as cursor:
+        cursor.execute("BEGIN; LOCK TABLE pg_db_role_setting")
+        eventually(lambda: not server.server.observe().waiting_sessions)
+        assert server.server.live_status(published=True).error is None
