@@ -457,6 +457,7 @@ class _Daemon:
         status = self._loop.status()
         server = status.server
         self._report_to_systemd(status)
+        self._peers.resolve_in_advance(status.cluster.members if status.cluster else ())
         settled = status.action is None and server.data_dir is DataDir.PRESENT and server.role is not Role.UNINITIALIZED
         # nothing is written into a directory that belongs to another cluster
         owner = status.cluster.initialize if status.cluster else None

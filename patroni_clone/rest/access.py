@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from urllib.parse import urlsplit
 
 from ..domain.cluster import Cluster
-from ..system.addresses import resolve
+from ..system.addresses import MEMBER_NAMES, UnknownAddress, resolve
 from ..system.httpclient import CERTIFICATE_WANTED, WRONG_PASSWORD
 from ..system.threads import start_thread
 from .commands import new_commands
@@ -116,7 +116,16 @@ class Access:
 
 
 def _member_addresses(view: Cluster | None) -> frozenset[Address]:
-    return frozenset(address for host in _member_hosts(view) for address in _resolve(host))
+    return frozenset(address for host in _member_hosts(view) for address in _resolve_member(host))
+
+
+def _resolve_member(host: str) -> frozenset[Address]:
+    """Like `_resolve`, but use the last known addresses if DNS is slow, because an election waits for this check."""
+    try:
+        return frozenset(filter(None, map(_address, MEMBER_NAMES.lookup(host, RESOLVE_SECONDS))))
+    except UnknownAddress as error:
+        logger.error("Failed to resolve %s: %s", host, error)
+        return frozenset()
 
 
 def _member_hosts(view: Cluster | None) -> set[str]:

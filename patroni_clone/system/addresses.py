@@ -107,3 +107,7 @@ class Names:
             self._due[host] = time.monotonic() + (self._good_seconds if found else self._retry_seconds)
             self._in_progress.discard(host)
             self._changed.notify_all()
+
+
+MEMBER_NAMES = Names(0.0, retry_seconds=0.0, wait_seconds=0.25)
+"""The host names of the members. Each connection looks its name up, but uses the last addresses if DNS is slow."""

@@ -33,6 +33,7 @@ from urllib3.exceptions import HTTPError, InsecureRequestWarning, ProtocolError,
 from .. import __version__
 from ..domain.timing import Deadline
 from ..domain.values import format_error, is_true, mapping_at
+from .addresses import MEMBER_NAMES
 from .tls import client_context, load_certificate
 
 MAX_ANSWER_BYTES = 16 << 20
@@ -47,6 +48,7 @@ CONNECT_SECONDS = 10.0
 IDLE_SECONDS = 10.0
 """A connection is not reused after this long, because it may lead nowhere by now. A member closes it after 15 s."""
 _MAX_POOLS = 100
+_FIRST_LOOKUP_SECONDS = 60.0
 
 
 class _Attempt(Struct):
@@ -267,11 +269,25 @@ class _Connection(HTTPConnection):
         assert isinstance(timeout, int | float)
         self.timeout = min(timeout, attempt.connect_timeout)
         try:
-            connected = super()._new_conn()
+            connected = self._connect_to_any_address()
         finally:
             self.timeout = timeout
         connected.settimeout(timeout)
         return connected
+
+    def _connect_to_any_address(self) -> socket.socket:
+        """Try the host's addresses in turn. urllib3 would wait for DNS, which often fails together with the DCS."""
+        name = self._dns_host
+        *first, last = MEMBER_NAMES.lookup(name, _FIRST_LOOKUP_SECONDS)
+        try:
+            for address in first:
+                self._dns_host = address
+                with suppress(HTTPError):
+                    return super()._new_conn()
+            self._dns_host = last
+            return super()._new_conn()
+        finally:
+            self._dns_host = name  # TLS verifies this name.
 
 
 class _TlsConnection(_Connection, HTTPSConnection):

@@ -20,6 +20,7 @@ from ..domain.model import Consent, FailsafePing, PeerAnswer, PgState, Role
 from ..domain.timing import TTL, Timing
 from ..domain.upgrading import Examination, read_examination, unexamined
 from ..domain.values import parse_int
+from .addresses import MEMBER_NAMES, UnknownAddress
 from .httpclient import ApiClient, ApiUnreachable, endpoint_url
 from .log_once import LogOnce
 from .reachable import is_silent
@@ -46,6 +47,7 @@ _RESEND_SECONDS = 0.5
 
 TCP doubles its pause with each lost packet, so a single connection can stall for longer than the lease.
 """
+_RESOLVE_INTERVAL_SECONDS = 30.0
 NAME_SECONDS = 3.0
 EXAMINE_SECONDS = 300.0
 """An upgrade check takes long, because the standby starts an empty server of the new major version."""
@@ -76,6 +78,8 @@ class Peers:
         self._scope: str | None = config.get("scope")
         self._pool = WorkerPool("peers", MAX_THREADS, MAX_WAITING, kept=FIRST_THREADS)
         self._failures = LogOnce(logger)
+        self._resolved_urls: set[str] = set()
+        self._resolved_at = 0.0
         self._pool.start()
 
     def reload(self, config: Mapping[str, Any]) -> None:
@@ -86,6 +90,16 @@ class Peers:
     def close(self) -> None:
         self._pool.close()
         self._client.close()
+
+    def resolve_in_advance(self, members: Sequence[Member]) -> None:
+        """Look up the members' host names in the background, so that failsafe mode and elections work without DNS."""
+        urls, now = {member.api_url for member in members if member.api_url}, time.monotonic()
+        if urls == self._resolved_urls and now < self._resolved_at + _RESOLVE_INTERVAL_SECONDS:
+            return
+        self._resolved_urls, self._resolved_at = urls, now
+        for url in urls:
+            with suppress(ValueError, UnknownAddress):
+                MEMBER_NAMES.lookup(urlsplit(url).hostname or "", 0.0)
 
     def ask(
         self, members: Sequence[Member], *, enough: Callable[[Mapping[str, PeerAnswer]], bool] | None = None

@@ -6,7 +6,7 @@ import selectors
 import socket
 from contextlib import ExitStack
 
-from .addresses import resolve
+from .addresses import MEMBER_NAMES, resolve
 
 _ATTEMPTS = 4
 
@@ -19,7 +19,7 @@ def is_silent(host: str, port: int, seconds: float) -> bool:
     try:
         with ExitStack() as stack:
             selector = stack.enter_context(selectors.PollSelector())
-            addresses = resolve(host, port)
+            addresses = [entry for ip in MEMBER_NAMES.lookup(host, seconds) for entry in resolve(ip, port)]
             for _ in range(_ATTEMPTS):
                 for family, kind, protocol, _name, address in addresses:
                     attempt = stack.enter_context(socket.socket(family, kind, protocol))

@@ -334,3 +334,24 @@ def test_client_gives_one_sentence() -> None:
         ApiClient({}).request("GET", f"http://127.0.0.1:{silent}/x", timeout=0.2)
     with pytest.raises(ApiUnreachable, match="'nonsense' is not an http or https URL"):
         ApiClient({}).request("GET", "nonsense", timeout=2)
+
+
+def test_a_known_member_is_reached_while_the_name_server_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    system, asked, released = socket.getaddrinfo, threading.Event(), threading.Event()
+
+    def answer_only_once(host: str, *arguments: Any, **options: Any) -> Any:
+        if host == "standby.test":
+            if asked.is_set():
+                released.wait()
+            asked.set()
+        return system("127.0.0.1", *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", answer_only_once)
+    with running(GivenNode(node_status())) as (_, port), contextlib.closing(Peers({"ttl": 8}, ask_seconds=20)) as peers:
+        members = [Member("n1", {"api_url": f"http://standby.test:{port}/patroni"})]
+        try:
+            peers.resolve_in_advance([*members, Member("n2", {"api_url": "http://["}), Member("n3")])
+            assert asked.wait(20)
+            assert peers.ask(members)["n1"].error is None
+        finally:
+            released.set()
