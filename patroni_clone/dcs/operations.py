@@ -263,13 +263,15 @@ class Dcs(DcsConnection, LeaderLock, StatusPublisher, InitializeKey, ClusterKeys
 
     # ---------------------------------------------------------------- /status and /failsafe
 
-    def publish_leader_state(self, status: Status | None, failsafe: Mapping[str, str] | None) -> None:
+    def publish_leader_state(self, status: Status | None, failsafe: Mapping[str, str] | None) -> bool:
         if status is not None:
             self.write_status(status)
         if failsafe is not None and failsafe != self._last_failsafe:
             text = compact_json(dict(failsafe))
             if self._best_effort(keys.FAILSAFE, lambda: self._put(keys.FAILSAFE, text)):
                 self._last_failsafe = dict(failsafe)
+                return True
+        return False
 
     def write_status(self, status: Status) -> bool:
         changed = self._changed_status(status)

@@ -105,10 +105,11 @@ class LeaderLock(ClusterReader, Protocol):
         now only if the DCS can do that in the same request."""
         ...
 
-    def publish_leader_state(self, status: Status | None, failsafe: Mapping[str, str] | None) -> None:
-        """Write `/status` and `/failsafe` if they have changed. Best effort.
+    def publish_leader_state(self, status: Status | None, failsafe: Mapping[str, str] | None) -> bool:
+        """Write `/status` and `/failsafe` if they have changed. Best effort. Return True if `/failsafe` was written.
 
         This can take seconds, so the caller should record a renewal of its lease first."""
+        ...
 
     def delete_leader(self, status: Status | None = None) -> bool:
         """Publish the last WAL position, and then release the leader lock if this member holds it. Best effort.

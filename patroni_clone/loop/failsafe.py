@@ -25,6 +25,8 @@ class FailsafeState:
         """True if the other members, not the DCS, have granted the current lease."""
         self.offered: Mapping[str, str] = {}
         """The members that any write to `/failsafe` may have listed, successful or not. All of them must consent."""
+        self.written = False
+        """True if the DCS has confirmed the write that followed the last `offer`."""
         self._ping: FailsafePing | None = None
         self._until = 0.0
         self._stop_before: CleanStop | None = None
@@ -64,5 +66,6 @@ class FailsafeState:
 
     def offer(self, members: Mapping[str, str] | None, stored: Mapping[str, str] | None) -> None:
         """Record that `members` are about to be written to `/failsafe`, whose last known value is `stored`."""
+        self.written = False
         if members is not None:
             self.offered = members if members == stored else {**self.offered, **members}

@@ -239,7 +239,7 @@ class Lease:
                 status = members = None
             result = self._send_renewal(view.leader, since, status, members)
             if result is Renewal.RENEWED:
-                self._dcs.publish_leader_state(status, members)
+                self._failsafe.written = self._dcs.publish_leader_state(status, members)
             return result
 
     def renew_while_stopping(self, leader: Leader | None) -> bool:

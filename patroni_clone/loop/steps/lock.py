@@ -31,6 +31,8 @@ def _renew(loop: Context, step: s.Renew, obs: m.Observation) -> m.Observation:
         # A running primary races for the lock like any member, on a new view. `reloaded` stays False, because the
         # rules that reload the view take further steps with it.
         return answered(loop.reload_view(replace(obs, lease_until=loop.state.lease.until)), reloaded=False)
+    if loop.state.failsafe.written and loop.state.view.failsafe is None:  # The DCS may fail before the next read.
+        loop.state.view = replace(loop.state.view, failsafe=step.failsafe)
     oldest = obs.cluster.min_version
     if step.status is not None and oldest is not None and oldest < (2, 1, 0):
         loop.parts.dcs.write_legacy_optime(step.status.optime)

@@ -101,6 +101,8 @@ def _candidacy(facts: Facts, member: Member) -> Candidacy:
         )
     leader = facts.cluster.leader_name
     free = replace(facts.cluster, leader=None, failover=facts.request or candidates.requested(facts.cluster))
+    if facts.request and leader and not facts.answer_of(leader).error:
+        free = replace(free, failsafe=None)  # The leader lists every candidate there before it steps down.
     then = _caught_up(facts) if facts.request and facts.request.leader and facts.request.site else facts
     if facts.request and facts.request.leader:  # The leader stops cleanly once the member has received all WAL.
         stop = CleanStop(then.answers[member.name].position, answer.timeline, (facts.request.leader, member.name))

@@ -463,3 +463,11 @@ def test_used_up_connections_are_named(clients: tuple[int, int], told: bool) -> 
 def test_damaged_rows_of_the_history_are_left_out() -> None:
     rows = ((), (1,), ("x", 5), (1, 5, "no recovery target specified"))
     assert timeline_ends(Cluster(history=History(rows))) == (HistoryLine(1, 5),)
+
+
+@pytest.mark.parametrize("candidate", [None, "n1"])
+def test_a_switchover_does_not_wait_until_failsafe_lists_a_new_candidate(candidate: str | None) -> None:
+    """The leader updates the list when it renews its lock, which it does before it steps down."""
+    cluster, dynamic = view(failsafe={"n0": "http://n0/patroni"}), {"failsafe_mode": True}
+    assert "n1" in explained(cluster, Failover("n0", candidate), dynamic=dynamic).able
+    assert explained(cluster, dynamic=dynamic).able == ()
