@@ -140,6 +140,8 @@ def _check_dcs(local: Mapping[str, Any]) -> Iterator[Finding]:
         for key in dcs.all_of:
             if section.get(key) is None:
                 yield error(f"{name}.{key}", None, "is not defined.")
+        if name == "raft" and section.get("partner_addrs") is None:
+            yield warning("raft.partner_addrs", None, "is not defined.", "list the other voters, if there are any")
     given = [name for name in KNOWN if isinstance(local.get(name), Mapping)]
     for name in given[1:]:
         reason = "takes precedence" if name == "kubernetes" else "comes first in the alphabet"
@@ -148,13 +150,13 @@ def _check_dcs(local: Mapping[str, Any]) -> Iterator[Finding]:
 
 def _addresses(local: Mapping[str, Any]) -> Iterator[Finding]:
     for path in _ADVERTISED:
-        host = _host(schema.lookup(local, path))
-        if host is not None and not is_advertisable(host):
+        value, remedy = schema.lookup(local, path), "use the address at which the other members reach this member"
+        host = _host(value)
+        if host in _NOT_ADVERTISED:
             forbidden = ", ".join(f'"{name}"' for name in _NOT_ADVERTISED)
-            text = f"didn't pass validation: must not contain {forbidden}"
-            yield error(
-                path, schema.lookup(local, path), text, "use the address at which the other members reach this member"
-            )
+            yield error(path, value, f"didn't pass validation: must not contain {forbidden}", remedy)
+        elif host is not None and not is_advertisable(host):
+            yield warning(path, value, "is a loopback address, which other machines cannot reach", remedy)
     for path in ("restapi.listen", "postgresql.listen"):
         value = schema.lookup(local, path)
         hosts = (_host(value) or "").split(",")
