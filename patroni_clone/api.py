@@ -124,6 +124,7 @@ class RestApi:
         listener = bind(settings)
         self._bound_host = listener.getsockname()[0] if settings.host else ""
         self._server = HttpServer(listener, self._route, Encoder(settings.server, settings.extra_headers), context)
+        self._server.timeouts = settings.timeouts
         for pool in self._pools.values():
             pool.start()
         self._server.start()
@@ -150,7 +151,7 @@ class RestApi:
             self._warn_if_open()
         self._access = Access(settings)
         self._forwarder.reload(config)
-        server.context = context
+        server.context, server.timeouts = context, settings.timeouts
         server.encoder = Encoder(settings.server, settings.extra_headers)
         return failures
 

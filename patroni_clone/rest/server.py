@@ -39,10 +39,7 @@ from .http import (
 
 logger = logging.getLogger(__name__)
 
-REQUEST_SECONDS = 10.0
-"""The time allowed from the start of a connection to the end of its request, including the TLS handshake."""
-RESPONSE_SECONDS = 10.0
-"""The time allowed for the client to read the whole response."""
+REQUEST_SECONDS = RESPONSE_SECONDS = 10.0
 IDLE_SECONDS = 15.0
 """The time allowed for the next request on a keep-alive connection."""
 DRAIN_SECONDS = 2.0
@@ -60,6 +57,14 @@ _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _IN, _OUT = select.EPOLLIN, select.EPOLLOUT
 _BUSY = error_page(503, "too many requests are waiting; try again later")
 _UNEXPECTED = error_page(500, "unexpected error; see the log of this member")
+
+
+class Timeouts(Struct, frozen=True):
+    """The seconds that a client has for the TLS handshake, for sending its request, and for reading the response."""
+
+    handshake: float = REQUEST_SECONDS
+    request: float = REQUEST_SECONDS
+    response: float = RESPONSE_SECONDS
 
 
 class Deferred(Struct, frozen=True):
@@ -119,7 +124,7 @@ class Connection:
 class HttpServer:
     """Accepts connections on `listener` and answers their requests with `route`.
 
-    `encoder`, `context` and the listener may be replaced at any time.
+    `encoder`, `context`, `timeouts` and the listener may be replaced at any time.
     """
 
     def __init__(
@@ -127,6 +132,7 @@ class HttpServer:
     ) -> None:
         self.encoder = encoder
         self.context = context
+        self.timeouts = Timeouts()
         self._listener = listener
         self._route = route
         self._poll = select.epoll()
@@ -267,7 +273,8 @@ class HttpServer:
                 logger.debug("connection from %s was lost: %s", peer, error)
                 sock.close()
                 return
-        connection = Connection(sock, peer, time.monotonic() + REQUEST_SECONDS, tls=context is not None)
+        timeout = self.timeouts.request if context is None else self.timeouts.handshake
+        connection = Connection(sock, peer, time.monotonic() + timeout, tls=context is not None)
         self._connections[connection.fd] = connection
         self._advance(connection)
 
@@ -341,6 +348,7 @@ class HttpServer:
             sock.do_handshake()
             connection.certified = bool(sock.getpeercert(binary_form=True))
         connection.state = State.READ
+        connection.deadline = time.monotonic() + self.timeouts.request
 
     def _read(self, connection: Connection) -> None:
         if connection.buffer:
@@ -475,7 +483,7 @@ class HttpServer:
         connection.out = memoryview(self.encoder.encode(response, keep_alive=connection.keep_alive))
         connection.state = State.WRITE
         now = time.monotonic()
-        connection.deadline = now + RESPONSE_SECONDS
+        connection.deadline = now + self.timeouts.response
         if logger.isEnabledFor(logging.DEBUG):
             latency = 1000 * (now - connection.received_at)
             line, status = connection.request_line, response.status

@@ -13,6 +13,7 @@ from .. import __version__
 from ..config.section import Section, default_of
 from ..domain.key import Key
 from ..domain.values import join_host_port, parse_int, split_host_port
+from .server import Timeouts
 
 logger = logging.getLogger(__name__)
 
@@ -56,6 +57,7 @@ class Settings:
     commands_without_authentication: bool = False
     backlog: int = BACKLOG
     threads: int = MIN_THREADS
+    timeouts: Timeouts = field(default_factory=Timeouts)
 
     @property
     def address(self) -> str:
@@ -96,6 +98,7 @@ def read_settings(restapi: Mapping[str, Any]) -> Settings:
         server=_server_header(values["server_tokens"]),
         backlog=values["request_queue_size"],
         threads=values["thread_pool_size"],
+        timeouts=Timeouts(values["handshake_timeout"], values["request_timeout"], values["request_timeout"]),
     )
 
 

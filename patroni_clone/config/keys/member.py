@@ -111,6 +111,11 @@ RESTAPI = (
         environment=True),
     Key("restapi.thread_pool_size", "integer", 5, "number of threads for slow requests", reload="restart", minimum=5,
         environment=True),
+    Key("restapi.handshake_timeout", "integer", 10, "number of seconds that a client has for the TLS handshake",
+        minimum=1, environment=True),
+    Key("restapi.request_timeout", "integer", 10,
+        "number of seconds that a client has to send its request, and again to read the response", minimum=1,
+        environment=True),
     Key("restapi.server_tokens", "text", "original", "content of the Server header",
         choices=("original", "minimal", "productonly"), environment=True),
 )  # fmt: skip

@@ -294,11 +294,16 @@ def test_bad_verify_client(node: GivenNode, ca: CertificateAuthority, caplog: py
     assert 'Bad value in the "restapi.verify_client": maybe' in caplog.messages
 
 
-def test_silent_tls_peers_and_plain_clients(
-    node: GivenNode, ca: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("patroni_clone.rest.server.REQUEST_SECONDS", 600.0)  # who waits for them waits too long
-    with running(node, **secured(ca)) as (_api, port):
+def test_a_reload_applies_the_handshake_timeout(node: GivenNode, ca: CertificateAuthority) -> None:
+    section = {**secured(ca), "handshake_timeout": 600, "request_timeout": 600}
+    with running(node, **section) as (api, port):
+        api.reload({"restapi": {**section, "listen": f"127.0.0.1:{port}", "handshake_timeout": 1}})
+        with socket.create_connection(("127.0.0.1", port), timeout=9) as silent:
+            assert silent.recv(1) == b""
+
+
+def test_silent_tls_peers_and_plain_clients(node: GivenNode, ca: CertificateAuthority) -> None:
+    with running(node, **secured(ca), handshake_timeout=600, request_timeout=600) as (_api, port):
         idle = [socket.create_connection(("127.0.0.1", port)) for _ in range(20)]
         context = client_context(ca)
         for sock in idle[:5]:

@@ -23,7 +23,8 @@ ESTABLISHED = b"\1"
 @pytest.fixture(scope="module")
 def server() -> Iterator[tuple[GivenNode, int]]:
     node = LivingNode(node_status(Role.PRIMARY, lock=True))
-    with running(node, http_extra_headers={"X-One": "1"}, https_extra_headers={"X-Two": "2"}) as (_api, port):
+    headers = {"http_extra_headers": {"X-One": "1"}, "https_extra_headers": {"X-Two": "2"}}
+    with running(node, request_timeout=600, **headers) as (_api, port):
         yield node, port
 
 
@@ -142,10 +143,7 @@ def test_server_tokens(tokens: str, header: str) -> None:
         assert (call(port, "GET", "/patroni").header("Server") or "").startswith(header)
 
 
-def test_silent_and_half_requests_do_not_disturb(
-    server: tuple[GivenNode, int], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server_module, "REQUEST_SECONDS", 600.0)  # who waits for them waits too long
+def test_silent_and_half_requests_do_not_disturb(server: tuple[GivenNode, int]) -> None:
     port = server[1]
     idle = [socket.create_connection(("127.0.0.1", port)) for _ in range(40)]
     try:
@@ -158,13 +156,10 @@ def test_silent_and_half_requests_do_not_disturb(
             sock.close()
 
 
-def test_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_module, "REQUEST_SECONDS", 0.3)
-    with running(LivingNode(node_status(Role.PRIMARY, lock=True, cluster=None))) as (_api, port):
+def test_deadlines() -> None:
+    with running(LivingNode(node_status(Role.PRIMARY, lock=True, cluster=None)), request_timeout=1) as (_api, port):
         assert exchange(port, b"GET / HT") == b""
         assert exchange(port, b"") == b""
-        monkeypatch.setattr(server_module, "REQUEST_SECONDS", 60.0)
-        monkeypatch.setattr(server_module, "RESPONSE_SECONDS", 0.3)
         with socket.socket() as slow:  # asks for more than socket buffers hold, and does not read
             slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2048)
             slow.connect(("127.0.0.1", port))
