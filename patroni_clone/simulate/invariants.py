@@ -24,6 +24,7 @@ from ..rules.steps import (
     GracefulDemote,
     Promote,
     RecoverCrash,
+    RestartServer,
     RewindFrom,
     StartPrimary,
     StartStandby,
@@ -250,10 +251,11 @@ def cycle_ended(world: World, node: Node) -> None:
         world.fail(f"{node.name} leads without its watchdog")
 
 
-def giving_way(world: World, node: Node, planned: int = 0) -> None:
+def giving_way(world: World, node: Node, planned: int = 0, requested: bool = False) -> None:
     """Check that a leader steps down only for a real fault, never for slowness, and that leaders do not flap.
 
-    `planned` is the number of leader changes that do not lengthen the timeout."""
+    `planned` is the number of leader changes that do not lengthen the timeout. None of them does if the server hangs
+    in a shutdown that an operator has `requested`, because its clients are already disconnected."""
     now, disk = world.kernel.now, node.disk
     dynamic = Dynamic(world.dynamic)
     crashed = disk.all_crashes >= dynamic.unable_crashes
@@ -264,7 +266,7 @@ def giving_way(world: World, node: Node, planned: int = 0) -> None:
     least = dynamic.unable_after / 2 * 2.0 ** (changes - 1)
     if disk.kind == "full":  # the successor has disk space, and there is no waiting for a server that is down
         least = min(least, dynamic.unable_after) if node.server.alive else 0.0
-    if changes > 1 and led < least and not crashed and node.server.role is Role.PRIMARY:
+    if changes > 1 and led < least and not (crashed or requested) and node.server.role is Role.PRIMARY:
         world.fail(f"{node.name} gives way after {led:.0f} s, and {changes} others have done so within the hour")
 
 
@@ -278,7 +280,8 @@ def decided(world: World, node: Node, obs: Observation, decision: Decision) -> N
         if after_crash or isinstance(step, Demote):
             node.disk.replaced_after_crash = after_crash
         if isinstance(procedure, StepDown) and not after_crash:
-            giving_way(world, node, len(obs.cluster.status.planned_stops or ()))
+            requested = obs.action is not None and obs.action.kind in (GracefulDemote, RestartServer)
+            giving_way(world, node, len(obs.cluster.status.planned_stops or ()), requested)
         promotes = isinstance(step, Begin) and isinstance(step.procedure, Promote)
         if promotes and any(disk_space.free < obs.vitals.wal_segment for disk_space in obs.vitals.rooms.values()):
             world.fail(f"{node.name} is promoted although its disk is known to be full")

@@ -19,7 +19,7 @@ from patroni_clone.simulate.machine import SimNode
 from patroni_clone.simulate.world import World
 from tests.support.simulation.cluster import candidate, leader, others, paused, settled, until_led
 
-from .search import harm
+from .search import assert_detected
 
 RECOVERY = 40.0
 CRASHES = ("crash", "crash_backend")
@@ -248,7 +248,9 @@ def test_a_statement_that_crashes_every_server_does_not_move_the_primary_forever
 
 def test_the_simulation_finds_a_failover_that_trusts_an_asynchronous_standby(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(crash_failover.sync, "commits_are_replicated", lambda obs: True)
-    harm(Plan(mode="crash"), "an_asynchronous_standby_is_trusted", "no standby has all its commits")
+    assert_detected(
+        Plan(mode="crash"), "an_asynchronous_standby_is_trusted", "no standby has all its commits", monkeypatch
+    )
 
 
 def test_without_probes_the_primary_recovers_because_nothing_would_end_repeated_failovers() -> None:

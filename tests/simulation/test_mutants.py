@@ -35,22 +35,22 @@ from patroni_clone.rules.replication import quorum, sync, sync_standbys
 from patroni_clone.rules.replication.quorum import Published, Required
 from patroni_clone.rules.reporting import status
 from patroni_clone.rules.startup import divergence
-from patroni_clone.rules.steps import Decision, GracefulDemote, Log, Promote, done
+from patroni_clone.rules.steps import Decision, GracefulDemote, Promote, done
 from patroni_clone.simulate.__main__ import Plan
 from patroni_clone.simulate.process import SimProcess
 from patroni_clone.simulate.watchdogs import SimWatchdog
 from tests.support.simulation.mutants import Case, Mutant, Patch
 
-from .search import harm
+from .search import LOST_COMMIT, TWO_PRIMARIES, assert_detected
 
 CASES: list[Case] = []
 
 
-def mutant(mode: str = "async", focus: str | None = None) -> Callable[[Mutant], Mutant]:
-    """Registers a broken rule. `focus`: the fault that the rule is for."""
+def mutant(mode: str = "async", focus: str | None = None, *, breaks: str) -> Callable[[Mutant], Mutant]:
+    """Register a mutant; see `Case`."""
 
     def register(function: Mutant) -> Mutant:
-        CASES.append(Case(function, mode, focus))
+        CASES.append(Case(function, breaks, mode, focus))
         return function
 
     return register
@@ -59,7 +59,7 @@ def mutant(mode: str = "async", focus: str | None = None) -> Callable[[Mutant], 
 # ------------------------------------------------------------------------------------------------- the lock
 
 
-@mutant()
+@mutant(breaks="promotes without holding the lock")
 def promote_without_lock(patch: Patch) -> None:
     """Whoever lost the race is promoted all the same, though somebody else has announced that timeline."""
     patch.setattr(Dcs, "announce_timeline", lambda *_: True)
@@ -68,13 +68,13 @@ def promote_without_lock(patch: Patch) -> None:
     patch.setattr(Lease, "fresh", True)
 
 
-@mutant(focus="promotion_frozen")
+@mutant(focus="promotion_frozen", breaks="promotes without holding the lock")
 def stale_lease_at_promotion(patch: Patch) -> None:
     """What was confirmed before a pause of any length counts when the server is promoted."""
     patch.setitem(procedures._ALLOWED, Promote, lambda state: True)
 
 
-@mutant()
+@mutant(breaks="stays a primary although it cannot reach")
 def stays_primary_without_dcs(patch: Patch) -> None:
     def row(obs: m.Observation) -> Decision | None:
         return done("never mind") if obs.dcs_error is not None else None
@@ -82,22 +82,23 @@ def stays_primary_without_dcs(patch: Patch) -> None:
     patch.setattr(cycle, "ROWS", tuple(row if r is cycle._dcs_unavailable else r for r in cycle.ROWS))
 
 
-@mutant()
+@mutant(focus="done_by_hand", breaks="take writes after the end of the pause")
 def stays_primary_without_lock(patch: Patch) -> None:
     leader_known = cycle._leader_known
-    patch.setattr(cycle, "_leader_known", lambda obs: done("never mind"))
-    patch.setattr(
-        cycle, "ROWS", (*cycle.ROWS[:-1], lambda obs: done("never mind") if not obs.owner else leader_known(obs))
-    )
+
+    def row(obs: m.Observation) -> Decision | None:
+        return done("never mind") if obs.server.primary and not obs.owner else leader_known(obs)
+
+    patch.setattr(cycle, "ROWS", (*cycle.ROWS[:-1], row))
 
 
-@mutant(focus="woken_late")
+@mutant(focus="woken_late", breaks="hold a valid lease")
 def refused_renewal_ignored(patch: Patch) -> None:
     original = Dcs.renew_lock
     patch.setattr(Dcs, "renew_lock", lambda dcs, *args: original(dcs, *args) or RenewalTiming())
 
 
-@mutant()
+@mutant(breaks="hold a valid lease")
 def lease_kept_after_the_release(patch: Patch) -> None:
     original = Lease.release
 
@@ -112,12 +113,12 @@ def lease_kept_after_the_release(patch: Patch) -> None:
     patch.setattr(Lease, "drop", lambda lease: None)
 
 
-@mutant()
+@mutant(breaks="has its shutdown checkpoint")
 def released_before_the_checkpoint_arrived(patch: Patch) -> None:
     patch.setattr(handover, "wait_for_catchup", lambda state, lsn, **_: ("somebody",))
 
 
-@mutant()
+@mutant(breaks="while clients can commit")
 def released_before_the_stop(patch: Patch) -> None:
     """A switchover gives up the lock first and stops the server afterwards."""
     original = demotion.graceful_demote
@@ -132,19 +133,19 @@ def released_before_the_stop(patch: Patch) -> None:
 # ------------------------------------------------------------------------------------------------- who may have it
 
 
-@mutant()
+@mutant(breaks="although it lags")
 def lag_ignored(patch: Patch) -> None:
     original = leader_race.run
     patch.setattr(leader_race, "run", lambda obs, members, *, lag_test=True: original(obs, members, lag_test=False))
 
 
-@mutant()
+@mutant(breaks="that it has more WAL")
 def positions_ignored(patch: Patch) -> None:
     """A member that is ahead of me does not matter."""
     patch.setattr(positions, "ahead_reason", lambda obs, name, answer: None)
 
 
-@mutant(focus="key_lost")
+@mutant(focus="key_lost", breaks="that it is a primary")
 def living_primary_ignored(patch: Patch) -> None:
     original = leader_race._compare
 
@@ -156,20 +157,20 @@ def living_primary_ignored(patch: Patch) -> None:
     patch.setattr(still_writing, "check_last_leader", lambda obs: None)
 
 
-@mutant()
+@mutant(breaks="its tag nofailover")
 def nofailover_ignored(patch: Patch) -> None:
     original = election.evaluate
     patch.setattr(election, "evaluate", lambda obs: original(replace(obs, tags=Tags({}))))
 
 
-@mutant("standby")
+@mutant("standby", breaks="promotes in a standby cluster")
 def standby_leader_promoted(patch: Patch) -> None:
     """Who holds the lock of a standby cluster becomes a primary."""
-    patch.setattr(standby_cluster, "lead", lambda obs, message: leading.enforce_primary(obs, message, message))
+    patch.setattr(standby_cluster, "lead", lambda obs, message, **_: leading.enforce_primary(obs, message, message))
     patch.setitem(procedures._ALLOWED, Promote, lambda state: True)
 
 
-@mutant(focus="primary_left_behind")
+@mutant(focus="primary_left_behind", breaks="a primary on timeline")
 def old_timeline_of_a_primary_ignored(patch: Patch) -> None:
     patch.setattr(running_primary, "evaluate", lambda obs: Verdict(True))
 
@@ -177,12 +178,12 @@ def old_timeline_of_a_primary_ignored(patch: Patch) -> None:
 # ------------------------------------------------------------------------------------------------- divergence
 
 
-@mutant()
+@mutant(breaks="does not stream from")
 def divergence_unchecked(patch: Patch) -> None:
     patch.setattr(divergence, "verdict", lambda facts: (Rewind.NOT_NEED, "never mind"))
 
 
-@mutant(focus="promotion_frozen")
+@mutant(focus="promotion_frozen", breaks="exists twice")
 def announced_timeline_ignored(patch: Patch) -> None:
     """A promotion uses the number of a timeline that a leader has begun, and had no time to tell in /history."""
     original = history.used_timelines
@@ -197,18 +198,19 @@ def announced_timeline_ignored(patch: Patch) -> None:
 # ------------------------------------------------------------------------------------------------- the watchdog
 
 
-@mutant()
+@mutant(breaks="without its watchdog")
 def watchdog_not_armed(patch: Patch) -> None:
-    patch.setattr(leading, "ActivateWatchdog", lambda: Log("never mind"))
+    act_as_leader = leading._act_as_leader
+    patch.setattr(leading, "_act_as_leader", lambda obs: act_as_leader(replace(obs, watchdog_running=True)))
     original = leading.enforce_primary
 
-    def enforce(obs: m.Observation, *messages: str) -> Decision:
-        return original(replace(obs, watchdog_running=True), *messages)
+    def enforce(obs: m.Observation, *messages: str, idle: bool = False) -> Decision:
+        return original(replace(obs, watchdog_running=True), *messages, idle=idle)
 
     patch.setattr(leading, "enforce_primary", enforce)
 
 
-@mutant()
+@mutant(breaks="the watchdog stops")
 def watchdog_not_fed(patch: Patch) -> None:
     original = SimWatchdog.keepalive
     patch.setattr(
@@ -216,7 +218,7 @@ def watchdog_not_fed(patch: Patch) -> None:
     )
 
 
-@mutant(focus="freeze")
+@mutant(focus="freeze", breaks=TWO_PRIMARIES)
 def watchdog_fed_from_the_end_of_a_renewal(patch: Patch) -> None:
     """However long the renewal took, and whatever the DCS has made of it, the guardian waits for longer than ttl."""
     original = SimWatchdog._feed
@@ -226,7 +228,7 @@ def watchdog_fed_from_the_end_of_a_renewal(patch: Patch) -> None:
 # ------------------------------------------------------------------------------------------------- replication
 
 
-@mutant("sync")
+@mutant("sync", breaks=LOST_COMMIT)
 def no_longer_required_but_still_published(patch: Patch) -> None:
     """A standby leaves synchronous_standby_names before it leaves /sync."""
     original = sync.one_by_one
@@ -237,31 +239,32 @@ def no_longer_required_but_still_published(patch: Patch) -> None:
     patch.setattr(sync, "one_by_one", one_by_one)
 
 
-@mutant("sync")
+@mutant("sync", breaks=LOST_COMMIT)
 def published_before_it_is_required(patch: Patch) -> None:
     """A standby comes into /sync before it comes into synchronous_standby_names."""
     original = sync.one_by_one
 
     def one_by_one(published: Published, required: Required | None, wanted: Required, have: Any) -> Any:
-        move = original(published, required, wanted, have)
-        return Published(wanted.names) if move is not None and wanted.names - published.voters else move
+        if published.voters != wanted.names:
+            return Published(wanted.names)
+        return wanted if required != wanted else original(published, required, wanted, have)
 
     patch.setattr(sync, "one_by_one", one_by_one)
 
 
-@mutant("sync", focus="long_checkpoint")
+@mutant("sync", focus="long_checkpoint", breaks=LOST_COMMIT)
 def published_before_commits_wait_for_it(patch: Patch) -> None:
     mark = sync_standbys._mark
     patch.setattr(sync_standbys, "_mark", lambda obs: mark(replace(obs, server=replace(obs.server, deaf=False))))
 
 
-@mutant("quorum")
+@mutant("quorum", breaks=LOST_COMMIT)
 def quorum_narrowed_before_the_gate(patch: Patch) -> None:
     original = quorum.next_move
     patch.setattr(quorum, "next_move", lambda p, required, wanted, have: original(p, required, wanted, wanted.names))
 
 
-@mutant("quorum")
+@mutant("quorum", breaks=LOST_COMMIT)
 def required_before_the_voters_are_widened(patch: Patch) -> None:
     original = quorum.next_move
 
@@ -271,7 +274,7 @@ def required_before_the_voters_are_widened(patch: Patch) -> None:
     patch.setattr(quorum, "next_move", next_move)
 
 
-@mutant("quorum")
+@mutant("quorum", breaks=LOST_COMMIT)
 def votes_not_counted(patch: Patch) -> None:
     original = leader_race._compare
 
@@ -282,7 +285,7 @@ def votes_not_counted(patch: Patch) -> None:
     patch.setattr(leader_race, "_compare", compare)
 
 
-@mutant("quorum", focus="power_cut")
+@mutant("quorum", focus="power_cut", breaks=LOST_COMMIT)
 def votes_of_who_still_replays(patch: Patch) -> None:
     """A standby that has just started votes by the position it has replayed, though it has more."""
     original = leader_race._compare
@@ -301,7 +304,7 @@ def votes_of_who_still_replays(patch: Patch) -> None:
     patch.setattr(cycle, "ROWS", tuple(vote if row is quorum_barrier.vote else row for row in cycle.ROWS))
 
 
-@mutant("sync")
+@mutant("sync", breaks=LOST_COMMIT)
 def anybody_takes_over(patch: Patch) -> None:
     """Who is not in /sync races as well."""
     original = election.evaluate
@@ -312,7 +315,7 @@ def anybody_takes_over(patch: Patch) -> None:
     patch.setattr(election, "evaluate", healthiest)
 
 
-@mutant("sync", focus="failover")
+@mutant("sync", focus="failover", breaks=LOST_COMMIT)
 def forced_failover_counts_before_its_promotion(patch: Patch) -> None:
     """Who was told to take over without every commit is named in /sync although it may never be promoted."""
     original = election_on_request.evaluate
@@ -340,17 +343,17 @@ def _unpaused(patch: Patch, row: Callable[[m.Observation], Any]) -> None:
     patch.setattr(cycle, "ROWS", tuple(_without("pause", row) if r is row else r for r in cycle.ROWS))
 
 
-@mutant(focus="pause")
+@mutant(focus="pause", breaks="in pause: Start")
 def servers_started_in_pause(patch: Patch) -> None:
     _unpaused(patch, cycle._server_down)
 
 
-@mutant(focus="pause")
+@mutant(focus="pause", breaks="in pause: Promote")
 def anybody_is_promoted_in_pause(patch: Patch) -> None:
     _unpaused(patch, cycle._unlocked)
 
 
-@mutant(focus="done_by_hand")
+@mutant(focus="done_by_hand", breaks="does not get the lock")
 def a_stopped_server_keeps_the_lock_in_pause(patch: Patch) -> None:
     """Whoever is promoted by hand in its place is never promoted."""
     original = cycle._server_down
@@ -361,7 +364,7 @@ def a_stopped_server_keeps_the_lock_in_pause(patch: Patch) -> None:
     patch.setattr(cycle, "ROWS", tuple(row if r is original else r for r in cycle.ROWS))
 
 
-@mutant(focus="failover")
+@mutant(focus="failover", breaks="by the same request")
 def requests_are_carried_out_again(patch: Patch) -> None:
     """The request for a failover is not removed."""
     original = Dcs.manual_failover
@@ -372,7 +375,7 @@ def requests_are_carried_out_again(patch: Patch) -> None:
     patch.setattr(Dcs, "manual_failover", manual_failover)
 
 
-@mutant(focus="primary_left_behind")
+@mutant(focus="primary_left_behind", breaks="before its checkpoint")
 def rewound_before_the_checkpoint(patch: Patch) -> None:
     """Standbys are not told that the new leader has still to write it."""
     original = ha.record
@@ -383,14 +386,14 @@ def rewound_before_the_checkpoint(patch: Patch) -> None:
     patch.setattr(ha, "record", record)
 
 
-@mutant()
+@mutant(breaks="drops the replication slot")
 def slots_dropped_by_a_new_leader(patch: Patch) -> None:
     """A standby does not remember who was there: the member key of the leader before expires with its lock."""
     original = status.slots_seen
     patch.setattr(status, "slots_seen", lambda obs: original(obs) if obs.owner else {})
 
 
-@mutant("strict")
+@mutant("strict", breaks="that no standby has")
 def strictness_ignored(patch: Patch) -> None:
     """Commits wait for nobody when there is no standby."""
     for name in ("next_change", "before_promotion", "names_for_new_cluster"):
@@ -401,4 +404,4 @@ def strictness_ignored(patch: Patch) -> None:
 def test_mutant_is_found(case: Case, monkeypatch: Patch) -> None:
     case.mutant(monkeypatch)
     plan = Plan(mode=case.mode, minutes=10, focus=case.focus)
-    print(harm(plan, case.mutant.__name__).problem)
+    assert_detected(plan, case.mutant.__name__, case.breaks, monkeypatch)

@@ -17,39 +17,39 @@ from patroni_clone.rules.steps import Decision
 from patroni_clone.simulate.__main__ import Plan
 from tests.support.simulation.mutants import Case, Patch
 
-from .search import harm
+from .search import assert_detected
 
 CASES: list[Case] = []
 
 
-def mutant(focus: str, mode: str = "unable") -> Any:
-    """Registers a broken rule, and the fault that it fails with."""
+def mutant(focus: str, mode: str = "unable", *, breaks: str) -> Any:
+    """Register a mutant; see `Case`."""
 
     def register(function: Any) -> Any:
-        CASES.append(Case(function, mode, focus))
+        CASES.append(Case(function, breaks, mode, focus))
         return function
 
     return register
 
 
-@mutant("unable_leader")
+@mutant("unable_leader", breaks="while clients can commit")
 def released_before_the_server_is_killed(patch: Patch) -> None:
     """The disk answers a moment later, and clients get their commits acknowledged."""
     patch.setattr(stepping_down, "_kill_server", lambda state, task: True)
 
 
-@mutant("unable_leader")
+@mutant("unable_leader", breaks="has killed a server that hung")
 def killed_although_nobody_has_the_rest(patch: Patch) -> None:
     patch.setattr(stepping_down, "wait_for_catchup", lambda state, end, seconds: ("n1", "n2", "n3"))
 
 
-@mutant("scarce_room")
+@mutant("scarce_room", breaks="with as little room")
 def disk_space_of_the_candidate_ignored(patch: Patch) -> None:
     """The next leader has as little disk space as the last one."""
     patch.setattr(assessment, "has_ample_space", lambda rooms, wal_segment: True)
 
 
-@mutant("disk_trouble")
+@mutant("disk_trouble", breaks="known to be full")
 def promoted_on_a_full_disk(patch: Patch) -> None:
     original = rules.decide
 
@@ -61,12 +61,12 @@ def promoted_on_a_full_disk(patch: Patch) -> None:
     patch.setattr(rules, "decide", decide)
 
 
-@mutant("unable_leader")
+@mutant("unable_leader", breaks="within the hour")
 def timeout_never_doubled(patch: Patch) -> None:
     patch.setattr(assessment, "_changes", lambda obs: 0)
 
 
-@mutant("slow_disks")
+@mutant("slow_disks", breaks="its disk is slow")
 def a_late_success_does_not_count(patch: Patch) -> None:
     """A disk that is slow looks like one that hangs."""
     original = ProbeHistory.succeeded
@@ -84,4 +84,4 @@ def a_late_success_does_not_count(patch: Patch) -> None:
 def test_mutant_is_found(case: Case, monkeypatch: Patch) -> None:
     case.mutant(monkeypatch)
     plan = Plan(mode=case.mode, minutes=10, focus=case.focus)
-    print(harm(plan, case.mutant.__name__).problem)
+    assert_detected(plan, case.mutant.__name__, case.breaks, monkeypatch)

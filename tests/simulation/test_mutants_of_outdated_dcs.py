@@ -6,7 +6,7 @@ from patroni_clone.rules.failover import outdated_dcs
 from patroni_clone.rules.startup import bootstrap
 from patroni_clone.simulate.__main__ import Plan
 
-from .search import harm
+from .search import assert_detected
 
 
 def an_unpublished_clean_stop_counts_as_a_crash(patch):
@@ -41,4 +41,4 @@ MUTANTS = (
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_mutant_is_found(mutant, monkeypatch):
     plan, expected = mutant(monkeypatch)
-    print(harm(plan, mutant.__name__, expected).problem)
+    assert_detected(plan, mutant.__name__, expected, monkeypatch)

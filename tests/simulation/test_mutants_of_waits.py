@@ -19,7 +19,7 @@ from patroni_clone.rules.startup import reason_to_keep
 from patroni_clone.simulate import excuses, world
 from patroni_clone.simulate.__main__ import Plan
 
-from .search import harm
+from .search import assert_detected
 
 Patch = pytest.MonkeyPatch
 
@@ -93,7 +93,7 @@ MUTANTS = (
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_mutant_is_found(mutant, monkeypatch: Patch) -> None:
     plan, expected = mutant(monkeypatch)
-    print(harm(plan, mutant.__name__, expected).problem)
+    assert_detected(plan, mutant.__name__, expected, monkeypatch)
 
 
 def test_the_manual_admits_every_excuse() -> None:

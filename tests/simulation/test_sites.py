@@ -9,7 +9,7 @@ from patroni_clone.rules.failover import candidates, leader_race, precedence
 from patroni_clone.rules.replication import cross_site
 from patroni_clone.simulate.__main__ import Plan, run
 
-from .search import harm
+from .search import assert_detected
 
 Patch = pytest.MonkeyPatch
 SITES = Plan(nodes=4, sites=True)
@@ -74,7 +74,7 @@ MUTANTS = (
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_mutant_is_found(mutant, monkeypatch: Patch) -> None:
     plan, expected = mutant(monkeypatch)
-    print(harm(plan, mutant.__name__, expected).problem)
+    assert_detected(plan, mutant.__name__, expected, monkeypatch)
 
 
 @pytest.mark.parametrize("mode", ["async", "sync", "strict", "quorum", "failsafe", "standby"])

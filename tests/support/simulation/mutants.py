@@ -14,5 +14,8 @@ Mutant = Callable[[Patch], None]
 @dataclass(frozen=True)
 class Case:
     mutant: Mutant
+    breaks: str
+    """A part of the message of the invariant that the mutant must violate."""
     mode: str = "async"
     focus: str | None = None
+    """The fault that the rule protects against."""
