@@ -33,6 +33,7 @@ from ..domain.parameter import Catalogue
 from ..domain.ports import CriticalTask
 from ..domain.timing import Timing
 from .configuration import Configuration, recovery
+from .configuration.parameters import manages_standby_slots
 from .copies.bootstrap import Bootstrapper
 from .copies.rewind import Rewinder
 from .detach import detach
@@ -214,6 +215,7 @@ class Postgresql:
         names = ("primary", "replica", "standby_leader")
         keys = ("parameters", "pg_hba", "pg_ident")
         other = "idle_replication_slot_timeout" in {str(name).lower() for name in self.settings.parameters}
+        other = other or manages_standby_slots(self.settings)
         return other or any(self.settings.role_section(key, name) for key in keys for name in names)
 
     # -- configuration
@@ -366,7 +368,7 @@ class Postgresql:
             self._release_timelines()
             return False
         section = self.runtime.config_role
-        with self._logical_slots.halted():
+        with self._logical_slots.halted(), self.configuration.promotion():
             self._slots.keep_for_rewind(self._queries.run_before_promotion)
             promoted = promotion.promote(self.runtime, wait_seconds, task)
         if not promoted:

@@ -450,18 +450,17 @@ def test_no_server_runs_without_the_encryption_that_is_configured(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Other parameters that would keep it from starting are left out."""
-    wrong = {"shared_preload_libraries": "no_such_library", "unix_socket_group": "nobody knows", "huge_pages": "on"}
+    wrong = {"unix_socket_group": "nobody knows", "huge_pages": "on"}
     config = member_config(tmp_path, parameters={"ssl": "on", **wrong})
     with primary(config, start=False) as member:
         assert member.server.start(Role.PRIMARY) is StartResult.FAILED
         assert "could not load server certificate file" in caplog.text
-        assert "could not access file" in caplog.text
         assert "there is no such group" in caplog.text
         assert ("Using huge_pages=try" in caplog.text) is no_huge_pages()
         member.config["postgresql"]["parameters"]["ssl"] = "off"
         member.reload()
         assert member.server.start(Role.PRIMARY) is StartResult.UP
-        assert running(member, "ssl", "shared_preload_libraries") == {"ssl": "off", "shared_preload_libraries": ""}
+        assert running(member, "ssl") == {"ssl": "off"}
 
 
 def test_session_libraries_are_checked_also_with_the_configuration_elsewhere(tmp_path: Path) -> None:

@@ -201,39 +201,34 @@ def test_nothing_needs_the_directory_for_temporary_files(tmp_path: Path, monkeyp
             replica.end()
 
 
-def test_a_library_is_preloaded_as_soon_as_it_is_installed(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """It may be missing for a while, as after an upgrade of the server without its extensions.
-
-    Hazard: A preloaded library is missing after an upgrade, or on PostgreSQL before 15, and the server does not start.
-    Protection: It starts without the library, and loads it once it is installed.
-    """
-    library = tmp_path / "late.so"
-    shown = "SHOW shared_preload_libraries"
-    with primary(member_config(tmp_path, parameters={"shared_preload_libraries": str(library)}), NO_SLOTS) as member:
-        assert member.query(shown) == [("",)]
-        assert member.server.restart() is StartResult.UP
-        assert caplog.text.count("Removing unexpected parameter=shared_preload_libraries") == 1
+@pytest.mark.parametrize("parameter", ["shared_preload_libraries", "session_preload_libraries"])
+def test_server_does_not_start_without_a_preloaded_library(tmp_path: Path, parameter: str) -> None:
+    """A running server is not stopped for a restart that would fail, and the start succeeds after the installation."""
+    parameters = {parameter: "audit", "dynamic_library_path": f"$libdir:{tmp_path}"}
+    with primary(member_config(tmp_path), NO_SLOTS) as member:
         [(directory,)] = member.query("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")
-        shutil.copy(Path(directory, "auto_explain.so"), library)
+        pid = member.pid()
+        member.config["postgresql"]["parameters"].update(parameters)
+        member.reload()
+        assert member.server.restart() is StartResult.FAILED
+        assert f'{parameter}: could not access file "audit"' in member.server.restart_refusal
+        assert member.pid() == pid
+        assert member.server.stop()
+        assert member.server.start(Role.PRIMARY) is StartResult.FAILED
+        assert 'could not access file "audit"' in str(member.server.runtime.remarks.get("start"))
+        shutil.copy(Path(directory, "auto_explain.so"), tmp_path / "audit.so")
+        assert member.server.start(Role.PRIMARY) is StartResult.UP
         assert member.server.restart() is StartResult.UP
-        assert member.query(shown) == [(str(library),)]
-        library.unlink()
-        assert member.server.restart() is StartResult.UP
-        assert member.query(shown) == [("",)]
+        assert member.query(f"SHOW {parameter}") == [("audit",)]
 
 
 def test_no_value_keeps_the_server_from_starting(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Hazard: A mistyped parameter, a missing library or two contradictory values prevent the start. Protection: The
-    server's executable checks them first, and rejected values are omitted.
-
-    Hazard: One preloaded library is incompatible after an update. The server starts without any of the libraries, or no
-    session can connect. Protection: Only that library is omitted.
+    """Hazard: A mistyped parameter or two contradictory values prevent the start. Protection: The server's executable
+    checks them first, and rejected values are omitted.
     """
-    (tmp_path / "broken.so").write_text("PostgreSQL names its whole path, not what the setting says")
     wrong = {
         "shared_buffers": "4000GB",
-        "dynamic_library_path": f"{tmp_path}:$libdir",
-        "shared_preload_libraries": "broken, auto_explain, no_such_library",
+        "shared_preload_libraries": "auto_explain",
         "superuser_reserved_connections": "99",
         "reserved-connections": "1",
         "auto-explain.x": "1",
@@ -244,6 +239,4 @@ def test_no_value_keeps_the_server_from_starting(tmp_path: Path, caplog: pytest.
         assert member.query("SHOW shared_preload_libraries") == [("auto_explain",)]
         assert member.query("SHOW max_connections") == [("25",)]
         assert member.query("SHOW shared_buffers") == [("128MB",)]
-    assert "Removing no_such_library from shared_preload_libraries" in caplog.text
-    assert "Removing broken from shared_preload_libraries" in caplog.text
     assert "Removing unexpected parameter=superuser_reserved_connections value=99" in caplog.text

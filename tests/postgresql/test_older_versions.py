@@ -27,9 +27,9 @@ def test_from_bootstrap_to_the_return_of_a_former_primary(tmp_path: Path, caplog
         assert collation_versions(one.query, one.server.runtime.major) == ("", ""), "it is the locale C"
         one.query("CREATE TABLE t AS SELECT 1 AS n")
         one.query("SELECT pg_create_physical_replication_slot('n2', true)")
-        missing = {"shared_preload_libraries": "no_such_library"}
-        with standby(member_config(tmp_path, "n2", parameters=missing), one, DYNAMIC) as two:
-            assert 'could not access file "no_such_library"' in caplog.text
+        contradictory = {"superuser_reserved_connections": "99"}
+        with standby(member_config(tmp_path, "n2", parameters=contradictory), one, DYNAMIC) as two:
+            assert "Removing unexpected parameter=superuser_reserved_connections" in caplog.text
             position = one.server.observe().flush_lsn
             eventually(lambda: two.server.observe().replication_state == "streaming")
             eventually(lambda: two.server.observe().replay_lsn >= position)

@@ -53,14 +53,14 @@ def test_reload_that_loses_its_session_is_repeated_without_a_remark(server: Memb
     eventually(lambda: server.query("SHOW work_mem") == [("7MB",)])
 
 
-def test_missing_library(server: Member) -> None:
+def test_parameter_that_is_omitted_at_the_start_is_reported(server: Member) -> None:
     parameters = server.config["postgresql"]["parameters"]
-    parameters["shared_preload_libraries"] = "missing"
+    parameters["unix_socket_group"] = "missing"
     server.reload()
     assert server.server.restart() is StartResult.UP
     server.reload()
-    assert 'shared_preload_libraries is not used as configured: could not access file "missing"' in remarks(server)
-    del parameters["shared_preload_libraries"]
+    assert "unix_socket_group is not used as configured: there is no such group" in remarks(server)
+    del parameters["unix_socket_group"]
     server.reload()
     assert remarks(server) == ""
 

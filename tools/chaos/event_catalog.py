@@ -170,7 +170,6 @@ _VALUES: tuple[dict[str, Any], ...] = (
     {"shared_buffers": "900GB"},
     {"no_such_parameter": "on"},
     {"wal_level": "none"},
-    {"shared_preload_libraries": "pg_stat_statements,no_such_library"},
     {"log_line_prefix": "it's 100 % \\"},
     {"default_transaction_read_only": "on"},
     {"default_transaction_isolation": "serializable"},

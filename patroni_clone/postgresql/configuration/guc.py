@@ -4,10 +4,10 @@
 daemon needs no table of parameters. There are two checks:
 
 * `accepted`, before a file is written: the program must accept the names and values.
-* `startable`, before a start: the program must get as far as sizing shared memory. This finds missing libraries and
-  contradictory values. From PostgreSQL 15 the program reports the size, and the daemon tries to map that much. Before
-  15, `-C` does not get that far, so a real start is made to fail at the socket, which comes after loading the libraries
-  and before any write to the data.
+* `startable`, before a start: the program must get as far as sizing shared memory. This finds contradictory values.
+  From PostgreSQL 15 the program reports the size, and the daemon tries to map that much. Before 15, `-C` does not get
+  that far, so a real start is made to fail at the socket, which comes after loading the libraries and before any write
+  to the data.
 
 The program usually names the parameter that it refuses. Otherwise `_culprit` finds it by bisection. The checked file is
 in memory, so a full disk prevents no check. While a server is running, the second check needs a few kilobytes for a
@@ -36,7 +36,7 @@ from ..server.commands import Completed
 from ..server.controldata import run_tool
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 from . import io_uring, time_zones
-from .libraries import loadable
+from .libraries import SESSION_LIBRARIES, load_error, loadable
 from .pgpass import secret_file
 from .shared_memory import no_huge_pages, unavailable
 
@@ -51,8 +51,6 @@ _REFUSAL = re.compile(r"^.*?\b(?:LOG|FATAL|ERROR):  (?!configuration file |skipp
 _ASSIGNMENT = re.compile(r"\s*([\w.]+)\s*=?\s*'?([^'#\s]*)")
 _LIBRARIES = "shared_preload_libraries"
 _LIBRARY_PATH = "dynamic_library_path"
-_SESSION_LIBRARIES = {"session_preload_libraries": "", "local_preload_libraries": "$libdir/plugins/"}
-"""The libraries that each new session loads, and where PostgreSQL looks for a name without a directory."""
 _LOGIN_MS = 100
 """A login counts as a transaction, and may take this long on a busy machine."""
 _NO_LOGIN = (
@@ -188,13 +186,14 @@ class GucCheck:
     def startable(self, parameters: Mapping[str, str], data_dir: str, trusted: Collection[str] = ()) -> dict[str, str]:
         """Return the accepted parameters without those that keep the stopped server in `data_dir` from starting.
 
-        This is checked at every start, because a library may have been installed or removed. It is checked even after a
-        timeout, because no leader lock waits for a start. `ssl` is always kept: with a broken certificate, PostgreSQL
-        must fail rather than run without encryption.
+        This is checked at every start, even after a timeout, because no leader lock waits for a start. `ssl` and the
+        preloaded libraries are always kept, because PostgreSQL must fail rather than run without encryption, auditing
+        or an extension that its tables need.
         """
         _timed_out.pop(self._program, None)
         encryption = {name: value for name, value in parameters.items() if name.lower() == "ssl"}
-        others = {name: value for name, value in parameters.items() if name not in encryption}
+        libraries = {name: value for name, value in parameters.items() if name.lower() == _LIBRARIES}
+        others = {name: value for name, value in parameters.items() if name not in encryption and name not in libraries}
         self._fit_to_machine(others)
 
         def ask(some: Mapping[str, str]) -> Completed:
@@ -207,10 +206,10 @@ class GucCheck:
                 self._reduced_for_start = others, answer
             others = answer
         if any(name.lower() == "huge_pages" and parse_bool(value) for name, value in others.items()):
-            needed = ask(others)
+            needed = ask(others | libraries)
             others = dict(others)
             self._fit_to_machine(others, needed.stdout if needed.code == 0 else "")
-        return others | encryption
+        return others | libraries | encryption
 
     def _fit_to_machine(self, parameters: dict[str, str], megabytes: str = "") -> None:
         """Correct the values that would fail only at a stage of the start that `-C` does not reach.
@@ -241,6 +240,36 @@ class GucCheck:
             logger.warning("Could not check whether PostgreSQL can load its certificate: %s", error)
             return ""
 
+    def library_problem(self, data_dir: str, config_file: str) -> str:
+        """Return why the running server could not preload its libraries again, or '' if it could or that is unknown."""
+        try:
+            libraries = _listed(self._value_in_files(_LIBRARIES, data_dir, config_file))
+            if not libraries:
+                return ""
+            path = self._value_in_files(_LIBRARY_PATH, data_dir, config_file)
+            with _scratch_directory(data_dir) as scratch:
+                _, refused = loadable(libraries, lambda some: self._load(some, path, scratch), certain=True)
+        except _Unchecked as error:
+            logger.warning("The libraries in %s could not be checked: %s", _LIBRARIES, error)
+            return ""
+        return load_error(_LIBRARIES, "; ".join(refused.values())) if refused else ""
+
+    def _value_in_files(self, name: str, data_dir: str, config_file: str) -> str:
+        """Return the value that the server's files give to a parameter. Raises _Unchecked."""
+        file = (f"--config-file={config_file}",) if config_file else ()
+        done = _run_program(self._program, self._limits.parameter_check, "-C", name, "-D", data_dir, *file)
+        if done.code != 0:
+            raise _Unchecked(f"PostgreSQL did not report its {name}: {done.tail()}")
+        return done.stdout.strip()
+
+    def _load(self, libraries: Sequence[str], path: str, scratch: str) -> Completed:
+        listed = ",".join(f'"{library}"' for library in libraries)
+        return self._simulate_start({_LIBRARIES: listed, _LIBRARY_PATH: path}, scratch)
+
+    def forget_libraries(self) -> None:
+        """Make `connectable` check again, because a library may have been installed or removed."""
+        self._answers.pop("sessions", None)
+
     def unreadable(self, included: str, parameters: Mapping[str, str], data_dir: str) -> str:
         """Return why a server with these parameters could not read an included file, or '' if it could or that is
         unknown."""
@@ -269,11 +298,11 @@ class GucCheck:
         A running server accepts such a setting without checking the files. `config_file` is the server's file, which
         may be outside `data_dir`.
         """
-        libraries = {n: value for n, value in parameters.items() if n.lower() in _SESSION_LIBRARIES and value.strip()}
+        libraries = {n: value for n, value in parameters.items() if n.lower() in SESSION_LIBRARIES and value.strip()}
         if not libraries:
             return dict(parameters)
         names = " and ".join(libraries)
-        libraries |= {name: value for name, value in parameters.items() if name.lower() == _LIBRARY_PATH}
+        libraries |= {name: value for name, value in parameters.items() if name.lower() in (_LIBRARY_PATH, _LIBRARIES)}
         try:
             found = self._cached("sessions", libraries, lambda some: self._loadable(some, data_dir, config_file))
         except _Unchecked as error:
@@ -287,24 +316,23 @@ class GucCheck:
         """Return the settings without their missing libraries. Raises _Unchecked."""
         path = next((value for name, value in settings.items() if name.lower() == _LIBRARY_PATH), None)
         if path is None:  # another file of the server may set it
-            file = (f"--config-file={config_file}",) if config_file else ()
-            done = _run_program(self._program, self._limits.parameter_check, "-C", _LIBRARY_PATH, "-D", data_dir, *file)
-            if done.code != 0:
-                raise _Unchecked(f"PostgreSQL did not report its {_LIBRARY_PATH}: {done.tail()}")
-            path = done.stdout.strip()
+            path = self._value_in_files(_LIBRARY_PATH, data_dir, config_file)
+        shared = _listed(next((value for name, value in settings.items() if name.lower() == _LIBRARIES), ""))
         with _scratch_directory(data_dir) as scratch:
             return {
-                name: self._present(name, value, path, scratch) if name.lower() in _SESSION_LIBRARIES else value
+                name: self._present(name, value, path, scratch, shared) if name.lower() in SESSION_LIBRARIES else value
                 for name, value in settings.items()
             }
 
-    def _present(self, name: str, value: str, path: str, scratch: str) -> str:
+    def _present(self, name: str, value: str, path: str, scratch: str, shared: Sequence[str]) -> str:
         """Return the value of one setting without its missing libraries."""
-        location = _SESSION_LIBRARIES[name.lower()]
+        location = SESSION_LIBRARIES[name.lower()]
 
         def load(libraries: Sequence[str]) -> Completed:
-            wanted = ",".join(f'"{library if "/" in library else location + library}"' for library in libraries)
-            return self._simulate_start({_LIBRARIES: wanted, _LIBRARY_PATH: path}, scratch)
+            files = [library if "/" in library else location + library for library in libraries]
+            done = self._load(files, path, scratch)
+            # A library may use symbols of one that the postmaster has loaded.
+            return self._load([*shared, *files], path, scratch) if "undefined symbol" in done.stderr else done
 
         good, refused = loadable(_listed(value), load, certain=True)
         if not refused:
@@ -417,26 +445,9 @@ class GucCheck:
             if found is None:
                 break  # it fails for another reason, which the start will show
             name, done = found
-            if name.lower() == _LIBRARIES and self._remove_broken_libraries(parameters, name, ask):
-                continue
             why = _REFUSAL.search(done.stderr)
             self._leave_out(parameters, name, why[1] if why else done.tail())
         return parameters
-
-    def _remove_broken_libraries(
-        self, parameters: dict[str, str], name: str, ask: Callable[[Mapping[str, str]], Completed]
-    ) -> bool:
-        """Remove only the libraries that cannot be loaded. Return False if that would be all or none of them."""
-        path = {key: value for key, value in parameters.items() if key.lower() == _LIBRARY_PATH or "." in key}
-        libraries = [library.strip() for library in parameters[name].split(",")]
-        good, refused = loadable(libraries, lambda some: ask({**path, name: ",".join(some)}))
-        if not good or not refused:
-            return False
-        parameters[name] = ",".join(good)
-        for library, why in refused.items():
-            text = f"Removing {library} from {name}: {why}"
-            self._tell(Correction(name, library, text, why, used=parameters[name]))
-        return True
 
     # -- a start
 

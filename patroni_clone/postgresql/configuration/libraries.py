@@ -7,8 +7,15 @@ from collections.abc import Callable, Sequence
 
 from ..server.commands import Completed
 
+SESSION_LIBRARIES = {"session_preload_libraries": "", "local_preload_libraries": "$libdir/plugins/"}
+"""The libraries that each new session loads, and where PostgreSQL looks for a name without a directory."""
 _REFUSED = re.compile(r'(?:could not (?:access|load) (?:file|library)|incompatible library) "[^"]+".*')
 _ERROR = re.compile(r"^.*?\b(?:FATAL|ERROR):  (.*)$", re.MULTILINE)
+
+
+def load_error(parameter: str, why: str) -> str:
+    """Return the message for a library without which the server must not start."""
+    return f"{parameter}: {why}. Install the library on this machine, or remove it from the parameter"
 
 
 def loadable(

@@ -7,8 +7,8 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Mapping
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
@@ -23,6 +23,7 @@ from . import next_start, parameters, recovery
 from .configfiles import HBA_QUERY, HEADER, NEVER_CONF, ConfigError, ConfigFiles
 from .data_needs import raised_for_data
 from .guc import SETTINGS_QUERY, GucCheck, SettingRow
+from .libraries import SESSION_LIBRARIES, load_error
 from .unapplied import FILE_ERRORS_QUERY, UnappliedParameters
 from .users_file import UsersFile
 
@@ -61,6 +62,7 @@ class Configuration:
         self.hot_standby = True
         self.trusting = False
         self.keep_recovery = False
+        self._promoting = False
 
     def settings_changed(self) -> None:
         """Use the new settings for all files from now on. `outdated` stays True until the server has loaded them."""
@@ -76,7 +78,9 @@ class Configuration:
     def wanted(self) -> dict[str, str]:
         """Return the parameters that the server should have, after `postgres -C` has checked them."""
         configured, settings = self._configured(), self.runtime.settings
-        generated = () if self.synchronous_standby_names is None else ("synchronous_standby_names",)
+        generated = [] if self.synchronous_standby_names is None else ["synchronous_standby_names"]
+        if parameters.manages_standby_slots(settings) and self.runtime.major >= 170000:
+            generated.append("synchronized_standby_slots")
         accepted = self._check.accepted(configured, parameters.COMMAND_LINE, valid=generated)
         usable = self._check.connectable(accepted, settings.data_dir, settings.postgresql_conf)
         self._unapplied.checked("parameters", configured, usable)
@@ -91,6 +95,7 @@ class Configuration:
             hot_standby_feedback=self.hot_standby_feedback,
             hot_standby=self.hot_standby,
             adjust=self.runtime.adjust_parameters,
+            promoting=self._promoting,
         )
 
     def adopt_standby_names(self, text: str) -> None:
@@ -147,7 +152,10 @@ class Configuration:
 
         `control` is empty for a primary, which needs no minimum values from pg_control.
         """
+        self._check.forget_libraries()
         wanted = self.wanted()
+        if problem := self._missing_session_library(wanted):
+            raise ConfigError(problem)
         self.runtime.pending_restart, self._left_by_promotion = {}, {}
         if control.labels:
             wanted, self.runtime.pending_restart = parameters.raised_for_standby(wanted, control, self.runtime.major)
@@ -173,6 +181,13 @@ class Configuration:
             self.runtime.remarks.put(topic)
         self.outdated = False
         return parameters.command_line(wanted)
+
+    def _missing_session_library(self, wanted: Mapping[str, str]) -> str:
+        """Return an error message if `wanted` omits a session library. Only a running server may do without one."""
+        for name, value in self._configured().items():
+            if name.lower() in SESSION_LIBRARIES and wanted.get(name, value) != value:
+                return load_error(name, self._unapplied.reason(name))
+        return ""
 
     def _make_directories(self, wanted: Mapping[str, str]) -> None:
         settings = self.runtime.settings
@@ -372,6 +387,9 @@ class Configuration:
             return None
         if why := self._users_file.fault(self.written):
             return f"{self._users_file.path} cannot be read: {why}"
+        self._check.forget_libraries()
+        if problem := self._missing_session_library(self.wanted()):
+            return problem
         return next_start.fault(self.runtime.settings, self.written, dict(rows), self._check) or None
 
     def rewrite(self) -> bool:
@@ -402,6 +420,18 @@ class Configuration:
             # A checkpointer that is still reading the file looks busy, which would postpone the promotion.
             wait_until(lambda: not self._checkpointer_busy(), _CHECKPOINTER_SECONDS, 0.005)
         return reloaded
+
+    @contextmanager
+    def promotion(self) -> Iterator[None]:
+        """Set synchronized_standby_slots before a promotion, because consumers may connect as soon as it ends."""
+        self._promoting = parameters.manages_standby_slots(self.runtime.settings) and self.runtime.major >= 170000
+        try:
+            if self._promoting:
+                self.rewrite()
+            yield
+        finally:
+            self.outdated |= self._promoting  # the promotion may have failed
+            self._promoting = False
 
     def _checkpointer_busy(self) -> bool:
         try:

@@ -30,6 +30,8 @@ def fault(settings: PgSettings, written: Mapping[str, str], running: Mapping[str
         return "huge_pages is on, but this machine has no huge pages. Set vm.nr_hugepages, or set huge_pages to try"
     if problem := _unusable_file({name.lower(): value for name, value in written.items()}, running, settings):
         return problem
+    if problem := check.library_problem(settings.data_dir, settings.postgresql_conf):
+        return problem
     # The server itself occupies its current port.
     port = 0 if running.get("port") == str(settings.port) else settings.port
     if refusal := _bind_error(settings.listen_addresses, port):

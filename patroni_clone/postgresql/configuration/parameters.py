@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from ...config.finding import abridged
 from ...config.keys.server import CONTROLLED_BY_NAME
-from ...domain.cluster import STRICT_SYNC_PLACEHOLDER
 from ...domain.model import ControlData, PendingChange
 from ...domain.syncnames import ALTERED, parse_standby_names
 from ...domain.values import is_true, mapping_at, parse_bool, parse_int, parse_real, slot_name
@@ -175,12 +174,14 @@ def server_parameters(
     hot_standby_feedback: bool = False,
     hot_standby: bool = True,
     adjust: Callable[[PgSettings, dict[str, str]], dict[str, str]] = lambda _, given: given,
+    promoting: bool = False,
 ) -> dict[str, str]:
     """Return the parameters for postgresql.conf, spelled as configured and not yet checked by `guc.GucCheck`.
 
     `role` selects the role-specific section: primary, replica or standby_leader. `synchronous_standby_names` is the
     value that the loop requires. It applies until the loop withdraws it, even if the mode has changed. If it is None,
     the user's own value applies, except in synchronous mode. For `adjust`, see `ServerRuntime.adjust_parameters`.
+    A standby that is `promoting` already gets the primary's synchronized_standby_slots.
     """
     result = adjust(settings, {**_local_parameters(settings, role), **_protected(settings, major, hot_standby)})
     if settings.dynamic.synchronous_mode != "off" or synchronous_standby_names is not None:
@@ -192,7 +193,7 @@ def server_parameters(
             # the server accepts the old name, but reports only the new one
             result.setdefault(new, result.pop(old))
     if major >= 170000:
-        _synchronize_slots(settings, result, role, synchronous_standby_names)
+        _synchronize_slots(settings, result, role, synchronous_standby_names, promoting)
         _disable_useless_synchronization(result, major)
     if hot_standby_feedback:
         result = {name: value for name, value in result.items() if name.lower() != "hot_standby_feedback"}
@@ -200,7 +201,15 @@ def server_parameters(
     return result
 
 
-def _synchronize_slots(settings: PgSettings, result: dict[str, str], role: str, standby_names: str | None) -> None:
+def manages_standby_slots(settings: PgSettings) -> bool:
+    """Return True if the daemon derives synchronized_standby_slots from synchronous_standby_names."""
+    dynamic = settings.dynamic
+    return dynamic.manage_synchronized_standby_slots and dynamic.synchronous_mode != "off" and settings.use_slots
+
+
+def _synchronize_slots(
+    settings: PgSettings, result: dict[str, str], role: str, standby_names: str | None, promoting: bool
+) -> None:
     """Set the parameters that PostgreSQL's own synchronization of logical slots needs (17 and later)."""
     given = {name.lower(): name for name in result}
     if is_true(result.get(given.get("sync_replication_slots", ""))) and "hot_standby_feedback" not in given:
@@ -208,14 +217,14 @@ def _synchronize_slots(settings: PgSettings, result: dict[str, str], role: str, 
     if role != "primary" and "idle_replication_slot_timeout" in given:
         # the copies on a standby are idle until they are needed, and an invalidated one is lost
         result[given["idle_replication_slot_timeout"]] = "0"
-    managed = settings.dynamic.manage_synchronized_standby_slots and settings.dynamic.synchronous_mode != "off"
-    if managed and settings.use_slots:
+    if manages_standby_slots(settings):
         result.pop(given.get("synchronized_standby_slots", ""), None)
         live = parse_standby_names(standby_names or "")
-        # A nonexistent slot would block all subscribers, so placeholders and altered names are left out.
-        members = [n for n in live.names if n != STRICT_SYNC_PLACEHOLDER and ALTERED not in n] if live else []
+        # A nonexistent slot blocks all subscribers. That is intended for the placeholder of strict mode, which blocks
+        # all commits too, but not for an altered name.
+        members = [name for name in live.names if ALTERED not in name] if live else []
         names = sorted({slot_name(name) for name in members})
-        if role == "primary" and names:
+        if (role == "primary" or promoting) and names:
             result["synchronized_standby_slots"] = ",".join(names)
 
 

@@ -70,10 +70,15 @@ class UnappliedParameters:
         ]
         self._remarks.put("rejected lines", *abridged(texts, "rejected lines"))
 
+    def reason(self, name: str) -> str:
+        """Return why a parameter was corrected."""
+        correction = self._corrections.get(name)
+        reason = (correction and correction.why) or "PostgreSQL does not know it"
+        return f"{reason}; did you mean {correction.similar}?" if correction and correction.similar else reason
+
     def _describe(self, name: str) -> str:
         """The value is left out: the parameter may be a misspelt `archive_command` that contains a secret."""
-        correction, location = self._corrections.get(name), self._location_of(name)
-        reason = (correction and correction.why) or "PostgreSQL does not know it"
-        if correction and correction.similar:
-            reason += f"; did you mean {correction.similar}?"
-        return f"Parameter {name} is not used as configured: {reason}" + (f" ({location})" if location else "")
+        location = self._location_of(name)
+        return f"Parameter {name} is not used as configured: {self.reason(name)}" + (
+            f" ({location})" if location else ""
+        )
