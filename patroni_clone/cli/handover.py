@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from ..domain.cluster import Cluster
 from ..domain.values import format_time
+from ..rules.replication import slot_copies
 from . import sites
 from .explain import show_dry_run
 from .members import dynamic, timestamp, trouble
@@ -86,7 +87,9 @@ def run(
             click.echo(f"The switchover would be scheduled for {format_time(when)}. If it ran now:")
         if action == "failover":
             _warn_if_unhealthy(cluster, candidate)
-        sys.exit(0 if show_dry_run(dcs, action, leader, candidate, site) else 1)
+        possible = show_dry_run(dcs, action, leader, candidate, site)
+        _warn_of_lost_slots(cluster, candidate, site, err=False)
+        sys.exit(0 if possible else 1)
     click.echo("Current cluster topology")
     groups = dcs.read_all()
     click.echo(dcs.table_of(groups))
@@ -106,6 +109,7 @@ def run(
         _warn_if_unhealthy(cluster, plan.candidate)
         if not force:
             _confirm_asynchronous(cluster, plan)
+    _warn_of_lost_slots(cluster, plan.candidate, plan.site, err=True)
     _confirm(dcs, cluster, plan, force)
     if _send_request(dcs, cluster, plan):
         dcs.show_outcome()
@@ -179,6 +183,11 @@ def _warn_if_unhealthy(cluster: Cluster, candidate: str | None) -> None:
         click.echo(
             f"Warning: {trouble(cluster, member)}. After this failover, the cluster may not accept writes", err=True
         )
+
+
+def _warn_of_lost_slots(cluster: Cluster, candidate: str | None, site: str | None, *, err: bool) -> None:
+    for text in slot_copies.before_promotion(cluster, dynamic(cluster), candidate, site):
+        click.echo(f"Warning: {text}", err=err)
 
 
 def _confirm_asynchronous(cluster: Cluster, plan: _Plan) -> None:

@@ -439,6 +439,8 @@ class SlotPlan(Struct, frozen=True):
     """This standby's slot on the leader, which carries that feedback."""
     drop_former_primary: bool = False
     """Drop the unmanaged logical slots that were created while this standby was the primary."""
+    leader_is_primary: bool = False
+    """`leader` has been promoted, so its slots are the originals."""
 
 
 class RewindSupport(Struct, frozen=True):

@@ -81,6 +81,10 @@ ONLY_ON = {
     "test_the_servers_own_synchronization_is_left_alone": ("17", "18"),
     "test_a_slot_copy_is_dropped_when_its_slot_gets_failover": ("17",),
     "test_subscribers_wait_for_the_synchronous_standbys": ("17", "18"),
+    "test_slot_of_a_stopped_consumer_survives_a_switchover_and_back": ("17", "18"),
+    "test_former_primary_keeps_slots_that_postgresql_cannot_synchronize_yet": ("18",),
+    "test_last_copy_of_a_failover_slot_is_kept": ("18",),
+    "test_consumers_wait_for_standbys_from_the_moment_of_a_promotion": ("18",),
     "test_a_copied_slot_needs_no_logical_wal_level": ("19",),
     "test_what_the_server_reports_in_other_words_changes_nothing": ("system", "19"),
 }

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import Role, SlotPlan, StopMode
+from patroni_clone.domain.model import SlotPlan, StopMode
 from patroni_clone.domain.ports import CriticalTask
 from tests.support import decoding
 from tests.support.decoding import SLOT, WANTED
@@ -246,10 +246,7 @@ def test_invalidated_copy_is_made_again(pair: Pair, caplog: pytest.LogCaptureFix
 
 
 def test_the_servers_own_synchronization_is_left_alone(tmp_path: Path) -> None:
-    """PostgreSQL 17 and newer: failover slots are copied by the server; what a switchover left is in its way.
-
-    Hazard: A switchover leaves failover slots of PostgreSQL 17 and later behind.
-    """
+    """PostgreSQL 17 and newer: failover slots are copied by the server."""
     synchronized = {"sync_replication_slots": "on", "hot_standby_feedback": "on"}
     with primary(member_config(tmp_path), LOGICAL) as leader:
         leader.server.observe()
@@ -285,10 +282,6 @@ def test_the_servers_own_synchronization_is_left_alone(tmp_path: Path) -> None:
             assert replica.server.promote(wait_seconds=60)
             decoding.insert(replica.query, 1006, 1006)
             assert decoding.read(replica.settings.port, 1006) == list(range(1001, 1007))
-            leader.server.follow(replica.upstream, Role.REPLICA)
-            eventually(lambda: SLOT in leader.server.observe().slots)
-            leader.server.apply_slots(SlotPlan({}, may_drop_xmin=True))
-            assert SLOT not in leader.server.observe().slots
 
 
 def test_a_slot_copy_is_dropped_when_its_slot_gets_failover(tmp_path: Path) -> None:

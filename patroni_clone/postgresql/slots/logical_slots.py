@@ -11,7 +11,7 @@ PostgreSQL does not replicate slots before version 17. This module does so in fo
    position.
 4. *Promote.* `halted` stops the advancing, and reports the slots that were not safe yet.
 
-Slots with `failover` are left to PostgreSQL's own synchronization (version 17 and later).
+Slots with `failover` are left to PostgreSQL's own synchronization (version 17 and later); see `failover_slots`.
 
 A background thread does the slow parts, because advancing a slot reads WAL and the primary is queried over the network.
 Each round works with the loop's last snapshot, and leaves its findings for the next cycle.
@@ -37,6 +37,7 @@ from ...system.threads import Thread, start_thread
 from ..server.connection import Connection, QueryError, run_once
 from ..server.postmaster import wait_until
 from ..server.runtime import ServerRuntime
+from .failover_slots import FailoverSlots, leftovers
 from .slot_copy import LeaderSlot, leader_slots, place, places_left, prepare, wal_present
 
 logger = logging.getLogger(__name__)
@@ -90,6 +91,7 @@ class _Findings:
     safe: set[str] = field(default_factory=set)
     broken: set[str] = field(default_factory=set)
     obtainable: set[str] = field(default_factory=set)
+    originals: dict[str, LeaderSlot] = field(default_factory=dict)
 
 
 def follows(xid: int, other: int) -> bool:
@@ -132,6 +134,7 @@ class LogicalSlots:
         self._spoiled: dict[str, LeaderSlot] = {}  # the state of slots whose copy became unusable
         self._log_once = LogOnce(logger)
         self._failures: list[str] = []  # since the last round began
+        self._failover_slots = FailoverSlots(runtime, _APPLICATION, lambda: self._halted)
 
     # -- for the loop
 
@@ -139,7 +142,7 @@ class LogicalSlots:
         """Start a round unless one is running. Return the slots that, according to the last round, `copy` could
         fetch."""
         with self._lock:
-            if not snapshot.in_recovery or not plan.logical or plan.leader is None:
+            if not snapshot.in_recovery or not (plan.logical or leftovers(snapshot)) or plan.leader is None:
                 self._found, self._failures = _Findings(), []
                 self._runtime.remarks.put("logical slots")
                 return ()
@@ -197,7 +200,8 @@ class LogicalSlots:
 
     def _round(self, plan: SlotPlan, snapshot: ServerSnapshot, found: _Findings) -> None:
         try:
-            self._advance(plan, snapshot, found)
+            copies = [name for name in plan.logical if name in snapshot.slots and not snapshot.slots[name].failover]
+            self._advance({name: int(plan.logical[name].get("lsn") or 0) for name in copies}, snapshot, found.broken)
             absent = plan.logical.keys() - snapshot.slots.keys()
             absent = {name for name in absent if plan.logical[name].get("lsn") is not None}
             uncertain = (found.present - found.safe) | found.broken | absent
@@ -207,24 +211,26 @@ class LogicalSlots:
             uncertain = {n for n in uncertain if n not in snapshot.slots or not snapshot.slots[n].failover}
             if uncertain and plan.leader is not None and not self._halted:
                 self._compare(plan, plan.leader, uncertain, found)
+            self._advance(self._failover_slots.maintain(plan, snapshot, found.originals), snapshot, set())
         except QueryError as error:
             self._warn("", f"The logical replication slots could not be compared with the leader's: {error}")
 
-    def _advance(self, plan: SlotPlan, snapshot: ServerSnapshot, found: _Findings) -> None:
-        """Advance the slots that lag behind the primary's, but not past this server's replay position."""
-        for name, wanted in plan.logical.items():
-            slot = snapshot.slots.get(name)
-            target = min(int(wanted.get("lsn") or 0), snapshot.replay_lsn)
-            if slot is None or slot.active or slot.failover or slot.type != "logical" or self._halted:
+    def _advance(self, positions: Mapping[str, int], snapshot: ServerSnapshot, broken: set[str]) -> None:
+        """Advance the slots to the primary's positions, but not past this server's replay position.
+
+        Slots that turn out to be unusable are added to `broken`."""
+        for name, position in positions.items():
+            slot, target = snapshot.slots[name], min(position, snapshot.replay_lsn)
+            if slot.active or slot.type != "logical" or self._halted:
                 continue
             if slot.confirmed_flush_lsn is None or slot.confirmed_flush_lsn >= target:
                 continue
             try:
                 self._move(name, slot.database, min(target, slot.confirmed_flush_lsn + _STRIDE))
-                found.broken.discard(name)
+                broken.discard(name)
             except QueryError as error:
                 if error.sqlstate in _GONE:
-                    found.broken.add(name)
+                    broken.add(name)
                 if not self._halted:
                     self._warn(name, f"Logical replication slot {name} could not be advanced: {error}")
 

@@ -162,9 +162,9 @@ class Slots:
 
     def _why_drop(self, plan: SlotPlan, snapshot: ServerSnapshot, slot: SlotInfo) -> str | None:
         if slot.failover and slot.type == "logical":
-            # The server synchronizes such a slot. Only a leftover from a switchover would block that.
-            left_behind = snapshot.in_recovery and plan.may_drop_xmin and not slot.synced and not plan.keep_all
-            return "a failover slot that is not synchronized from the primary" if left_behind else None
+            # PostgreSQL synchronizes such a slot, and `failover_slots` handles a usable one on a former primary.
+            left_behind = snapshot.in_recovery and not slot.synced and not plan.keep_all
+            return "it is an invalidated failover slot" if left_behind and slot.wal_status == "lost" else None
         if slot.name not in plan.physical and slot.name not in plan.logical:
             if plan.keep_all or slot.name in plan.retained or ignored(slot, plan.ignored):
                 return None

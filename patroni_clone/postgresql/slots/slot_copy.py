@@ -22,13 +22,13 @@ from ..server.connection import LONG_ROLE_OPTIONS, Unreachable, run_once
 from ..server.controldata import major_version, wal_dir
 from ..server.cut_off import segment_name
 from ..server.permissions import directory_mode, file_mode, write_atomically
-from ..server.settings import APPLICATION, CONNECT_TIMEOUT, PgSettings
+from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials, PgSettings
 
 _QUERY = (
     "SELECT s.slot_name, s.slot_type, d.datname, s.plugin::text, s.catalog_xmin::text::bigint,"
     " pg_catalog.pg_wal_lsn_diff(s.restart_lsn, '0/0')::bigint,"
     " pg_catalog.pg_wal_lsn_diff(s.confirmed_flush_lsn, '0/0')::bigint,"
-    " {failover}, {state}"
+    " {failover}, {state}, {lost}"
     " FROM pg_catalog.pg_get_replication_slots() AS s LEFT JOIN pg_catalog.pg_database AS d ON d.oid = s.datoid"
     " WHERE s.slot_name = ANY(%s) AND NOT pg_catalog.pg_is_in_recovery()"
 )
@@ -50,6 +50,7 @@ class LeaderSlot(Struct, frozen=True):
     confirmed_flush_lsn: int | None
     failover: bool = False
     state: bytes | None = None
+    lost: bool = False
 
     def fits(self, wanted: Mapping[str, Any]) -> bool:
         """Return True if this is the logical slot that the configuration describes."""
@@ -57,21 +58,30 @@ class LeaderSlot(Struct, frozen=True):
 
 
 def leader_slots(
-    settings: PgSettings, source: Upstream, names: Iterable[str], *, states: bool = False
+    settings: PgSettings,
+    source: Upstream,
+    names: Iterable[str],
+    *,
+    states: bool = False,
+    login: Credentials | None = None,
 ) -> dict[str, LeaderSlot]:
-    """Read the named slots from the source, using the rewind role. With `states`, include their files.
+    """Read the named slots from the source, as `login` or the rewind role. With `states`, include their files.
 
     Raises QueryError, also if the source is not a primary.
     """
     major = major_version(settings.data_dir)
     conn = {
-        **source_conn(source, settings.rewind),
+        **source_conn(source, login or settings.rewind),
         "dbname": settings.database,
         "connect_timeout": CONNECT_TIMEOUT,
         "fallback_application_name": APPLICATION,
         "options": LONG_ROLE_OPTIONS,
     }
-    sql = _QUERY.format(failover="s.failover" if major >= 170000 else "false", state=_STATE if states else "NULL")
+    sql = _QUERY.format(
+        failover="s.failover" if major >= 170000 else "false",
+        state=_STATE if states else "NULL",
+        lost="(s.wal_status = 'lost') IS TRUE" if major >= 130000 else "false",
+    )
     wanted = list(names)
     rows = run_once(conn, sql, (wanted,), timeout=settings.limits.slot_query)
     if not rows and run_once(conn, "SELECT pg_catalog.pg_is_in_recovery()", timeout=settings.limits.slot_query)[0][0]:

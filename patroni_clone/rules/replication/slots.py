@@ -210,6 +210,7 @@ def plan(obs: Observation) -> SlotPlan:
         keep_all=obs.pause,
         may_drop_xmin=not obs.cluster.unlocked and (not obs.owner or obs.server.primary),
         drop_former_primary=_replaced_as_primary(obs) and not obs.dynamic.keep_former_primary_slots,
+        leader_is_primary=_replaced_as_primary(obs) and not remote.configured(obs),
     )
     return _with_member_slots(obs, found, permanent) if obs.dynamic.use_slots else found
 

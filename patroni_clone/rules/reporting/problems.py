@@ -17,6 +17,7 @@ from ...domain.cluster import Cluster, Member, primary_role
 from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, warning
 from ...domain.member_status import MemberStatus
 from ...domain.values import format_size, format_time, slot_name
+from ..replication import slot_copies
 from . import checks, logins
 
 UNREACHABLE, MISSING, WAITING = "unreachable", "missing", "waiting for DCS"
@@ -110,6 +111,7 @@ def find_problems(now: Situation) -> Iterator[CheckResult]:
         yield from _member(now, member)
     if not now.dcs_error:
         yield from checks.leadership(now.cluster)
+        yield from slot_copies.problems(now.cluster, checks.settings_of(now.cluster))
         yield from _synchronous_standbys(now)
         yield from _slots(now)
 

@@ -1,0 +1,144 @@
+"""Keeps the failover slots of a former primary usable (PostgreSQL 17 and later).
+
+Such a *leftover* stops PostgreSQL's synchronization of slots, because it has the name of a slot on the primary.
+Dropping it is not enough. PostgreSQL completes a new copy only if the standby retains the WAL and the catalog rows that
+the primary's slot needs, so the standby would have no copy for as long as the consumer is stopped. Therefore:
+
+* If the leftovers retain all that the primary's slots need, they are replaced with synchronized copies. Temporary slots
+  retain the WAL and the rows meanwhile.
+* Until then they serve as this standby's copies, and are advanced to the positions of the primary's slots.
+* A leftover that the primary has never had is kept, because no other slot has its unread changes.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+
+from ...domain.model import ServerSnapshot, SlotInfo, SlotPlan
+from ...system.log_once import LogOnce
+from ..server.connection import Connection, QueryError
+from ..server.postmaster import wait_until
+from ..server.runtime import ServerRuntime
+from .slot_copy import LeaderSlot, leader_slots
+
+logger = logging.getLogger(__name__)
+
+_SYNCHRONIZE_SECONDS = 60.0  # PostgreSQL's worker sleeps for up to 30 seconds
+_SYNCHRONIZING = (
+    "SELECT pg_catalog.current_setting('sync_replication_slots')::bool"
+    " AND pg_catalog.current_setting('hot_standby_feedback')::bool"
+)
+_REPLAYED = "SELECT pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_last_wal_replay_lsn(), '0/0') >= %s"
+_RETAIN = "SELECT pg_catalog.pg_copy_logical_replication_slot(%s, %s, true)"
+_DROP = (
+    "SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM pg_catalog.pg_get_replication_slots()"
+    " WHERE slot_name = ANY(%s) AND NOT active AND NOT synced AND pg_catalog.pg_is_in_recovery()"
+)
+_COUNT_COPIES = (
+    "SELECT pg_catalog.count(*) FROM pg_catalog.pg_get_replication_slots()"
+    " WHERE slot_name = ANY(%s) AND synced AND NOT temporary"
+)
+
+
+def leftovers(snapshot: ServerSnapshot) -> list[SlotInfo]:
+    """Return a standby's usable failover slots that PostgreSQL does not synchronize."""
+    return [s for s in snapshot.slots.values() if s.failover and not s.synced and s.wal_status != "lost"]
+
+
+class FailoverSlots:
+    """The leftovers of one standby. `maintain` runs in the background rounds of `LogicalSlots`."""
+
+    def __init__(self, runtime: ServerRuntime, application: str, promoting: Callable[[], bool]) -> None:
+        """A promotion cancels the statements of the sessions that are named `application`."""
+        self._runtime, self._application, self._promoting = runtime, application, promoting
+        self._log_once = LogOnce(logger)
+
+    def maintain(self, plan: SlotPlan, snapshot: ServerSnapshot, first_seen: dict[str, LeaderSlot]) -> dict[str, int]:
+        """Replace or drop the leftovers where that loses nothing, and return the LSNs to advance the others to.
+
+        `first_seen` has the slots of the current primary as they were first read, and is updated. Raises QueryError.
+        """
+        slots, settings = leftovers(snapshot), self._runtime.settings
+        if not slots or plan.leader is None or not plan.leader_is_primary or plan.keep_all:
+            return {}
+        with closing(self._session()) as session:
+            direct = snapshot.receiver_slot == plan.tether  # PostgreSQL synchronizes no slot to a cascading standby
+            synchronizing = self._ask(session, _SYNCHRONIZING)
+            # PostgreSQL's worker uses the replication role, so pg_hba.conf admits that role.
+            login = settings.replication if synchronizing else settings.rewind
+            originals = leader_slots(settings, plan.leader, [slot.name for slot in slots], login=login)
+            for name, original in originals.items():
+                first_seen.setdefault(name, original)
+            for name in [s.name for s in slots if _abandoned(first_seen.get(s.name), originals.get(s.name))]:
+                if session.query(_DROP, ([name],), timeout=settings.limits.slot_query):
+                    logger.info("Dropped replication slot %s: its consumer no longer uses a failover slot", name)
+            blocking = [slot for slot in slots if slot.name in originals and originals[slot.name].failover]
+            positions = {slot.name: originals[slot.name].confirmed_flush_lsn or 0 for slot in blocking}
+            ready = blocking and synchronizing and direct and self._replaceable(blocking, originals)
+            if (
+                ready
+                and self._ask(session, _REPLAYED, max(positions.values()))
+                and self._replace(session, [*positions])
+            ):
+                return {}
+        return positions
+
+    def _replaceable(self, slots: Sequence[SlotInfo], originals: Mapping[str, LeaderSlot]) -> bool:
+        """Return True if all slots can be replaced. One that remained would stop the synchronization of the others."""
+        waiting = ", ".join(slot.name for slot in slots if slot.active or not _covers(slot, originals[slot.name]))
+        if waiting:
+            text = "This standby keeps its own failover slots until the consumer of %s has read on from the primary"
+            self._log_once.log(logging.INFO, text, waiting, topic="waiting")
+        return not waiting
+
+    def _replace(self, session: Connection, names: list[str]) -> bool:
+        """Replace the leftovers with synchronized copies. Return False if they were not dropped."""
+        timeout, listed = self._runtime.settings.limits.slot_query, ", ".join(names)
+        # The temporary slots have their own session, because any error in a session drops them.
+        with closing(self._session()) as retainer:
+            try:
+                for number, name in enumerate(names):
+                    retainer.query(_RETAIN, (name, f"patroni_retain_{number}"), timeout=timeout)
+            except QueryError as error:
+                text = "PostgreSQL synchronizes no slots to this standby, because %s could not be copied: %s"
+                self._log_once.log(logging.WARNING, text, listed, str(error), topic="retain")
+                return False
+            if self._promoting():
+                return False
+            session.query(_DROP, (names,), timeout=timeout)
+            wait_until(lambda: self._promoting() or self._synchronize(session, names), _SYNCHRONIZE_SECONDS, 0.5)
+        logger.info("PostgreSQL synchronizes these failover slots from now on: %s", listed)
+        return True
+
+    def _synchronize(self, session: Connection, names: list[str]) -> bool:
+        """Synchronize at once, because the worker restarts only every ten seconds. Return True if all copies exist."""
+        try:
+            self._ask(session, "SELECT pg_catalog.pg_sync_replication_slots()")
+        except QueryError as error:  # the worker may be running
+            logger.debug("The failover slots could not be synchronized: %s", error)
+        return self._ask(session, _COUNT_COPIES, names) == len(names)
+
+    def _session(self) -> Connection:
+        kwargs = self._runtime.long_conn_kwargs()
+        kwargs["options"] += f" -c statement_timeout={self._runtime.settings.limits.slot_query:g}s"
+        return Connection(lambda: kwargs, self._application)
+
+    def _ask(self, session: Connection, sql: str, *parameters: object) -> object:
+        return session.query(sql, parameters or None, timeout=self._runtime.settings.limits.slot_query)[0][0]
+
+
+def _abandoned(first: LeaderSlot | None, current: LeaderSlot | None) -> bool:
+    """Return True if the primary's slot was dropped, or if the consumer has read from one without `failover`."""
+    if first is None:
+        return False
+    return current is None or (not current.failover and current.confirmed_flush_lsn != first.confirmed_flush_lsn)
+
+
+def _covers(leftover: SlotInfo, original: LeaderSlot) -> bool:
+    """Return True if the primary's slot is usable, and needs no older WAL or catalog rows than the leftover."""
+    if original.lost or not (original.restart_lsn and original.catalog_xmin and leftover.catalog_xmin):
+        return False
+    has_rows = (original.catalog_xmin - leftover.catalog_xmin) % 2**32 < 2**31  # transaction IDs wrap around
+    return has_rows and original.restart_lsn >= (leftover.restart_lsn or 0)

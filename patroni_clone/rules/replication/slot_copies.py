@@ -1,0 +1,102 @@
+"""Name the replication slots that a change of primary would lose, from what the members publish in their keys."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+
+from ...domain.cluster import Cluster, Member
+from ...domain.diagnosis import CheckResult, warning
+from ...domain.dynamic import Dynamic
+from ...domain.values import slot_name
+from ..model import Observation
+
+_FIELD = "logical_slots"
+_TABLE_COPY = re.compile(r"pg_\d+_sync_\d+_\d+")  # A subscriber creates such a slot for the first copy of a table.
+
+
+def member_fields(obs: Observation) -> dict[str, object]:
+    """Return the member key's field that maps each usable logical slot to its `failover` property.
+
+    An empty field is published only to show that this member lacks the slots of another."""
+    usable = {
+        name: slot.failover
+        for name, slot in sorted(obs.server.slots.items())
+        if slot.type == "logical" and slot.wal_status != "lost" and not _TABLE_COPY.fullmatch(name)
+    }
+    relevant = usable or _published(obs.cluster.leader_member) or _on_standbys(obs.cluster, obs.dynamic)
+    return {_FIELD: usable} if relevant and obs.server.in_recovery is not None else {}
+
+
+def _published(member: Member | None) -> Mapping[str, object] | None:
+    """Return a member's slots, or None if they are unknown, as with Patroni or a server that is down."""
+    slots = member.data.get(_FIELD) if member else None
+    return slots if isinstance(slots, Mapping) else None
+
+
+def _standbys(cluster: Cluster) -> list[Member]:
+    return [member for member in cluster.members if member.name != cluster.leader_name]
+
+
+def _on_standbys(cluster: Cluster, dynamic: Dynamic) -> Mapping[str, object]:
+    """Return the standbys' failover slots and permanent slots. Any other slot may serve a consumer of the standby."""
+    found = (entry for member in _standbys(cluster) for entry in (_published(member) or {}).items())
+    return {name: failover for name, failover in found if failover or name in dynamic.slots}
+
+
+def problems(cluster: Cluster, dynamic: Dynamic) -> Iterator[CheckResult]:
+    """Report the logical slots that a candidate lacks, and the failover slots that only a standby has."""
+    on_leader = _published(cluster.leader_member)
+    if on_leader is None:
+        return
+    yield from _missing_copies(on_leader, [m for m in _standbys(cluster) if not m.tags.nofailover], dynamic)
+    for member in _standbys(cluster):
+        for name, failover in (_published(member) or {}).items():
+            if failover and not on_leader.get(name):
+                text = f"retains WAL for failover slot {name}, which the primary does not have"
+                remedy = (
+                    f"If its consumer needs the unread changes, switch over to {member.name}. Otherwise run there: "
+                    f"SELECT pg_drop_replication_slot('{name}')"
+                )
+                yield warning("slots", text, remedy, member.name)
+
+
+def before_promotion(cluster: Cluster, dynamic: Dynamic, candidate: str | None, site: str | None) -> list[str]:
+    """Return a warning for each slot that a switchover or failover to the candidate, or to any standby, may lose."""
+    eligible = [m for m in _standbys(cluster) if not m.tags.nofailover and site in (None, m.site)]
+    candidates = [m for m in eligible if m.name == candidate or not candidate]
+    slots = _published(cluster.leader_member)
+    if slots is None:
+        slots = _on_standbys(cluster, dynamic)
+    found = [f"{result.text}. {result.remedy}" for result in _missing_copies(slots, candidates, dynamic)]
+    if slots and (unknown := ", ".join(m.name for m in candidates if m.running and _published(m) is None)):
+        found.append(f"the copies of {', '.join(slots)} on {unknown} are unknown. Check pg_replication_slots there")
+    known = {
+        *slots,
+        *dynamic.slots,
+        *(cluster.status.retain_slots or ()),
+        *(slot_name(m.name) for m in cluster.members),
+    }
+    return found + [
+        f"replication slot {name} is not listed in the setting slots, so the daemon does not move it to the new primary"
+        for name in sorted((cluster.status.slots or {}).keys() - known)
+    ]
+
+
+def _missing_copies(slots: Mapping[str, object], members: Sequence[Member], dynamic: Dynamic) -> Iterator[CheckResult]:
+    for name, failover in slots.items():
+        lacking = [m.name for m in members if (copies := _published(m)) is not None and name not in copies]
+        if not lacking:
+            continue
+        if failover:
+            remedy = (
+                "Let its consumer catch up, because PostgreSQL cannot synchronize a slot that is behind the standby. "
+                "Check that sync_replication_slots is on, and read the standby's PostgreSQL log"
+            )
+        elif name in dynamic.slots:
+            remedy = "Let its consumer catch up, and read in the standby's log why the slot has not been copied"
+        else:
+            remedy = "Add it to the setting slots with patronictl edit-config"
+        where = " or ".join(lacking)
+        text = f"logical slot {name} has no usable copy on {where}, so a promotion there loses its unread changes"
+        yield warning("slots", text, remedy)
