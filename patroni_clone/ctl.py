@@ -588,6 +588,9 @@ ctl.add_command(LazyCommands("backup", _backup_commands, help="Take and list bac
     metavar="N",
     help="Follow this timeline. The default is the one that was the primary's at the target.",
 )
+@text_option(
+    "--backup", metavar="LABEL", help="Restore this backup. The default is the newest intact one before the target."
+)
 @text_option("--member", help="Restore on this standby, which becomes the primary after the commit.")
 @flag("--dry-run", help="Show the backup, the timeline and the member, and change nothing.")
 @flag("--commit", help="Make the prepared data the cluster's data, and discard all later commits.")

@@ -47,6 +47,8 @@ class RestorePlan(Struct, frozen=True):
     """True if the timeline has ended, so that a time target is also reached at the end of its WAL."""
     least_timeline: int = 0
     """The lowest timeline number that the cluster had not used when the restore began."""
+    fallbacks: tuple[tuple[str, str], ...] = ()
+    """The label and the `target_timeline` of each backup to try in turn if `backup` is damaged."""
 
 
 class Reached(Struct, frozen=True):
@@ -57,6 +59,15 @@ class Reached(Struct, frozen=True):
     """The Unix time of the last replayed commit, or 0 if none was replayed."""
     conninfo: str = ""
     """The connection string of the restored server. It works only on its machine, for the daemon's OS user."""
+    backup: str = ""
+    """The backup that was restored. It differs from the plan's if that one is damaged."""
+    subscriptions: tuple[str, ...] = ()
+    """The subscriptions in the restored data, which the commit disables."""
+    unlogged_tables: int | None = None
+    """The number of unlogged tables in the restored data, or None if it is unknown."""
+    prepared_transactions: int = 0
+    own_files: bool = False
+    """True if the member has kept its configuration files. Otherwise they are the backup's."""
 
 
 class CommittedRestore(Struct, frozen=True):
@@ -93,6 +104,8 @@ class Restore(Struct, frozen=True):
     commits: tuple[CommittedRestore, ...] = ()
     """The last committed restores, oldest first. Each new restore inherits them."""
     revision: int = 0
+    last_timeline: int = 0
+    """The cluster's timeline before the commit, even if no primary was stopped for it; 0 if unknown."""
 
     @property
     def pending(self) -> bool:

@@ -84,6 +84,9 @@ class SimRestorer(Restorer):
         archive.store(data, switch=True)
         return archive.holds(data)
 
+    def keep_own_files(self) -> None:
+        """A simulated server has no configuration files."""
+
     def had_backups(self) -> bool:
         return "backup" in self._node.config.dynamic
 

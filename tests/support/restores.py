@@ -43,6 +43,12 @@ class Mistake:
         return leader
 
 
+def damage(backups: Backups, label: str) -> None:
+    """Overwrite a backup's bundles. All are damaged, because a restore skips the files that the member already has."""
+    for path in (backups.directory / "backup" / backups.cluster.scope / label / "bundle").iterdir():
+        path.write_bytes(bytes(path.stat().st_size))
+
+
 def restore_key(member: Member) -> dict[str, Any]:
     """Return `/restore` as a member reads it. It is empty if there is none, or if the member does not answer."""
     return member.get("/restore", 5) or {}

@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ...domain.values import format_lsn
 from ...postgresql.server.cut_off import segment_name
@@ -14,6 +15,7 @@ from .repository import Backup
 from .target import Target, TargetError, format_time
 from .timelines import Knowledge, Succession, last_before_gap, periods, successions
 
+_MOST_FALLBACKS = 12
 _SHUTDOWN_SECONDS = 5.0
 """A primary that stops cleanly archives its last segment at most this long before its timeline ends."""
 
@@ -37,14 +39,18 @@ class Choice(Struct, frozen=True, kw_only=True):
     runs out of WAL has then reached a target of the kind `time`."""
     notes: tuple[str, ...] = ()
     """Sentences that the operator should read before the restore begins."""
+    fallbacks: tuple[tuple[str, str], ...] = ()
+    """See `RestorePlan`."""
 
 
 class _OutsidePeriod(Exception):
     """The target cannot be restored. `choose` adds the periods that can."""
 
 
-def choose(archives: Sequence[Archive], known: Knowledge, target: Target, timeline: int | None = None) -> Choice:
-    """Return how to restore `target`, along `timeline` if the operator has named one. Raises TargetError."""
+def choose(
+    archives: Sequence[Archive], known: Knowledge, target: Target, timeline: int | None = None, label: str = ""
+) -> Choice:
+    """Return how to restore `target`, along `timeline` and from the backup `label` if given. Raises TargetError."""
     _check_stanza(archives, known)
     try:
         if target.kind == "time" and target.time > known.now:
@@ -52,11 +58,12 @@ def choose(archives: Sequence[Archive], known: Knowledge, target: Target, timeli
         succession = _succession_for(successions(archives, known), target)
         number = _timeline_for(succession, target) if timeline is None else _named_timeline(succession, timeline)
         _check_archived(succession, number)
-        backup = _backup_for(succession, number, target)
+        backup, *others = _backups_for(succession, number, target, label)
         _check_end(succession, number, target)
     except _OutsidePeriod as error:
         raise TargetError(f"{error}. {_describe_periods(archives, known)}") from None
-    choice = _choice(succession, number, backup, target)
+    fallbacks = tuple((other.label, _target_timeline(other, number)) for other in others)
+    choice = replace(_choice(succession, number, backup, target), fallbacks=fallbacks)
     if known.system_id not in ("", choice.system_id):
         raise TargetError(
             f"At the target, the cluster had another system identifier ({choice.system_id}, PostgreSQL "
@@ -172,7 +179,12 @@ def _check_archived(succession: Succession, number: int) -> None:
         )
 
 
-def _backup_for(succession: Succession, number: int, target: Target) -> Backup:
+def _target_timeline(backup: Backup, number: int) -> str:
+    return "current" if number == backup.timeline else str(number)
+
+
+def _backups_for(succession: Succession, number: int, target: Target, label: str) -> list[Backup]:
+    """Return the backups to try in turn. No gap in the WAL separates them, so all of them reach the same commits."""
     backups = succession.backups_for(number)
     if target.kind == "time":  # The end of a backup is rounded down to seconds.
         backups = [backup for backup in backups if backup.stopped + 1 <= target.time]
@@ -180,14 +192,29 @@ def _backup_for(succession: Succession, number: int, target: Target) -> Backup:
         backups = [backup for backup in backups if backup.stop_lsn <= target.lsn]
     if not backups:
         raise _OutsidePeriod(f"The target precedes all backups in the history of timeline {number}")
-    if target.kind != "name":
-        return backups[-1]
-    # The position of a restore point is unknown, so all the WAL after the last gap must be searched.
-    segments = succession.archive.segments_to(number)
-    first = max(segments, default=0)
+    if label:
+        return [_named_backup(backups, label, number)]
+    segments, size = succession.archive.segments_to(number), succession.archive.segment_size
+    first = backups[-1].start_lsn // size
     while first - 1 in segments:
         first -= 1
-    return next((b for b in backups if b.start_lsn // succession.archive.segment_size >= first), backups[-1])
+    connected = [backup for backup in backups if backup.start_lsn // size >= first]
+    if last_before_gap(segments, first) < (backups[-1].stop_lsn - 1) // size:
+        return backups[-1:]  # `_choice` explains that its WAL is missing.
+    # The position of a restore point is unknown, so all the WAL after the last gap must be searched.
+    ordered = sorted(connected if target.kind == "name" else reversed(connected), key=lambda backup: backup.damaged)
+    # Incremental backups share most of their files, so only a few of them are worth an attempt.
+    return [*ordered[:3], *(backup for backup in ordered[3:] if backup.type == "full")][: 1 + _MOST_FALLBACKS]
+
+
+def _named_backup(usable: Sequence[Backup], label: str, number: int) -> Backup:
+    found = next((backup for backup in usable if backup.label == label), None)
+    if found is None:
+        raise TargetError(
+            f"No backup {label} ends before the target in the history of timeline {number}. The newest ones that do "
+            f"are {', '.join(backup.label for backup in usable[-5:])}"
+        )
+    return found
 
 
 def _check_end(succession: Succession, number: int, target: Target) -> None:
@@ -216,7 +243,8 @@ def _choice(succession: Succession, number: int, backup: Backup, target: Target)
     if reachable < (backup.stop_lsn - 1) // size:
         raise TargetError(
             f"The backup {backup.label} cannot be restored, because the archive lacks its WAL segment "
-            f"{segment_name(backup.timeline, (reachable + 1) * size, size)}. Choose a time before that backup ended"
+            f"{segment_name(backup.timeline, (reachable + 1) * size, size)}. Choose a time before that backup ended, "
+            "or an older backup with --backup"
         )
     beyond = _may_follow(target, (reachable + 1) * size, segments[reachable][1])
     if beyond and not (target.kind == "time" and succession.is_open(number)):
@@ -230,7 +258,7 @@ def _choice(succession: Succession, number: int, backup: Backup, target: Target)
     return Choice(
         backup=backup.label,
         timeline=number,
-        target_timeline="current" if number == backup.timeline else str(number),
+        target_timeline=_target_timeline(backup, number),
         system_id=archive.database.system_identifier,
         version=archive.database.version,
         wal_end=(reachable if target.kind == "latest" else last) * size,
@@ -280,9 +308,11 @@ def _notes(succession: Succession, number: int, backup: Backup, target: Target) 
         )
     if target.kind == "name":
         notes.append(
-            "Recovery begins at the oldest backup, and stops at the first restore point with this name. "
+            "Recovery begins at the oldest backup by default, and stops at the first restore point with this name. "
             "A time or an LSN is usually faster."
         )
+    if backup.damaged:
+        notes.append(f"An earlier restore has found the backup {backup.label} damaged.")
     if backup.checksum_errors:
         notes.append(f"The backup {backup.label} contains pages with checksum errors.")
     return notes

@@ -139,7 +139,8 @@ def needed_action(cluster: Cluster) -> Iterator[CheckResult]:
     key = cluster.restore
     if key is None or not (key.pending or key.phase == RestorePhase.COMMITTED):
         empty = {member.role for member in cluster.members} == {"uninitialized"}
-        if empty and cluster.initialize and not cluster.leader_name and shared_settings(cluster).enabled:
+        waiting = any(member.data.get("restore") == "needed" for member in cluster.members)
+        if empty and not cluster.leader_name and (waiting or (cluster.initialize and shared_settings(cluster).enabled)):
             remedy = "Start a member that has data. If all have lost it, run: patronictl restore CLUSTER --to latest"
             yield error(RESTORE, "no running member has a data directory", remedy)
     elif key.member not in cluster.by_name:

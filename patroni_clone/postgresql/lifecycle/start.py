@@ -16,7 +16,7 @@ from ...domain.values import format_major, parse_bool
 from ..configuration import Configuration, recovery
 from ..configuration.configfiles import ConfigError
 from ..configuration.conninfo import parse_conninfo
-from ..directory import links, note_names, primary_slots, rewind_marker
+from ..directory import links, note_names, own_files, primary_slots, rewind_marker
 from ..directory.directories import undo_interrupted
 from ..directory.external_dirs import missing_external_dirs
 from ..directory.sidecar_notes import Note, upgrading
@@ -136,6 +136,8 @@ class Starter:
             self._compare_versions(major)  # a tablespace may also lack the directory of this version
             raise ConfigError(problem)
         fix_directory_mode(settings.data_dir, major)
+        own_files.put_back(settings.data_dir)
+        own_files.forget(settings.data_dir)
         parameters = {str(name).lower(): value for name, value in settings.parameters.items()}
         key = str(parameters.get("ssl_key_file") or "server.key")
         fix_key_mode(os.path.join(settings.data_dir, key), settings.data_dir)

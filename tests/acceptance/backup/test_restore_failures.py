@@ -173,10 +173,14 @@ def test_the_members_keep_their_data_if_the_primary_has_crashed_before_the_commi
     cluster.sql(mistake.leader, f"INSERT INTO {mistake.table} VALUES (201)")
     mistake.leader.kill()
     cluster.wait(lambda: not cluster.published(mistake.leader), 120, "the expiry of the leader lock")
-    cluster.ctl("restore", "--commit", "--force", timeout=300)
+    undo = undo_command(cluster.ctl("restore", "--commit", "--force", timeout=300))
     cluster.start(mistake.leader.name, mistake.other.name)
     assert mistake.check(100) is mistake.restored
     assert set(kept(mistake.leader)) - set(before)
+    assert "--timeline" in undo
+    cluster.ctl(*undo, "--force", timeout=300)
+    cluster.ctl("restore", "--commit", "--force", timeout=300)
+    mistake.check(200)
 
 
 def test_a_stray_note_deletes_no_data(backups: Backups) -> None:
@@ -220,7 +224,8 @@ def test_a_cluster_without_any_data_is_restored_instead_of_initialized(dcs_lost:
         waiting = "waiting for patronictl restore" if dcs_lost else "waiting for leader to bootstrap"
         for member in cluster.members:
             cluster.until_logged(member, waiting, since=since[member.name])
-        cluster.ctl("restore", "--to", "latest", "--force", timeout=300)
+        cluster.wait(lambda: "--to latest" in " ".join(backups.refusal("status").split()), 60, "the advice to restore")
+        assert "are the backup's" in cluster.ctl("restore", "--to", "latest", "--force", timeout=300)
         cluster.ctl("restore", "--commit", "--force", timeout=300)
         leader = mistake.check(200)
         assert backups.until_backed_up(leader, other_than=backups.backups()[0]["label"])["type"] == "full"

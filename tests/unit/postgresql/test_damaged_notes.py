@@ -56,7 +56,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
 
 
 @damaged
-@pytest.mark.parametrize("name", ["restore-state", "upgrade", "rewinding"])
+@pytest.mark.parametrize("name", ["restore-state", "upgrade", "rewinding", "own-files"])
 def test_a_damaged_marker_prevents_the_start(machine: Machine, name: str, content: bytes, caplog) -> None:
     machine.note(name).write_bytes(content)
     assert not machine.passes_start_guards()

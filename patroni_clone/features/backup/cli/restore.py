@@ -35,6 +35,8 @@ class _Started(Struct, frozen=True):
 class _Impact(Struct, frozen=True):
     logical_slots: tuple[str, ...]
     consumers: tuple[str, ...]
+    subscriptions: tuple[str, ...] = ()
+    unlogged_tables: tuple[str, ...] | None = None
 
 
 def run(
@@ -48,18 +50,19 @@ def run(
     commit: bool,
     cancel: bool,
     force: bool,
+    backup: str | None = None,
 ) -> None:
     if (to is not None) + commit + cancel > 1:
         raise click.UsageError("Give only one of --to, --commit and --cancel")
-    if to is None and (timeline or member or dry_run):
-        raise click.UsageError("--timeline, --member and --dry-run require --to")
+    if to is None and (timeline or member or dry_run or backup):
+        raise click.UsageError("--backup, --timeline, --member and --dry-run require --to")
     try:
         target = None if to is None else parse_target(to)
     except TargetError as error:
         raise click.ClickException(str(error)) from None
     dcs, cluster = open_cluster(session, name)
     if target:
-        _restore(dcs, cluster, target, timeline, member, dry_run=dry_run, force=force)
+        _restore(dcs, cluster, target, timeline, member, backup, dry_run=dry_run, force=force)
     elif commit:
         _commit(dcs, cluster, force)
     elif cancel:
@@ -83,11 +86,21 @@ def _show(dcs: Store, cluster: Cluster) -> None:
 
 
 def _restore(
-    dcs: Store, cluster: Cluster, target: Target, timeline: int | None, name: str | None, *, dry_run: bool, force: bool
+    dcs: Store,
+    cluster: Cluster,
+    target: Target,
+    timeline: int | None,
+    name: str | None,
+    backup: str | None,
+    *,
+    dry_run: bool,
+    force: bool,
 ) -> None:
     key = cluster.restore
-    if dry_run or key is None or not is_repeated(cluster, key, target, timeline, name):
-        key = _prepare(dcs, cluster, target, timeline, choose_member(cluster, name), dry_run=dry_run, force=force)
+    if dry_run or key is None or not is_repeated(cluster, key, target, timeline, name, backup):
+        key = _prepare(
+            dcs, cluster, target, timeline, choose_member(cluster, name), backup, dry_run=dry_run, force=force
+        )
         if key is None:
             return
     if key.phase not in COMMITTING:
@@ -111,11 +124,15 @@ def _wants_commit() -> bool:
         return False
 
 
-def is_repeated(cluster: Cluster, key: Restore, target: Target, timeline: int | None, name: str | None) -> bool:
+def is_repeated(
+    cluster: Cluster, key: Restore, target: Target, timeline: int | None, name: str | None, backup: str | None = None
+) -> bool:
     """Return True if the options describe the restore in progress, so that the command only has to follow it."""
     if key.phase in (RestorePhase.FAILED, RestorePhase.CANCELLED, RestorePhase.DONE) or not cluster.member(key.member):
         return False
     if target.kind == "latest" and key.phase == RestorePhase.PREPARED:  # The archive may have grown since.
+        return False
+    if backup and backup != (key.reached.backup or key.plan.backup):
         return False
     return key.plan.target == str(target) and timeline in (None, key.plan.timeline) and name in (None, key.member)
 
@@ -149,10 +166,18 @@ def choose_member(cluster: Cluster, name: str | None) -> Member:
 
 
 def _prepare(
-    dcs: Store, cluster: Cluster, target: Target, timeline: int | None, member: Member, *, dry_run: bool, force: bool
+    dcs: Store,
+    cluster: Cluster,
+    target: Target,
+    timeline: int | None,
+    member: Member,
+    backup: str | None,
+    *,
+    dry_run: bool,
+    force: bool,
 ) -> Restore | None:
     """Show the plan, and have the member begin. Return the new key, or None after a dry run."""
-    body = {"to": str(target), **({"timeline": timeline} if timeline else {})}
+    body = {"to": str(target), **({"timeline": timeline} if timeline else {}), **({"backup": backup} if backup else {})}
     seconds = LISTING_SECONDS + REPOSITORY_SECONDS + loop_seconds(cluster)
     choice = ask(dcs, member, "POST", _PATH, Choice, {"action": "plan", **body}, seconds)
     texts.say(texts.plan(cluster, member, target, choice))
@@ -186,14 +211,14 @@ def _show_impact(dcs: Store, cluster: Cluster, key: Restore) -> None:
     settings = dynamic(cluster)
     if settings.synchronous_mode != "off" and settings.synchronous_mode_strict:
         texts.say(texts.STRICT_MODE)
-    if primary is None:
-        return
-    try:
-        impact = ask(dcs, primary, "POST", _PATH, _Impact, {"action": "impact"})
-    except click.ClickException as error:
-        texts.warn(f"The affected logical slots and standby clusters are unknown: {error.message}")
-        return
-    texts.say(texts.affected(impact.logical_slots, impact.consumers))
+    impact = _Impact((), (), (), None if primary else ())
+    if primary is not None:
+        try:
+            impact = ask(dcs, primary, "POST", _PATH, _Impact, {"action": "impact"}, REPOSITORY_SECONDS)
+            texts.say(texts.affected(impact.logical_slots, impact.consumers))
+        except click.ClickException as error:
+            texts.warn(f"The affected logical slots and standby clusters are unknown: {error.message}")
+    texts.say("\n".join(texts.other_changes(key, impact.subscriptions, impact.unlogged_tables)))
 
 
 def _commit(dcs: Store, cluster: Cluster, force: bool) -> None:

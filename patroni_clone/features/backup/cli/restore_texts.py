@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import click
 
@@ -15,6 +15,7 @@ from ....domain.values import format_lsn, mapping_at
 from ..choice import Choice
 from ..target import Target, TargetError, format_time, parse_target
 
+_MOST_NAMES = 20
 COMMIT_QUESTION = "Commit the restore, and replace the cluster's data?"
 STRICT_MODE = "Because synchronous_mode_strict is on, writes then wait until another member has been rewound or cloned."
 NEXT_STEPS = (
@@ -91,6 +92,8 @@ def prepared(key: Restore) -> str:
         if reached.last_commit
         else "No commit was replayed after the checkpoint at which recovery began.",
     ]
+    if reached.backup not in ("", key.plan.backup):
+        lines.append(f"The backup {key.plan.backup} is damaged, so {reached.backup} was restored instead.")
     if key.phase == RestorePhase.PREPARED and reached.conninfo:
         lines += [f"To inspect the data, connect on the machine of {key.member} as the daemon's OS user:"]
         lines += [f"  psql {_quoted(reached.conninfo)}"]
@@ -154,6 +157,39 @@ def affected(logical_slots: Sequence[str], consumers: Sequence[str]) -> str:
     return "\n".join(lines) or "No logical slots or standby clusters are affected."
 
 
+def _listed(names: Sequence[str]) -> str:
+    omitted = len(names) - _MOST_NAMES
+    return ", ".join(names[:_MOST_NAMES]) + (f" and {omitted} more" if omitted > 0 else "")
+
+
+def other_changes(key: Restore, subscriptions: Sequence[str], unlogged: Sequence[str] | None) -> Iterator[str]:
+    """Yield what else a commit changes. `subscriptions` and `unlogged` are the primary's; None means unknown."""
+    reached = key.reached
+    if reached.subscriptions:
+        yield (
+            f"The subscriptions {_listed(reached.subscriptions)} are disabled, because their publishers do not send "
+            "changes twice. Synchronize their tables again. Until then, their slots retain WAL on the publishers."
+        )
+    if not reached.backup:
+        yield f"{key.member} runs an earlier release, which leaves subscriptions enabled although they lack changes."
+    elif later := [name for name in subscriptions if name not in reached.subscriptions]:
+        yield f"The subscriptions {_listed(later)} did not exist at the target. Drop their slots on the publishers."
+    if unlogged:
+        yield f"The unlogged tables {_listed(unlogged)} lose all their rows, which an undo does not bring back."
+    elif unlogged is None or reached.unlogged_tables != 0:
+        yield "All unlogged tables are empty afterwards, and an undo does not bring back their rows."
+    if reached.prepared_transactions:
+        yield "The transactions that were prepared at the target hold their locks again. See pg_prepared_xacts."
+    yield "Sequences, roles, privileges and the applications' passwords also return to the target."
+    if reached.own_files:
+        yield "The members keep their access rules and settings."
+    else:
+        yield (
+            f"In the data directory of {key.member}, pg_hba.conf, postgresql.auto.conf and the other configuration "
+            "files are the backup's, unless the daemon generates them. Check them before the commit."
+        )
+
+
 def commit_step(key: Restore) -> str:
     if key.phase == RestorePhase.FINISHING:
         return f"{key.member} is ending recovery on a new timeline."
@@ -173,4 +209,10 @@ def undo(key: Restore) -> str:
     if not key.commits:
         return "To undo it, restore to a time before its commit."
     moment = math.floor(key.commits[-1].committed_at * 1000) / 1000  # Rounding up would select the new timeline.
+    if key.last_timeline and not key.commits[-1].former_timeline:
+        # The archive ends at an unknown time before the commit, and does not show which timeline was the primary's.
+        return (
+            "No primary was stopped cleanly, so its last commits may be only in the members' kept data directories. "
+            f"To undo the restore, run: patronictl restore --timeline {key.last_timeline} --to '{format_time(moment)}'"
+        )
     return f"To undo the restore, run: patronictl restore --to '{format_time(moment)}'"

@@ -94,6 +94,9 @@ def _committed(state: LoopState, key: Restore, ends: list[ShutdownLsns]) -> Rest
     timeline, position = (end.timeline, end.data_end) if end else (0, 0)
     entry = CommittedRestore(key.plan.system_identifier, timeline, now, key.timeline, key.id, position)
     commits = (*key.commits, entry)[-_KEPT_COMMITS:]
+    view = state.view
+    last = max(view.timeline, int(view.initialized), key.first_timeline(key.plan.system_identifier))
+    key = replace(key, last_timeline=timeline or last)
     return replace(key, phase=RestorePhase.COMMITTED, commits=commits, reached=replace(key.reached, conninfo=""))
 
 

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
 import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+
+from msgspec.structs import replace
 
 from ....config import CACHE
 from ....domain.model import Progress
@@ -16,10 +19,41 @@ from ....postgresql.configuration.configfiles import ConfigFiles
 from ....postgresql.directory import directories, links, rewind_marker
 from ....postgresql.directory.external_dirs import user_of
 from ..pgbackrest import PgBackRest
+from ..repository import BackupError
 from .port import RestoreError
 
+logger = logging.getLogger(__name__)
+
+_FILE_MISSING = 55
+_DAMAGE_CODES = (25, 26, 29, 41, 42, _FILE_MISSING, 95)
+"""pgBackRest's exit codes for a file that is invalid, has a wrong checksum, or cannot be found, read or decrypted."""
 _RESUMABLE = ("PG_VERSION", "backup.manifest")
 """pgBackRest restores over a directory only if it contains one of these files."""
+
+
+def shows_damage(tool: PgBackRest, label: str, error: BackupError) -> bool:
+    """Return True if a restore has failed on a file of this backup. Raises BackupError if the repository fails."""
+    return error.code in _DAMAGE_CODES and any(backup.label == label for backup in tool.info().backups)
+
+
+def copy_intact_backup(
+    server: Postgresql, tool: PgBackRest, plan: RestorePlan, on_damage: Callable[[str], None]
+) -> RestorePlan:
+    """Copy the plan's backup, or its first fallback that is not damaged, and return the plan for that backup."""
+    errors = []
+    for label, timeline in ((plan.backup, plan.target_timeline), *plan.fallbacks):
+        attempt = replace(plan, backup=label, target_timeline=timeline)
+        try:
+            copy_backup(server, tool, attempt)
+            return attempt
+        except BackupError as error:
+            if not shows_damage(tool, label, error):
+                raise
+            errors.append(f"The backup {label} is damaged: {error}")
+            logger.warning("%s", errors[-1])
+            on_damage(label)
+    others = f". So are {', '.join(label for label, _ in plan.fallbacks)}" if plan.fallbacks else ""
+    raise RestoreError(f"{errors[0]}{others}. Choose another one from patronictl backup list with --backup")
 
 
 def copy_backup(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> None:
@@ -61,7 +95,7 @@ def _place_links(server: Postgresql, tool: PgBackRest, plan: RestorePlan) -> lis
     previous = links.remembered(data_dir)
     wal = previous.pop(links.WAL, "")
     own = {name.rpartition("/")[2]: path for name, path in previous.items()}
-    stored = _tablespaces(tool, plan.backup)
+    stored = stored_tablespaces(tool, plan.backup)
     programs = [os.path.basename(server.settings.program("postgres"))]
     for oid, path in stored.items():
         if oid not in own and (user := user_of(path, programs)):
@@ -84,11 +118,12 @@ def _empty_tablespace(data_dir: str, path: str) -> None:
         shutil.rmtree(os.path.join(path, name))
 
 
-def _tablespaces(tool: PgBackRest, label: str) -> Mapping[str, str]:
+def stored_tablespaces(tool: PgBackRest, label: str) -> Mapping[str, str]:
     """Return the directory that each tablespace of a backup had on the primary, by its OID."""
     output = tool.run("info", "--output=json", f"--set={label}")
     try:
         backups = [backup for stanza in json.loads(output) for backup in stanza["backup"] if backup["label"] == label]
         return {str(space["oid"]): str(space["destination"]) for space in backups[0].get("tablespace") or ()}
     except (ValueError, LookupError, TypeError):
-        raise RestoreError(f"The repository does not describe the backup {label}. It may have expired") from None
+        message = f"The repository does not describe the backup {label}. It may have expired"
+        raise BackupError(message, _FILE_MISSING) from None

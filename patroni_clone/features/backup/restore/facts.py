@@ -16,6 +16,8 @@ from .steps import RejoinAfterRestore
 FIELD = "restore"
 """The field of the member key. While backups are enabled, every daemon that obeys `/restore` publishes it."""
 IDLE, RESTORING, DISCARDED = "idle", "restoring", "discarded"
+NEEDED = "needed"
+"""The member has no data, and creates no cluster because the repository may have backups."""
 KEYS = frozenset({"every", "full_every", "at", "fetch_timeout", "stanza", "program", "config"})
 """The keys of the section `backup`. The rules cannot import the schema."""
 _TIMELINE_LABELS = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
@@ -94,6 +96,8 @@ def published_state(obs: Observation) -> str:
     rejoining = obs.action is not None and obs.action.kind is RejoinAfterRestore  # It hides the timeline for a while.
     if rejoining or has_discarded_data(obs):
         return DISCARDED
+    if obs.memory.restore.initdb_obstacle and obs.server.data_dir is DataDir.EMPTY and not obs.cluster.initialized:
+        return NEEDED
     return IDLE if backups_enabled(obs) or obs.memory.restore.had_backups else ""
 
 

@@ -11,6 +11,7 @@ from ....loop.long_action import LongAction
 from ....loop.state import LoopState
 from ....postgresql import Postgresql
 from ....rest.feature import RestFeature
+from ....rules.model import Observation
 from ..settings import is_enabled
 from .attachments import restore_feature
 from .rest import RestoreApi
@@ -24,8 +25,13 @@ class Restores:
         self._restorer = PgBackRestRestorer(config, server)
         self._feature = restore_feature(self._restorer)
         self.hooks = Hooks(prepare=lambda plan: False)
-        self.loop = replace(self._feature, after_cycle=self._after_cycle)
+        self.loop = replace(self._feature, after_cycle=self._after_cycle, member_fields=self._member_fields)
+        self.report_damage = self._restorer.report_damage
         self.rest = RestFeature(endpoints=RestoreApi(config, server.runtime, self._restorer).endpoints)
+
+    def _member_fields(self, obs: Observation) -> dict[str, object]:
+        damaged = self._restorer.damaged_backups
+        return {**self._feature.member_fields(obs), **({"damaged_backups": list(damaged)} if damaged else {})}
 
     def _after_cycle(self, state: LoopState, action: LongAction) -> None:
         self._feature.after_cycle(state, action)

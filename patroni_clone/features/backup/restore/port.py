@@ -32,13 +32,16 @@ class Restorer(Protocol):
         """Return True if the restored server is running."""
         ...
 
+    def keep_own_files(self) -> None:
+        """Save the stopped server's configuration files. They replace those that come with the next data."""
+
     def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
         """Long. Set the data directory of the stopped server aside, restore the backup, and replay WAL up to the
         target. Files and progress from an earlier call are reused. Raises RestoreError."""
         ...
 
     def finish(self, least_timeline: int) -> tuple[int, int]:
-        """Long. End recovery, set the daemon's passwords, and shut the server down. Raises RestoreError.
+        """Long. End recovery, set the daemon's passwords, disable subscriptions, and shut down. Raises RestoreError.
 
         Return the new timeline and the end of its WAL. That timeline is at least `least_timeline`, and higher than all
         in the archive. Its files wait in `pg_wal` until this member is the primary."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import closing
+from contextlib import closing, suppress
 
 from ....domain.cluster import Cluster
 from ....domain.syncnames import standby_name
@@ -11,6 +11,7 @@ from ....domain.values import slot_name
 from ....postgresql.server.connection import Connection, QueryError, run_once
 from ....postgresql.server.postmaster import wait_until
 from ....postgresql.server.runtime import ServerRuntime
+from . import catalog
 
 _ARCHIVE_SECONDS = 50.0
 _CONSUMERS = """
@@ -43,11 +44,16 @@ def archive_current_wal(runtime: ServerRuntime) -> str:
 
 
 def impact(runtime: ServerRuntime, cluster: Cluster) -> dict[str, list[str]]:
-    """Return the logical slots, and the standbys and physical slots that belong to no member. Raises QueryError."""
+    """Return the logical slots, the standbys and physical slots that belong to no member, the subscriptions and, if
+    every database admits the daemon, the unlogged tables. Raises QueryError."""
     rows = run_once(runtime.conn_kwargs(), _CONSUMERS, timeout=runtime.query_seconds)
     members = {name.lower() for m in cluster.members for name in (slot_name(m.name), standby_name(m.name))}
     members |= set(cluster.status.retain_slots or ())
-    return {
+    found = {
         "logical_slots": sorted(name for kind, name in rows if kind == "logical"),
         "consumers": sorted({name for kind, name in rows if kind != "logical" and name.lower() not in members}),
+        "subscriptions": list(catalog.subscriptions(runtime.conn_kwargs())),
     }
+    with suppress(QueryError):
+        found["unlogged_tables"] = list(catalog.unlogged_tables(runtime.conn_kwargs()))
+    return found

@@ -16,20 +16,20 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
 from ....domain.model import Progress
 from ....domain.restoring import Reached, RestorePlan
 from ....domain.values import format_lsn
-from ....postgresql import Postgresql
-from ....postgresql.configuration import recovery, roles, wal_limits
+from ....postgresql.configuration import Configuration, recovery, roles, wal_limits
 from ....postgresql.configuration.conninfo import public_conninfo
 from ....postgresql.lifecycle import promote
 from ....postgresql.server import controldata, postmaster
 from ....postgresql.server.commands import child_environment
 from ....postgresql.server.connection import QueryError, run_once
+from ....postgresql.server.runtime import ServerRuntime
 from ..repository import without_secrets
 from ..target import Target, parse_target
 from .port import RestoreError
@@ -72,13 +72,28 @@ _ISOLATION = {
     "autovacuum": "off",
     "max_logical_replication_workers": "0",  # A subscription must not take changes from the primary's slot.
     "wal_retrieve_retry_interval": "1h",  # The wait shows that no more WAL is available.
+    "pg_prewarm.autoprewarm": "off",  # Unlike most workers, this one also starts during recovery.
 }
+_WITHOUT_WORKERS = {"hot_standby": "off", "max_worker_processes": "0"}
+# The catalog is shared, so this also reaches the databases that refuse connections.
+_DISABLE_SUBSCRIPTIONS = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled"
+_REPLAYED = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.pg_last_wal_replay_lsn()::text"
+
+
+class _Server(Protocol):
+    """The parts of `Postgresql` that describe a data directory."""
+
+    runtime: ServerRuntime
+    configuration: Configuration
 
 
 class PrivateServer:
     """The methods that act raise RestoreError, QueryError, ConfigError or OSError, also if the action is cancelled."""
 
-    def __init__(self, server: Postgresql) -> None:
+    def __init__(self, server: _Server, parameters: Mapping[str, str] | None = None) -> None:
+        """`parameters` override the server's configuration."""
+        self._parameters = parameters or {}
+        self._recovery: Mapping[str, str] = {}
         self._server, self._runtime = server, server.runtime
         self._process: subprocess.Popen[bytes] | None = None
         self._sockets = ""
@@ -93,13 +108,14 @@ class PrivateServer:
         process = self._process
         return process is not None and process.poll() is None
 
-    def _conn(self) -> dict[str, Any]:
+    def conn(self) -> dict[str, Any]:
+        """Return the parameters of a superuser connection to the running server."""
         settings = self._runtime.settings
         conn = {"host": self._sockets, "port": settings.port, "user": settings.superuser.username}
         return {**{name: value for name, value in conn.items() if value}, "dbname": settings.database}
 
     def _query(self, sql: str, *parameters: object) -> tuple[Any, ...]:
-        return run_once(self._conn(), sql, parameters or None, timeout=_QUERY_SECONDS)[0]
+        return run_once(self.conn(), sql, parameters or None, timeout=_QUERY_SECONDS)[0]
 
     def _pause(self, seconds: float = _POLL_SECONDS) -> None:
         if not self._runtime.commands.pause(seconds):
@@ -134,12 +150,12 @@ class PrivateServer:
             logger.info("Restarting the restored server, because its WAL requires higher limits")
             self.stop()
 
-    def _start(self, values: Mapping[str, str]) -> None:
+    def _start(self, values: Mapping[str, str], *, standby: bool = True) -> None:
         settings, configuration, major = self._runtime.settings, self._server.configuration, self._runtime.major
-        self.promoted = False
+        self.promoted, self._recovery = False, values
         self._remove(_MISSED)
         postmaster.remove_unusable_pid_file(settings.data_dir)
-        recovery.write_signal(settings, {**values, "standby_mode": "on"}, major)
+        recovery.write_signal(settings, {**values, "standby_mode": "on" if standby else "off"}, major)
         configuration.recovery = None
         arguments = configuration.write_for_start(controldata.read_control_data(settings))
         own, hba = self._path(DIRECTORY), self._path(f"{DIRECTORY}/pg_hba.conf")
@@ -149,6 +165,7 @@ class PrivateServer:
         overrides = {**_ISOLATION, "hba_file": hba, "unix_socket_directories": roles.identifier(self._sockets)}
         overrides |= {"archive_library": ""} if major >= 150000 else {}
         overrides |= values if major >= 120000 else {}
+        overrides |= {**self._parameters, **({} if standby else _WITHOUT_WORKERS)}
         argv = [settings.program("postgres"), "-D", settings.data_dir, f"--config-file={settings.postgresql_conf}"]
         argv += [*arguments, *(part for name, value in overrides.items() for part in ("-c", f"{name}={value}"))]
         env = child_environment(for_server=True)
@@ -171,7 +188,7 @@ class PrivateServer:
                 self._check_start(error)
                 continue
             retries = retries if position == reached.position else 0
-            reached = Reached(int(position or 0), float(last_commit or 0), public_conninfo(self._conn()))
+            reached = Reached(int(position or 0), float(last_commit or 0), public_conninfo(self.conn()))
             self._runtime.set_progress(Progress("pgbackrest", f"replaying WAL at {format_lsn(reached.position)}"))
             if not in_recovery:
                 raise RestoreError("PostgreSQL has ended recovery instead of pausing. Choose a later target", reached)
@@ -190,8 +207,7 @@ class PrivateServer:
 
     def _check_start(self, error: QueryError) -> None:
         """Raise RestoreError if a server that does not answer never will."""
-        pid_file = postmaster.read_pid_file(self._runtime.settings.data_dir)
-        if self.running and pid_file is not None and pid_file.status == "ready" and self._refuses():
+        if self._ready() and self._refuses():
             raise RestoreError(f"The restored server cannot be queried: {error}")
         with contextlib.suppress(FileNotFoundError):
             if time.time() - os.stat(self._path(_MISSED)).st_mtime > _STALLED_SECONDS:
@@ -235,8 +251,33 @@ class PrivateServer:
 
     def promote(self) -> None:
         """End recovery where it has stopped."""
-        if not self._query("SELECT pg_catalog.pg_is_in_recovery()")[0]:
+        in_recovery, position = self._query(_REPLAYED)
+        if not in_recovery:
             raise RestoreError("The restored server was promoted by hand and may have changed. Repeat the restore")
+        if self._query("SHOW shared_preload_libraries")[0]:
+            self._promote_without_workers(position)
+        else:
+            self._promote_running()
+        self.promoted = True
+
+    def _promote_without_workers(self, position: str) -> None:
+        """Restart the server and let recovery end, so that no extension, such as a job scheduler, acts on the copy.
+
+        Their workers start at the promotion, and a hot standby cannot have fewer worker slots than the primary."""
+        self.stop()
+        self._start({**self._recovery, "recovery_target_action": "promote"}, standby=False)
+        while not self._ready():
+            if not self.running:
+                raise RestoreError(f"Recovery could not be ended: {self._last_error('FATAL', 'PANIC')}")
+            self._pause()
+        if (ended := self._query(_REPLAYED)[1]) != position:
+            raise RestoreError(f"Recovery has ended at {ended} instead of {position}. Choose a slightly later target")
+
+    def _ready(self) -> bool:
+        pid_file = postmaster.read_pid_file(self._runtime.settings.data_dir)
+        return self.running and pid_file is not None and pid_file.status == "ready"
+
+    def _promote_running(self) -> None:
         try:
             with open(self._path("promote"), "wb"):
                 self._signal(signal.SIGUSR1)
@@ -248,26 +289,29 @@ class PrivateServer:
             raise RestoreError(f"Recovery could not be ended: {self._last_error('FATAL', 'PANIC') or error}") from None
         finally:
             promote.withdraw(self._runtime.settings.data_dir)
-        self.promoted = True
 
     def shut_down(self) -> None:
-        """Give the daemon's roles their current passwords, and shut the promoted server down cleanly."""
+        """Give the daemon's roles their current passwords, and shut the promoted server down cleanly.
+
+        Subscriptions are disabled, because their publishers would not send the changes after the target again."""
         settings = self._runtime.settings
         statements = [roles.superuser_statement(settings), *roles.needed_statements(settings, self._runtime.major)]
-        roles.execute_silently(self._conn(), ["SET default_transaction_read_only = off", *filter(None, statements)])
+        statements.append(_DISABLE_SUBSCRIPTIONS)
+        roles.execute_silently(self.conn(), ["SET default_transaction_read_only = off", *filter(None, statements)])
         self._signal(signal.SIGINT)
         while self.running:
             self._pause()
         self.stop()
         shutil.rmtree(self._path(DIRECTORY))
 
-    def stop(self) -> None:
+    def stop(self, *, immediate: bool = False) -> None:
         """Stop the server, even one that an earlier daemon has started. The data need no clean shutdown."""
         settings = self._runtime.settings
         found = postmaster.find(settings.data_dir, os.path.basename(settings.program("postgres")))
         if self._process is not None and self.running:
             found = postmaster.Postmaster(self._process.pid)  # It may have no pid file yet.
-        for number in (signal.SIGINT, signal.SIGQUIT) if found else ():
+        signals = (signal.SIGQUIT,) if immediate else (signal.SIGINT, signal.SIGQUIT)
+        for number in signals if found else ():
             assert found is not None
             with contextlib.suppress(ProcessLookupError):
                 found.signal(number)

@@ -57,7 +57,7 @@ class Procedures:
     def _prepare(self, procedure: s.PrepareData, state: LoopState, task: CriticalTask) -> bool:
         key = procedure.key
         try:
-            why = _retire_standby(state, task) if state.memory.restore.restored_data is None else ""
+            why = _retire_standby(self._port, state, task) if state.memory.restore.restored_data is None else ""
             if why or task.cancelled:
                 with suppress(DcsError):  # The rules then begin this procedure again.
                     return task.cancelled or write_key(state, facts.failed(key, why)) is not None
@@ -109,6 +109,7 @@ class Procedures:
         if not server.stop(StopMode.FAST) or task.cancelled:
             return False
         if divergence.verdict(DivergenceFacts(server.local_position(), remote))[0] is not Rewind.NOT_NEED:
+            self._port.keep_own_files()
             keep = self._rewind(state, leader) if procedure.archived else _UNARCHIVED
             if keep is None or task.cancelled or (keep and not _clone(state, leader, keep)):
                 return False
@@ -160,7 +161,7 @@ def _record(state: LoopState, task: CriticalTask, restore_id: str, work: Callabl
     return True
 
 
-def _retire_standby(state: LoopState, task: CriticalTask) -> str:
+def _retire_standby(port: Restorer, state: LoopState, task: CriticalTask) -> str:
     """Stop this standby, and rename its data directory if that may hold the only copy of some WAL.
 
     Return why the directory must stay as it is, or ''."""
@@ -171,6 +172,7 @@ def _retire_standby(state: LoopState, task: CriticalTask) -> str:
         return f"PostgreSQL of {parts.name} could not be stopped"
     if before is not None and before.data_dir is DataDir.EMPTY:
         return ""
+    port.keep_own_files()
     leader = state.view.leader_member
     source = upstream_of(leader) if leader is not None and leader.conn_kwargs else None
     found = DivergenceFacts(server.local_position(), server.remote_position(source) if source else None)

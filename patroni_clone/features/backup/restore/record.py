@@ -36,6 +36,10 @@ class Record(Struct, frozen=True):
     data: RestoredData
     plan: RestorePlan | None = None
     """The plan for which the backup has been copied completely, if any."""
+    damaged: tuple[str, ...] = ()
+    """The backups that could not be restored before that one."""
+    own_files: bool = False
+    """True if the directory has the member's configuration files instead of the backup's."""
 
 
 class RecordFile:

@@ -123,8 +123,11 @@ def _refusal(obs: Observation) -> Answer | None:
 def _repeats(key: Restore, plan: RestorePlan) -> bool:
     """Return True if `plan` asks for what the key is already doing. `latest` may mean more WAL once it is reached."""
     same = (key.plan.target, key.plan.timeline) == (plan.target, plan.timeline)
-    return same and (
-        key.phase == RestorePhase.PREPARING or (key.phase == RestorePhase.PREPARED and plan.target != "latest")
+    usable = (plan.backup, *dict(plan.fallbacks))
+    return (
+        same
+        and (key.reached.backup or key.plan.backup) in usable
+        and (key.phase == RestorePhase.PREPARING or (key.phase == RestorePhase.PREPARED and plan.target != "latest"))
     )
 
 

@@ -39,6 +39,7 @@ class RestoreRequest(Struct, frozen=True, forbid_unknown_fields=True):
     to: str = ""
     timeline: Annotated[int, Meta(ge=1)] | None = None
     id: str = ""
+    backup: Annotated[str, Meta(max_length=64)] = ""
 
 
 _REQUEST = object_of(
@@ -50,6 +51,7 @@ _REQUEST = object_of(
         "to": described(TEXT, "the target of `plan` and `prepare`: a time, an LSN, a restore point or `latest`"),
         "timeline": described({"type": ["integer", "null"], "minimum": 1}, "the timeline that has the target"),
         "id": described(TEXT, "the restore to commit. The default is the prepared one"),
+        "backup": described(TEXT, "the label of the only backup to try"),
     },
     "action",
 )
@@ -140,7 +142,7 @@ class RestoreApi:
             tool = PgBackRest(self._restorer.settings())
             archives = read_archives(tool, tool.info())
             cluster = handlers.node.fresh_cluster()
-            choice = choose(archives, Knowledge.of(cluster, time.time()), target, body.timeline)
+            choice = choose(archives, Knowledge.of(cluster, time.time()), target, body.timeline, body.backup)
         except BackupError as error:
             refuse(503, str(error))
         except TargetError as error:
@@ -159,6 +161,7 @@ class RestoreApi:
             choice.system_id,
             max([choice.wal_end, *ends]),
             choice.closed,
+            fallbacks=choice.fallbacks,
         )
 
 

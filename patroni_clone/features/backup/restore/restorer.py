@@ -19,7 +19,8 @@ from ....domain.restoring import Reached, RestoredData, RestorePlan, Stage
 from ....domain.values import format_lsn, mapping_at, parse_lsn
 from ....postgresql import Postgresql
 from ....postgresql.configuration.configfiles import ConfigError
-from ....postgresql.directory import note_names
+from ....postgresql.configuration.conninfo import public_conninfo
+from ....postgresql.directory import note_names, own_files
 from ....postgresql.directory.sidecar_notes import Note
 from ....postgresql.lifecycle import archive
 from ....postgresql.server import controldata, orphans, timelines
@@ -29,6 +30,7 @@ from .. import pgbackrest
 from ..pgbackrest import PgBackRest
 from ..repository import BackupError
 from ..settings import Settings, is_enabled, read_settings
+from . import catalog
 from .port import RestoreError
 from .record import Record, RecordFile
 
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+_REPORTED_BACKUPS = 20
 _TIMELINE = re.compile(r"([0-9A-F]{8})(?:[0-9A-F]{8}|\.history)")
 _UNARCHIVED = re.compile(r"[0-9A-F]{24}\.ready")
 
@@ -47,6 +50,8 @@ class PgBackRestRestorer:
     def __init__(self, config: Config, server: Postgresql) -> None:
         self._config, self._server, self._runtime = config, server, server.runtime
         self._private: PrivateServer | None = None
+        self.damaged_backups: tuple[str, ...] = ()
+        """The labels of the last backups that this daemon has found damaged."""
         note = self._note(note_names.BACKUP_SECTION)
         self._section = _parse_section(note.read())
         self._section_damaged = not self._section and note.exists()
@@ -150,9 +155,14 @@ class PgBackRestRestorer:
     def running(self) -> bool:
         return self._private is not None and self._private.running
 
-    def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
-        from .copying import copy_backup
+    def keep_own_files(self) -> None:
+        own_files.save(self._server.settings.data_dir)
 
+    def report_damage(self, label: str) -> None:
+        if label not in self.damaged_backups:
+            self.damaged_backups = (*self.damaged_backups, label)[-_REPORTED_BACKUPS:]
+
+    def prepare(self, restore_id: str, plan: RestorePlan) -> Reached:
         private, before, settings = self._private_server(), self._record.read(), self._server.settings
         self._hide()
         with self._reporting(), self._stopping_on_failure():
@@ -160,20 +170,32 @@ class PgBackRestRestorer:
             if problem := orphans.stop_orphans(settings.data_dir, settings.limits):
                 raise RestoreError(problem)
             again = before is not None and before.data.id == restore_id
-            if before is None or not (
-                controldata.recovery_marker(settings.data_dir) and _continues(before, plan, again)
-            ):
-                self._record.write(Record(RestoredData(restore_id)))
-                copy_backup(self._server, self._tool(), plan)
-                again = False
-            self._record.write(Record(RestoredData(restore_id), plan))
+            if before and controldata.recovery_marker(settings.data_dir) and _continues(before, plan, again):
+                record = before
+            else:
+                record, again = self._copy(restore_id, plan, before), False
+            assert record.plan is not None
+            plan = replace(plan, backup=record.plan.backup, target_timeline=record.plan.target_timeline)
+            self._record.write(replace(record, data=RestoredData(restore_id), plan=plan))
+            own_files.forget(settings.data_dir)
             command = pgbackrest.restore_command(self.settings(), os.path.abspath(settings.data_dir))
             reached = private.recover(plan, command, again=again)
             if private.has_locked_tables():
                 # Recovery stops just before the commit of a DROP TABLE, and would keep its lock on the lost table.
                 logger.info("Ending recovery now, because an unfinished transaction has locked a table")
                 self._begin_timeline(plan, plan.least_timeline)
-            return reached
+            return _with_findings(replace(reached, backup=plan.backup, own_files=record.own_files), private.conn())
+
+    def _copy(self, restore_id: str, plan: RestorePlan, before: Record | None) -> Record:
+        """Restore a backup with the member's own configuration files, and return the record for these data."""
+        from .copying import copy_intact_backup
+
+        settings = self._server.settings
+        if before is not None and before.own_files:
+            self.keep_own_files()
+        self._record.write(Record(RestoredData(restore_id)))
+        copied = copy_intact_backup(self._server, self._tool(), plan, self.report_damage)
+        return Record(RestoredData(restore_id), copied, self.damaged_backups, own_files.put_back(settings.data_dir))
 
     @contextmanager
     def _stopping_on_failure(self) -> Iterator[None]:
@@ -199,7 +221,8 @@ class PgBackRestRestorer:
                 raise RestoreError(f"Another server has also begun timeline {timeline} meanwhile. Repeat the restore")
             self._correct_history(timeline)
             position = parse_lsn(control.labels["Latest checkpoint location"])
-            self._record.write(Record(replace(record.data, stage=Stage.FINISHED, timeline=timeline, position=position)))
+            finished = replace(record.data, stage=Stage.FINISHED, timeline=timeline, position=position)
+            self._record.write(replace(record, data=finished, plan=None))
             return timeline, position
 
     def _begin_timeline(self, plan: RestorePlan, least: int) -> int:
@@ -238,7 +261,10 @@ class PgBackRestRestorer:
     def discard(self) -> None:
         with self._reporting():
             self._private_server().stop()
-            restored = self._record.describes_data(self._record.read())
+            record = self._record.read()
+            if record is not None and record.own_files:
+                self.keep_own_files()
+            restored = self._record.describes_data(record)
             keep = "" if restored else "it does not contain the data of the cancelled restore"
             self._record.write(Record(RestoredData("")))
             links = self._note(note_names.LINKS).read()  # The clone needs the member's links, not the backup's.
@@ -257,11 +283,26 @@ class PgBackRestRestorer:
             return False
 
 
+def _with_findings(reached: Reached, conn: Mapping[str, Any]) -> Reached:
+    """Add what the operator must know about the restored data before the commit. Raises QueryError."""
+    with suppress(QueryError):  # One database that refuses connections must not prevent the restore of the others.
+        reached = replace(reached, unlogged_tables=len(catalog.unlogged_tables(conn)))
+    return replace(
+        reached,
+        conninfo=public_conninfo(conn),
+        subscriptions=catalog.subscriptions(conn),
+        prepared_transactions=len(catalog.prepared_transactions(conn)),
+    )
+
+
 def _continues(before: Record, plan: RestorePlan, again: bool) -> bool:
     """Return True if the data of an earlier preparation have not passed the new target, so that a restart suffices."""
     from ..target import parse_target
 
-    if before.plan is None or (before.plan.backup, before.plan.timeline) != (plan.backup, plan.timeline):
+    if before.plan is None or before.plan.timeline != plan.timeline:
+        return False
+    fell_back = plan.backup in before.damaged and before.plan.backup in dict(plan.fallbacks)
+    if before.plan.backup != plan.backup and not fell_back:
         return False
     old, new = parse_target(before.plan.target), parse_target(plan.target)
     if again or new.kind == "latest":

@@ -50,6 +50,25 @@ def test_the_newest_earlier_backup_is_chosen(world: World) -> None:
     assert (choice.backup, choice.timeline, choice.target_timeline, choice.notes) == (second, 1, "current", ())
 
 
+def test_older_backups_are_fallbacks_and_a_damaged_one_is_tried_last(world: World) -> None:
+    world.fail_over()
+    world.backup()
+    assert world.choose(LATEST).fallbacks == (("backup1", "2"),)
+    world.backups[1] = replace(world.backups[1], damaged=True)
+    choice = world.choose(LATEST)
+    assert (choice.backup, choice.fallbacks) == ("backup1", (("backup2", "current"),))
+
+
+def test_a_named_backup_has_no_fallback_and_must_precede_the_target(world: World) -> None:
+    moment = world.write()
+    world.backup()
+    world.backup()
+    choice = choose([world.read()], world.known(), LATEST, label="backup2")
+    assert (choice.backup, choice.fallbacks) == ("backup2", ())
+    with pytest.raises(TargetError, match=r"No backup backup2 .* are backup1$"):
+        choose([world.read()], world.known(), at(moment), label="backup2")
+
+
 def test_a_backup_that_ends_in_the_second_of_the_target_is_too_late(world: World) -> None:
     world.backup()
     assert world.choose(at(world.backups[1].stopped + 0.5)).backup == "backup1"
