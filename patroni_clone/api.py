@@ -226,11 +226,11 @@ class RestApi:
         return Deferred(self._pools[pool], respond, shared)
 
     def _status_outdated(self) -> bool:
-        """Return True if the server may have stopped since the loop last queried it.
+        """Return True if the server has started or may have stopped since the loop last queried it.
 
         The loop needs a moment to notice a stop. A server closes all sessions before `pg_ctl stop` returns."""
         server = self._node.status().server
-        return server.running and server.in_recovery is not None and self._session_lost()
+        return server.running and (not server.error if server.in_recovery is None else self._session_lost())
 
     def _record_operation(self, endpoint: Endpoint, request: HttpRequest, response: Response) -> None:
         """Record a granted or refused change in the decision log.

@@ -20,6 +20,8 @@ def with_current_state(snapshot: ServerSnapshot, state: PgState, role: Role) -> 
     """Return the snapshot with the current state and role. A demoted server no longer counts as a primary."""
     if snapshot.state is state and snapshot.role is role:
         return snapshot
+    if state is PgState.RUNNING and not snapshot.running:
+        snapshot = replace(snapshot, error=None)  # The server has not been queried since it became ready.
     former = snapshot.in_recovery is False and role in (Role.DEMOTED, Role.REPLICA, Role.STANDBY_LEADER)
     return replace(snapshot, state=state, role=role, in_recovery=None if former else snapshot.in_recovery)
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from patroni_clone.api import RestApi
-from patroni_clone.domain.model import Role, ServerSnapshot
+from patroni_clone.domain.model import PgState, Role, ServerSnapshot
+from patroni_clone.loop.observer import with_current_state
 from tests.support.api import GivenNode, call, node_status
 from tests.support.ports import free_ports
 from tests.support.postgres import Member, member_config, primary, standby
@@ -17,8 +19,8 @@ from tests.support.postgres import Member, member_config, primary, standby
 class IdleNode(GivenNode):
     """A node whose loop has observed the server once, and gets no CPU time after that."""
 
-    def __init__(self, member: Member, role: Role) -> None:
-        super().__init__(node_status(role, lock=role is Role.PRIMARY, server=member.server.observe()))
+    def __init__(self, member: Member, role: Role, seen: ServerSnapshot | None) -> None:
+        super().__init__(node_status(role, lock=role is Role.PRIMARY, server=seen or member.server.observe()))
         self._server = member.server
 
     def live_status(self) -> ServerSnapshot:
@@ -26,10 +28,10 @@ class IdleNode(GivenNode):
 
 
 @contextmanager
-def rest_api(member: Member, role: Role) -> Iterator[int]:
+def rest_api(member: Member, role: Role, seen: ServerSnapshot | None = None) -> Iterator[int]:
     [port] = free_ports(1)
     config = {"name": "n1", "scope": "batman", "restapi": {"listen": f"127.0.0.1:{port}"}}
-    api = RestApi(IdleNode(member, role), config, session_lost=member.server.runtime.heartbeat.is_lost)
+    api = RestApi(IdleNode(member, role, seen), config, session_lost=member.server.runtime.heartbeat.is_lost)
     api.start()
     try:
         yield port
@@ -57,3 +59,10 @@ def test_checks_fail_as_soon_as_pg_ctl_stop_has_returned(tmp_path: Path) -> None
                 assert [call(port, "GET", path).status for path in paths] == [200] * len(paths), "it still runs"
                 pg_ctl_stop(member)
                 assert [call(port, "GET", path).status for path in paths] == [503] * len(paths)
+
+
+def test_a_primary_reports_its_timeline_as_soon_as_crash_recovery_has_ended(tmp_path: Path) -> None:
+    recovering = ServerSnapshot(PgState.STARTING, Role.PRIMARY, postmaster_alive=True, error="in recovery mode")
+    published = with_current_state(recovering, PgState.RUNNING, Role.PRIMARY)
+    with primary(member_config(tmp_path)) as member, rest_api(member, Role.PRIMARY, published) as port:
+        assert json.loads(call(port, "GET", "/").body).get("timeline") == 1
