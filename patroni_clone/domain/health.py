@@ -113,6 +113,8 @@ class Watch(Struct, frozen=True):
     reserve: bool = True
     often: bool = False
     """The failover time is short, so a leader is probed every few seconds."""
+    replicated: int = 0
+    """While the leader's server does not answer, the furthest position that a standby has published."""
 
     @property
     def leader_interval(self) -> float:

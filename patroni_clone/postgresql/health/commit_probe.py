@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 
 from ...domain.health import Fault
+from ..server import processes
 from ..server.connection import Connection
 from ..server.runtime import ServerRuntime
 from .commit import WalProgress, commit
@@ -15,6 +16,7 @@ from .probe_history import ProbeHistory
 from .signs import Children
 
 _SLOW_DISK_SECONDS = 60.0
+_WAITING_LOGINS = (" authentication waiting", " startup waiting", " SET waiting")
 
 
 class CommitProbe:
@@ -28,6 +30,7 @@ class CommitProbe:
         self._session: Connection | None = None  # the session of that commit
         self._sent = 0  # serial number of the last test commit that has connected
         self._children: Children | None = None
+        self._replicated = 0
 
     def check_wal(self, leads: bool, now: float) -> None:
         """Check that a primary flushes WAL. One that does not answer the monitoring statement gets a test commit,
@@ -45,6 +48,13 @@ class CommitProbe:
             self.history.begin(now)
             self._start(self._number)
 
+    def check_standbys(self, replicated: int, now: float) -> None:
+        """Give a test commit more time if a standby has received new WAL, because only flushed WAL is sent."""
+        before, self._replicated = self._replicated, replicated
+        seen = self._runtime.positions
+        if self.history.begun is not None and seen is not None and replicated > max(before, seen.flushed):
+            self.history.goes_on(now)
+
     def check_shutdown(self, leads: bool) -> None:
         """Treat a fast shutdown as a test commit. Sessions exit within a moment, unless they wait for a disk or a
         lock."""
@@ -58,7 +68,7 @@ class CommitProbe:
 
     def check_progress(self, now: float, disk_busy: bool) -> None:
         """Give a late commit more time if load or a lock explains the delay."""
-        if now >= self.history.late_at and (self._queued() or disk_busy or self._only_logins_blocked()):
+        if now >= self.history.late_at and (self._queued() or disk_busy or self._blocked_by_lock()):
             self.history.goes_on(now)
 
     def allow_for_slow_disk(self, now: float) -> None:
@@ -75,14 +85,17 @@ class CommitProbe:
         socket = self._session.descriptor
         return socket is not None and waits(socket) and self._children.seen()
 
-    def _only_logins_blocked(self) -> bool:
-        """Return True if only new sessions are blocked, as by a lock on a catalog (REINDEX TABLE pg_class in a
-        transaction).
+    def _blocked_by_lock(self) -> bool:
+        """Return True if the test commit waits for a lock on a catalog, such as that of VACUUM FULL.
 
-        The test commit has then not connected, but the server answers its existing sessions.
-        """
-        seen = self._runtime.positions
-        return self._session is not None and self._sent != self._number and seen is not None and seen.answered
+        The lock may block the monitoring statement too. The process titles then show that a session waits for it."""
+        seen, postmaster = self._runtime.positions, self._runtime.held_postmaster
+        if self._session is None or seen is None or postmaster is None:
+            return False
+        if self._sent == self._number:
+            return processes.title(self._session.backend_pid).rstrip().endswith(" waiting")
+        titles = (processes.title(child.pid).rstrip() for child in processes.children(postmaster.pid))
+        return seen.answered or any(title.endswith(_WAITING_LOGINS) for title in titles)
 
     def _start(self, number: int) -> None:
         history = self.history

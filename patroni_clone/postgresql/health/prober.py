@@ -125,6 +125,7 @@ class Prober:
             if postmaster is not None and self._runtime.state is PgState.RUNNING:
                 self._check_processes(postmaster.pid, now)
                 self._commit.check_wal(watch.leads, now)
+                self._commit.check_standbys(watch.replicated, now)
             else:
                 self._commit.check_shutdown(watch.leads)
                 self._postmaster.history.forget()

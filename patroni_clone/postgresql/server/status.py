@@ -40,10 +40,10 @@ def _walsenders(major: int) -> str:
 
 
 def _slots(major: int) -> str:
-    """Return a query like pg_replication_slots. The view itself would read all databases."""
+    """Return a query like pg_replication_slots. The view would lock pg_database, whereas this uses a cache."""
     wal_status = "wal_status" if major >= 130000 else "NULL"
     failover = "failover, synced" if major >= 170000 else "false AS failover, false AS synced"
-    database = "(SELECT datname FROM pg_catalog.pg_database WHERE oid = datoid)"
+    database = "(pg_catalog.pg_identify_object_as_address(1262, datoid, 0)).object_names[1]"  # 1262 is pg_database
     temporary = "WHERE NOT temporary" if major >= 100000 else ""
     return _json_rows(
         "SELECT slot_name AS name, slot_type AS type, active, "

@@ -57,7 +57,9 @@ def watch(obs: Observation) -> Watch | None:
     dynamic = obs.dynamic
     if dynamic.unable_mode == "off":
         return None
-    return Watch(obs.owner, patience(obs), dynamic.unable_reserve, probes_often(dynamic))
+    members = obs.cluster.members if obs.owner and obs.server.error else ()
+    replicated = max((m.lsn or 0 for m in members if m.replication_state == "streaming"), default=0)
+    return Watch(obs.owner, patience(obs), dynamic.unable_reserve, probes_often(dynamic), replicated)
 
 
 # ------------------------------------------------------------------------------------------ patience
