@@ -56,6 +56,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--database", type=some_of("idle", "busy"), default="idle,busy", help="idle, busy or both (default)")
     add("--scale", type=int, default=50, help="pgbench scale of the busy database (default 50)")
     add("--load", type=float, default=120, help="seconds of load before a switchover or crash (default 120)")
+    add("--wal", type=int, default=0, metavar="MB", help="continue each load until it has written this much WAL")
     add("--short-load", type=float, help="seconds of load before the other events (default: as --load)")
     add("--seconds", type=float, default=60, help="duration of a harmless fault and of footprint (default 60)")
     add("--limit", type=float, default=120, help="seconds after which an outage is recorded as inf (default 120)")
@@ -76,6 +77,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"there is no results file {', '.join(missing)}")
     if PATRONI in options.programs and not (options.patroni and (options.patroni / "patronictl").exists()):
         parser.error("--patroni must name the directory that contains Patroni's patroni and patronictl")
+    if not 0 <= options.wal <= 8000:
+        parser.error("--wal must be between 0 and 8000, because more WAL starts a checkpoint")
     if options.own_disks and not ROOT and not options.tables:
         parser.error("the disk faults and hung-server need root; run as root, or name other events")
     return options
@@ -103,7 +106,8 @@ def plan(options: argparse.Namespace, program: str) -> list[dict[str, Any]]:
         seconds = options.load if depends_on_wal or options.short_load is None else options.short_load
         seconds = seconds if event and database == "busy" else 0
         row = {"program": program, "event": name, "mode": mode, "dcs": options.dcs, "load": seconds}
-        row["database"] = f"busy (scale {options.scale}, {seconds:g} s)" if seconds else "idle"
+        amount = f"{options.wal} MB" if options.wal else f"{seconds:g} s"
+        row["database"] = f"busy (scale {options.scale}, {amount})" if seconds else "idle"
         row["failover time"] = (event and event.failover_time) or options.failover_time
         rounds += [{**row, "round": number + 1, "figures": {}} for number in range(options.rounds)]
     return rounds

@@ -24,6 +24,7 @@ OUTAGE, LOST, DEMOTIONS = "write outage, s", "lost commits", "demotions"
 WAL, LAG = "WAL since the checkpoint, MB", "replay lag, MB"
 _CLONE_ABOVE_MB = 400  # With more WAL, a clone is quicker than the crash recovery and pg_rewind.
 _CLIENT_LIMIT = 30  # Seconds that the routed writers get after writes have resumed.
+_WAL_MB = "SELECT (pg_current_wal_lsn() - redo_lsn) / 1e6 FROM pg_control_checkpoint()"
 _STARTED = "SELECT max(pg_postmaster_start_time()) WHERE NOT pg_is_in_recovery()"
 
 
@@ -70,6 +71,8 @@ class Round:
         if cluster.etcd:
             self._watch_lock()
         time.sleep(max(0, until - time.monotonic() - 1))
+        while self.load and self.load.poll() is None and sql(old, _WAL_MB) < cluster.options.wal:
+            time.sleep(1)
         targets = (f"host={machine.address} connect_timeout=2" for machine in cluster.machines)
         self.direct = self.clients.enter_context(closing(Writer(0.005, *targets)))
         wait(lambda: all(len(each.commits) > 5 for each in (self.direct, *self.routed.values())), "the writers", 60)
@@ -79,7 +82,7 @@ class Round:
             time.sleep(self.phase * loop_wait)
         if self.load and self.load.poll() is not None:
             raise RuntimeError("pgbench has exited before the fault")
-        self.figures[WAL] = float(sql(old, "SELECT pg_current_wal_lsn() - redo_lsn FROM pg_control_checkpoint()")) / 1e6
+        self.figures[WAL] = float(sql(old, _WAL_MB))
         self.figures[LAG] = (
             float(sql(old, "SELECT max(pg_current_wal_lsn() - replay_lsn) FROM pg_stat_replication")) / 1e6
         )
