@@ -40,6 +40,8 @@ def show(session: Session, name: str | None, group: int | None) -> None:
     choice = failover_time.choice_of(config)
     if choice and Dynamic(config).timing.short and failover_time.change_for_faults(config, choice):
         text = "The failover time does not yet apply to a primary that crashes or cannot write. To apply it, run"
+        if failover_time.has_former_crash_failover(config):
+            text = "With this crash_failover_after, even a short crash recovery causes a failover. To raise it, run"
         click.echo(with_group(f"\n{text}: patronictl failover-time --set {choice}", dcs.group))
 
 

@@ -147,7 +147,7 @@ class Dynamic(Struct, frozen=True, dict=True):
     crash_failover_after = Setting[int | None](
         None, "integer", None,
         "time that crash recovery of the primary may take if a standby has every commit. The cluster fails over at "
-        "once if recovery is expected to take longer. If it is not set, only `primary_start_timeout` applies",
+        "once if recovery is expected to take twice as long. If it is not set, only `primary_start_timeout` applies",
         minimum=0, unit="ms",
     )  # fmt: skip
     primary_stop_timeout = _whole(

@@ -10,11 +10,12 @@ from .timing import FAST_MINIMA, minima
 from .values import lookup, parse_bool
 
 _FOR_FAULTS: Mapping[str, Any] = {
-    "crash_failover_after": 1500,
+    "crash_failover_after": 10000,
     "unable_primary": {"after": 18, "count_switchovers": False},
 }
 """The settings of the choices 10 and 5 for a primary whose machine keeps running. Both have the same, because the limit
 is a slow disk and not the DCS. A probe may have to wait for two fsyncs of 8 seconds."""
+_FORMER_CRASH_FAILOVER = 1500  # Release 1.2.0 chose this value.
 _SHORT = {"fast_failover": True, "failsafe_mode": True, **_FOR_FAULTS}
 CHOICES: Mapping[int, Mapping[str, object]] = {
     30: {"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "fast_failover": False},
@@ -63,6 +64,11 @@ def _without_defaults(config: Mapping[str, Any], defaults: Mapping[str, Any]) ->
     return result
 
 
+def has_former_crash_failover(config: Mapping[str, Any]) -> bool:
+    """Return True if `crash_failover_after` has the value of an earlier release's choice, which is to be replaced."""
+    return minima(config) is FAST_MINIMA and config.get("crash_failover_after") == _FORMER_CRASH_FAILOVER
+
+
 def change_for_faults(config: Mapping[str, Any], seconds: int) -> dict[str, object]:
     """Return what a choice changes in the settings for a crashed primary and one that cannot write.
 
@@ -71,13 +77,13 @@ def change_for_faults(config: Mapping[str, Any], seconds: int) -> dict[str, obje
 
     A cluster with `fast_failover` and `unable_primary.count_switchovers` has received the values before. If one is
     missing there, the operator has removed it, so it is not added again."""
-    fast = minima(config) is FAST_MINIMA
+    fast, wanted = minima(config) is FAST_MINIMA, dict(config)
+    if has_former_crash_failover(config):
+        wanted["crash_failover_after"] = _FOR_FAULTS["crash_failover_after"]
     if not CHOICES[seconds]["fast_failover"]:
-        wanted = _without_defaults(config, _FOR_FAULTS) if fast else config
-    elif fast and lookup(config, "unable_primary.count_switchovers") is not None:
-        wanted = config
-    else:
-        wanted = _with_defaults(config, _FOR_FAULTS)
+        wanted = _without_defaults(wanted, _FOR_FAULTS) if fast else wanted
+    elif not fast or lookup(config, "unable_primary.count_switchovers") is None:
+        wanted = _with_defaults(wanted, _FOR_FAULTS)
     return {key: wanted.get(key) for key in _FOR_FAULTS if wanted.get(key) != config.get(key)}
 
 

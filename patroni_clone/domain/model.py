@@ -291,8 +291,8 @@ class ServerSnapshot(Struct, frozen=True):
     """What does not wait for the synchronous standbys of this primary, according to the last successful check."""
     waiting_sessions: int = 0
     """The number of sessions if all are known to wait for synchronous standbys by default, and otherwise 0."""
-    stored_slots: tuple[str, ...] = ()
-    """The replication slots in the data directory of a primary that is down or starting."""
+    stored_slots: tuple[str, ...] | None = ()
+    """The replication slots in the data directory of a primary that is down or starting. None if unreadable."""
     archiving_stalled: bool = False
     """Such a primary has WAL that has long been waiting to be archived."""
 

@@ -311,9 +311,8 @@ def _release(procedure: StepDown, state: LoopState, task: CriticalTask, status: 
 def _replace_crashed(procedure: StepDown, state: LoopState, task: CriticalTask) -> bool:
     """Fail over instead of waiting for crash recovery; see `rules.health.crash_failover`.
 
-    Unless `/sync` guarantees that a standby has every commit, the WAL is read twice. The first reading spares a
-    recovery that must continue. Only the second is a proof, because a backend that has outlived its postmaster, or a
-    server that has just recovered, can commit until it is killed.
+    The WAL is read twice. The first reading spares a recovery that must continue. Only the second is a proof, because
+    a backend that has outlived its postmaster, or a server that has just recovered, can commit until it is killed.
 
     One crash is no fault of this member, so unlike the other ways this one does not lower its rank in elections."""
     last, end = state.memory.recovery.last_primary, procedure.position
@@ -321,7 +320,7 @@ def _replace_crashed(procedure: StepDown, state: LoopState, task: CriticalTask) 
     state.apply(recovery_memory.primary_noted(replace(last, insufficient=end)))  # in case this attempt fails
 
     def complete() -> bool:
-        return procedure.may_lag or not state.parts.fitness.commits_after(last.timeline, end)
+        return not state.parts.fitness.commits_after(last.timeline, end, last.sessions if procedure.may_lag else 0)
 
     if not complete() or not _commit_to_kill(state, task):
         return True

@@ -21,7 +21,7 @@ from .configuration.guc import CATALOGUE_QUERY
 from .configuration.parameters import TRANSLATED
 from .configuration.recovery import Receiver
 from .directory import unfinished
-from .health import collations, plugins
+from .health import collations, crashed_primary, plugins
 from .health.commit_settings import CommitSettings
 from .health.wal_end import replayed_all
 from .lifecycle.replication_monitor import ReplicationMonitor
@@ -100,7 +100,9 @@ class Monitor:
         if unexamined and not snapshot.postmaster_alive and not self._acting:
             snapshot = replace(self._observe(), error=snapshot.error)  # The postmaster exited during the observation.
         if snapshot.starting and snapshot.role is Role.PRIMARY and snapshot.postmaster_alive and not self._acting:
-            return replace(snapshot, control=self.control_data())  # It shows whether this is a crash recovery.
+            snapshot = replace(snapshot, control=self.control_data())  # It shows whether this is a crash recovery.
+        if snapshot.control is not None and snapshot.role is Role.PRIMARY and not self.runtime.disk_silent():
+            snapshot = crashed_primary.examine(snapshot, self.runtime.settings)
         return replace(snapshot, closing=True) if self._is_shutting_down(snapshot) else snapshot
 
     def _is_shutting_down(self, snapshot: ServerSnapshot) -> bool:

@@ -77,7 +77,7 @@ def test_a_cluster_of_an_earlier_release_gets_the_settings_for_faults_on_request
     assert "unable_primary.after: not set -> 18" in batman.run("failover-time", "--set", "10", "--force")
     assert stored(batman) == {**before, **CHOICES[10]}
     assert "Not changed" in batman.run("failover-time", "--set", "10")
-    assert "crash_failover_after: 1500 -> not set" in batman.run("failover-time", "--set", "30", "--force")
+    assert "crash_failover_after: 10000 -> not set" in batman.run("failover-time", "--set", "30", "--force")
     assert not stored(batman).keys() & {"unable_primary", "crash_failover_after"}
 
 
@@ -192,3 +192,11 @@ def test_no_member_prevents_the_return_to_the_defaults(batman: Cluster3) -> None
     batman.unreachable("n2")
     assert "Failover time: 30 seconds" in batman.run("failover-time", "--set", "30", "--force")
     assert stored(batman)["fast_failover"] is False
+
+
+@pytest.mark.parametrize(("before", "choice", "after"), [(1500, "10", 10000), (1500, "30", None), (2000, "10", 2000)])
+def test_only_the_former_crash_limit_is_replaced(batman: Cluster3, before: int, choice: str, after: int | None) -> None:
+    batman.dynamic(**{**CHOICES[10], "crash_failover_after": before})
+    assert ("failover-time --set 10" in batman.run("failover-time")) == (before != after)
+    batman.run("failover-time", "--set", choice, "--force")
+    assert stored(batman).get("crash_failover_after") == after

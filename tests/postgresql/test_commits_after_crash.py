@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import struct
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -47,6 +48,8 @@ def test_only_a_position_after_the_last_commit_suffices(tmp_path: Path) -> None:
         assert not any(map(lacks_commits, (*range(last, last + 100_000, 9973), last // 8192 * 8192 + 8192, end)))
         assert lacks_commits(end + (1 << 30)), "a position that this server never reached proves nothing"
         assert lacks_commits(last, timeline=2)
+        assert not crashed_with_commits_after(member.settings, 1, last - 8, tolerated=1)
+        assert crashed_with_commits_after(member.settings, 1, positions[0], tolerated=1)
         wal = Path(member.settings.data_dir, "pg_wal")
         os.truncate(wal / f"{1:08X}{0:08X}{last >> 24:08X}", 0)
         assert lacks_commits(last), "unreadable WAL proves nothing"
@@ -117,3 +120,15 @@ def test_a_server_is_killed_on_a_system_without_pidfds(tmp_path: Path, monkeypat
         ) as checker:
             assert checker.kill() == ()
         assert not postmaster.alive
+
+
+def test_slots_and_unarchived_wal_are_found_after_the_crash(tmp_path: Path) -> None:
+    dynamic = {"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "exit 1"}}}
+    with primary(member_config(tmp_path), dynamic) as member:
+        member.query("SELECT pg_create_physical_replication_slot('barman', true), pg_switch_wal()")
+        os.kill(member.pid(), signal.SIGKILL)
+        eventually(lambda: member.server.observe().stored_slots == ("barman",))
+        for age, stalled in ((0, False), (120, True)):
+            for file in Path(member.settings.wal_dir, "archive_status").iterdir():
+                os.utime(file, (time.time() - age,) * 2)
+            assert member.server.observe().archiving_stalled == stalled

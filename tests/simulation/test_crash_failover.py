@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.failover_time import CHOICES
-from patroni_clone.domain.model import ServerSnapshot, SlotInfo
+from patroni_clone.domain.model import ServerSnapshot, SlotInfo, WalSender
 from patroni_clone.domain.tags import Tags
 from patroni_clone.rules.health import crash_failover
 from patroni_clone.simulate.batch import MODES, Plan
@@ -87,7 +87,7 @@ def test_a_recovery_that_takes_too_long_is_abandoned_and_the_member_rejoins(mode
 
 def test_a_recovery_that_is_expected_to_be_long_is_not_begun() -> None:
     with cluster("sync") as (world, first):
-        write(first, 1000)
+        write(first, 2000)
         world.run(3.0)
         first.server.crash()
         world.run(1.0)
@@ -171,6 +171,21 @@ def local_logical_slot(world: World, first: SimNode) -> None:
     world.run(2.0)
 
 
+def session_does_not_wait(world: World, first: SimNode) -> None:
+    for _ in range(20):
+        commit_locally(first)
+
+
+def third_member(world: World, first: SimNode) -> SimNode:
+    return next(node for node in others(world, first) if node.name != candidate(world, first))
+
+
+def rejoining_member(world: World, first: SimNode) -> None:
+    """The member key still shows a running server."""
+    standby = third_member(world, first)
+    report(standby, lambda status: replace(status, in_recovery=None))
+
+
 @pytest.mark.parametrize(
     "obstacle",
     [
@@ -181,6 +196,8 @@ def local_logical_slot(world: World, first: SimNode) -> None:
         unreachable_standbys,
         no_pg_rewind,
         local_logical_slot,
+        session_does_not_wait,
+        rejoining_member,
     ],
 )
 def test_an_obstacle_to_the_failover_leads_to_recovery(obstacle: Callable[[World, SimNode], None]) -> None:
@@ -188,6 +205,54 @@ def test_an_obstacle_to_the_failover_leads_to_recovery(obstacle: Callable[[World
         obstacle(world, first)
         first.server.crash()
         assert_recovers(world, first)
+
+
+AT_RISK: dict[str, dict[str, Any]] = {
+    "physical slot": {"slots": {"barman": SlotInfo("barman", "physical")}},
+    "failover slot": {"slots": {"cdc": SlotInfo("cdc", "logical", failover=True)}},
+    "slot created since the last cycle": {"stored_slots": ("cdc",)},
+    "unreadable slots": {"stored_slots": None},
+    "unarchived WAL": {"archiving_stalled": True},
+    "commit that is not known to have waited": {"waiting_sessions": 0},
+}
+
+
+@pytest.mark.parametrize("risk", AT_RISK)
+def test_the_primary_recovers_if_a_failover_could_lose_something(risk: str) -> None:
+    with cluster("strict") as (world, first):
+        report(first, lambda status: replace(status, **AT_RISK[risk]))
+        world.run(2.0)
+        replicate(first)
+        commit_locally(first)
+        first.server.crash_backend()
+        assert_recovers(world, first)
+
+
+def test_the_primary_recovers_if_a_standby_outside_the_cluster_streams_from_it() -> None:
+    with cluster("sync") as (world, first):
+        report(first, lambda status: replace(status, walsenders=(*status.walsenders, WalSender("remote", "streaming"))))
+        world.run(2.0)
+        first.server.crash_backend()
+        assert_recovers(world, first)
+
+
+@pytest.mark.parametrize("mode", ["sync", "strict", "quorum"])
+def test_the_primary_recovers_while_replay_is_blocked_on_the_next_synchronous_standby(mode: str) -> None:
+    with cluster(mode) as (world, first):
+        report(third_member(world, first), lambda status: replace(status, replay_lsn=status.replay_lsn - 64))
+        first.server.crash_backend()
+        assert_recovers(world, first)
+
+
+@pytest.mark.parametrize("crash", CRASHES)
+@pytest.mark.parametrize(("seconds", "stays"), [(7.0, True), (RECOVERY, False)])
+def test_a_short_failover_time_gives_recovery_ten_seconds(crash: str, seconds: float, stays: bool) -> None:
+    with cluster("strict", **CHOICES[10]) as (world, first):
+        first.server.redo_seconds = seconds
+        replicate(first)
+        getattr(first.server, crash)()
+        world.run(11.0)
+        assert (leader(world) is first) == stays
 
 
 def test_without_the_setting_the_primary_recovers() -> None:
@@ -209,7 +274,7 @@ def test_a_paused_cluster_does_not_fail_over() -> None:
         assert_recovers(world, first)
 
 
-def test_the_failover_waits_until_the_standby_has_little_left_to_replay() -> None:
+def test_the_failover_waits_until_the_standby_has_replayed_its_wal() -> None:
     with cluster("sync") as (world, first):
         write(first, 1000)
         world.run(3.0)

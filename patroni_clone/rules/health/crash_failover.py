@@ -1,25 +1,27 @@
-"""Fail over from a crashed primary if that is faster than crash recovery and loses no commit.
+"""Fail over from a crashed primary if that is clearly faster than crash recovery, and loses nothing that it keeps.
 
 This applies if `crash_failover_after` is set. The crash may have killed the postmaster, or a backend, after which the
-postmaster begins recovery by itself. Recovery gets that much time, or none if it is expected to take longer.
+postmaster begins recovery by itself. Recovery gets that much time, or none if it is expected to take far longer.
 
-While there is an obstacle to the failover, recovery proceeds and this rule is evaluated again in each cycle. A standby
-that has much WAL to replay therefore races with the recovery, and the faster one wins.
+While there is an obstacle to the failover, recovery proceeds and the rule is evaluated again in each cycle. An unknown
+fact counts as an obstacle.
 
-A standby has every commit if `/sync` guarantees that, or if the WAL of the crashed server contains no commit beyond the
-standby's position. `loop.stepping_down` reads that WAL, kills what is left of the server, and releases the leader lock.
+`loop.stepping_down` searches the WAL of the crashed server for commits beyond the standby's position, kills the rest
+of the server, and releases the leader lock. If commits wait for synchronous standbys, each session can have one such
+commit, which its client has never seen. More commits than sessions show that a session has lowered synchronous_commit.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from ...domain.cluster import Member
-from ...domain.model import Role, replay_seconds
-from ...domain.values import parse_lsn
-from ..asking import asks
+from ...domain.model import PeerAnswer, Role, replay_seconds
+from ...domain.values import parse_lsn, slot_name
+from ..asking import asks, require_peers
 from ..failover import failsafe
 from ..failover.candidates import candidates, check_candidates, requested
 from ..leading import renewal
@@ -28,13 +30,15 @@ from ..memory.recovery_memory import LastPrimary
 from ..model import Observation
 from ..reason_codes import Code
 from ..remote_cluster import remote
-from ..replication import sync
+from ..replication import cascade, cross_site, sync
 from ..steps import Begin, Decision, Log, Reason, Step, StepDown, ask, done
 from . import assessment, step_down
 
 _UNCLEAN = ("in production", "in crash recovery", "shutting down")
 _WAITING_LEVELS = ("on", "remote_write", "remote_apply")
-_PROMOTION_SECONDS = 1.0  # the longest replay that may precede the promotion
+_ESTIMATE_MARGIN = 2  # most WAL is replayed faster than `replay_seconds` assumes
+_WAL_PAGE = 8192
+_RECORD_BYTES = 32 << 10  # few WAL records are longer
 _SETTLE_SECONDS = 0.5  # see `LastPrimary.settled`
 _FIRST_WAIT_SECONDS = 0.1
 _CLOCK_SECONDS = 0.05  # a smaller difference is an effect of comparing two clocks
@@ -57,9 +61,13 @@ def note_primary(obs: Observation) -> tuple[Step, ...]:
 
 def _describe_primary(obs: Observation, last: LastPrimary | None) -> LastPrimary:
     server = obs.server
-    logical = (slot for slot in server.slots.values() if slot.type == "logical" and not slot.failover)
-    local = tuple(sorted(slot.name for slot in logical if slot.name not in obs.dynamic.slots))
-    now = LastPrimary(server.timeline, server.synchronous_commit in _WAITING_LEVELS, local)
+    now = LastPrimary(
+        server.timeline,
+        commits_wait=server.synchronous_commit in _WAITING_LEVELS and server.waiting_sessions > 0,
+        local_slots=_foreign(obs, server.slots),
+        sessions=server.waiting_sessions,
+        foreign_receivers=_foreign(obs, (sender.application_name for sender in server.walsenders)),
+    )
     if last is None:
         return replace(now, settled=server.flush_lsn, flushed=server.flush_lsn, flushed_at=obs.now)
     if obs.now < last.flushed_at + _SETTLE_SECONDS or last.settled == server.flush_lsn:
@@ -110,6 +118,11 @@ def _estimate(obs: Observation) -> float:
     return 0.0
 
 
+def skips_recovery(estimate: float, limit: float) -> bool:
+    """Return True if recovery is so unlikely to end within `limit` seconds that the failover does not wait for it."""
+    return estimate > _ESTIMATE_MARGIN * limit
+
+
 @asks
 def decide(obs: Observation) -> Decision | None:
     """Begin the failover. Return None to let crash recovery begin or continue."""
@@ -117,17 +130,17 @@ def decide(obs: Observation) -> Decision | None:
     if left is None or last is None:
         return None
     estimate, limit = _estimate(obs), (obs.dynamic.crash_failover_after or 0) / 1000
-    if left > 0 and estimate <= limit:
+    if left > 0 and not skips_recovery(estimate, limit):
         return None
     if obs.answers.renewed is None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
         return None
-    found = _harm(obs, last) or _plan(obs, last)
+    found = _loss(obs, last) or _harm(obs) or _rejoining(obs, last) or _plan(obs, last)
     if isinstance(found, StepDown):
-        took = f"is expected to take {estimate:.1f} s" if estimate > limit else f"has not ended after {limit:g} s"
+        took = f"is expected to take {estimate:.1f} s" if left > 0 else f"has not ended after {limit:g} s"
         text = f"PostgreSQL has crashed, and its recovery {took}. Failing over to {assessment.listed(found.holders)}"
-        text += "" if found.may_lag else ", unless the WAL contains a commit that was not replicated"
+        text += ", unless the WAL shows that this would lose a commit"
         reason = Reason(Code.ABLE, text, value=round(estimate, 1), limit=limit, warning=True)
         return done("failing over instead of crash recovery", Begin("step-down", found), reasons=(reason,))
     if found == last.obstacle:
@@ -136,17 +149,55 @@ def decide(obs: Observation) -> Decision | None:
     return ask(recovery_memory.primary_noted(replace(last, obstacle=found)), log)
 
 
-def _harm(obs: Observation, last: LastPrimary) -> str:
-    """Return why a failover would be worse than recovery whichever standby is promoted, or an empty string."""
+def _others(obs: Observation) -> list[Member]:
+    return [member for member in obs.cluster.members if member.name != obs.name]
+
+
+def _foreign(obs: Observation, names: Iterable[str]) -> tuple[str, ...]:
+    """Return the names of slots or WAL receivers that belong to no current member."""
+    members = {slot_name(member.name) for member in obs.cluster.members}
+    return tuple(sorted(name for name in names if slot_name(name) not in members))
+
+
+def _loss(obs: Observation, last: LastPrimary) -> str:
+    """Return what a failover could lose apart from commits, or an empty string.
+
+    A copy of a slot on the standby is not enough, because its consumer may have received more than that standby."""
+    if obs.server.stored_slots is None:
+        return "its data directory cannot be read"
+    if slots := last.local_slots or _foreign(obs, obs.server.stored_slots):
+        return f"the consumer of the replication slot {slots[0]} might not be able to continue on another server"
+    if last.foreign_receivers:
+        return f'the replication client "{last.foreign_receivers[0]}" might not be able to continue on another server'
+    if obs.server.archiving_stalled:
+        return "archiving has stalled, so a failover could leave a gap in the WAL archive"
+    return ""
+
+
+def _harm(obs: Observation) -> str:
+    """Return why the cluster might not become whole again after a failover, or an empty string."""
     if not (obs.rewind_support.usable or obs.options.remove_on_diverged_timelines):
         return "this member could not rejoin without pg_rewind"
-    if last.local_slots:
-        return f"the logical replication slot {last.local_slots[0]} exists only on this server"
     if obs.dynamic.unable_mode == "off":
         return "unable_primary.mode is off, so repeated crashes would not be noticed"
-    others = (member.data.get("crashes") for member in obs.cluster.members if member.name != obs.name)
+    others = (member.data.get("crashes") for member in _others(obs))
     if sum(len(times) for times in others if isinstance(times, list)) >= obs.dynamic.unable_crashes:
         return "the other servers have crashed repeatedly, too"
+    return ""
+
+
+def _rejoining(obs: Observation, last: LastPrimary) -> str:
+    """Return an obstacle unless every other member is a standby of this server. A new timeline would disturb a member
+    that is being cloned, rewound or started."""
+    others = _others(obs)
+    for member in others:
+        if not member.running or member.diverged:
+            return f"{member.name} is down or has not rejoined yet"
+    require_peers(obs, others)
+    for member in others:
+        answer = obs.answers.peers.get(member.name)
+        if answer is None or answer.error or not answer.in_recovery or answer.timeline != last.timeline:
+            return f"{member.name} is not known to be a standby on this server's timeline"
     return ""
 
 
@@ -156,24 +207,21 @@ def _plan(obs: Observation, last: LastPrimary) -> StepDown | str:
     if not possible.ok:
         return "no standby can be promoted"
     answers = obs.answers.peers
-    reachable = [member for member in candidates(obs) if not answers[member.name].error]
-    position = max(answers[member.name].position for member in reachable)
-    foremost = [member for member in reachable if answers[member.name].position == position]
+    position = max(answers[member.name].position for member in candidates(obs))
+    foremost = [member for member in candidates(obs) if answers[member.name].position == position]
     for member in foremost:
-        answer = answers[member.name]
-        if not answer.in_recovery or answer.timeline != last.timeline:
-            return f"{member.name} is not a standby on this server's timeline"
-        if answer.replaying or replay_seconds(position - answer.replayed) > _PROMOTION_SECONDS:
-            return f"{member.name} still has much WAL to replay"
+        if not _has_replayed(answers[member.name]):
+            return f"{member.name} still has WAL to replay"
     excluded = {reason.about for reason in possible.reasons}
     ready = [member for member in foremost if member.name not in excluded and _is_ready(obs, member)]
     if not ready:
         return "the standby with the most WAL could not be promoted at once"
-    if not all(_could_commit(obs, member) for member in ready):
-        return "the next primary would have no synchronous standby, which strict mode requires"
-    guaranteed = sync.commits_are_replicated(obs) and last.commits_wait and position >= last.settled
-    if not guaranteed and position <= last.insufficient:
+    for member in ready:
+        if delay := _commit_delay(obs, member):
+            return delay
+    if position <= last.insufficient:
         return "no standby is known to have every commit"
+    guaranteed = sync.commits_are_replicated(obs) and last.commits_wait and position >= last.settled
     holders = tuple(member.name for member in ready)
     return StepDown(step_down.CRASHED, "the server has crashed", may_lag=guaranteed, position=position, holders=holders)
 
@@ -186,9 +234,32 @@ def _is_ready(obs: Observation, member: Member) -> bool:
     return healthy and not low and not failsafe.unlisted(obs, member.name)
 
 
-def _could_commit(obs: Observation, successor: Member) -> bool:
-    """Return True unless the successor's commits would have to wait until this member has recovered and rejoined."""
-    if obs.dynamic.synchronous_mode == "off" or not obs.dynamic.synchronous_mode_strict:
-        return True
-    others = (member for member in obs.cluster.members if member.name not in (obs.name, successor.name))
-    return any(m.running and not (m.diverged or m.tags.nosync or m.tags.nostream) for m in others)
+def _has_replayed(answer: PeerAnswer) -> bool:
+    """Return True if the standby has replayed every complete record. Even a small rest can be blocked by a query.
+
+    A walsender divides a record only at a page boundary."""
+    incomplete = 0 if answer.position % _WAL_PAGE else _RECORD_BYTES
+    return not answer.replaying and answer.position - answer.replayed <= incomplete
+
+
+def _commit_delay(obs: Observation, successor: Member) -> str:
+    """Return why the successor's first commits would wait for a synchronous standby, or an empty string.
+
+    A standby connects to a new primary only after it has replayed its WAL."""
+    dynamic, answers = obs.dynamic, obs.answers.peers
+    if dynamic.synchronous_mode == "off":
+        return ""
+    standbys = [
+        member.name
+        for member in _others(obs)
+        if member.name != successor.name and not (member.tags.nosync or member.tags.nostream)
+        if cascade.source(obs.cluster, member.name, member.tags) in (None, successor)
+        if cross_site.permits(dynamic.synchronous_cross_site, successor.site, member.site)
+    ]
+    for name in standbys:
+        if not _has_replayed(answers[name]):
+            return f"commits would wait for {name}, which still has WAL to replay"
+    without_rewind = [name for name in standbys if answers[name].replayed <= answers[successor.name].position]
+    if dynamic.synchronous_mode_strict and not without_rewind:
+        return "the next primary would have no synchronous standby, which strict mode requires"
+    return ""

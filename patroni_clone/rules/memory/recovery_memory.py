@@ -13,9 +13,9 @@ class LastPrimary(Struct, frozen=True):
 
     timeline: int
     commits_wait: bool
-    """The server's synchronous_commit makes commits wait for synchronous standbys."""
+    """The settings of the server, its roles, databases and subscriptions are known to make commits wait."""
     local_slots: tuple[str, ...]
-    """The logical slots that a failover would lose."""
+    """The slots that belong to no current member."""
     settled: int = 0
     """The value of `flushed` before its last change. A synchronous standby that lacks this position has stalled, so it
     may lack many commits of sessions that have lowered their synchronous_commit."""
@@ -28,6 +28,10 @@ class LastPrimary(Struct, frozen=True):
     """The WAL was read, and may contain a commit beyond this position."""
     obstacle: str = ""
     """The last logged reason against a failover."""
+    sessions: int = 0
+    """See `ServerSnapshot.waiting_sessions`."""
+    foreign_receivers: tuple[str, ...] = ()
+    """The application names of the replication clients that are not members."""
 
 
 class RecoveryMemory(Struct, frozen=True):

@@ -10,7 +10,7 @@ from msgspec import Struct
 from ...domain.cluster import Cluster
 from ...domain.dynamic import Dynamic
 from ...domain.health import Watch
-from ..health import assessment, leader_changes
+from ..health import assessment, crash_failover, leader_changes
 from . import local_commits
 
 _START_SECONDS = 1  # An election and a promotion take this long, and so does a start without WAL to replay.
@@ -48,11 +48,13 @@ def _crash(dynamic: Dynamic, estimate: float | None, synchronous: bool) -> Outag
         seconds, text = fast, f"up to {fast} s, because primary_start_timeout is 0"
     elif limit is None or dynamic.unable_mode == "off" or (estimate is not None and estimate * 1000 <= limit):
         text = f"{recovery} for crash recovery"
-    elif synchronous:
-        fast = max(fast, ceil(limit / 1000) + _START_SECONDS) if estimate is None else fast
-        seconds, text = fast, f"up to {fast} s with a failover, otherwise {recovery} for crash recovery"
     else:
-        text = f"{recovery} for crash recovery, or up to {fast} s if a standby has every commit"
+        if not crash_failover.skips_recovery(estimate or 0.0, limit / 1000):
+            fast = max(fast, ceil(limit / 1000) + _STOP_SECONDS)
+        if synchronous:
+            seconds, text = fast, f"up to {fast} s with a failover, otherwise {recovery} for crash recovery"
+        else:
+            text = f"{recovery} for crash recovery, or up to {fast} s if a standby has every commit"
     return Outage("crash", seconds, f"if PostgreSQL crashes: {text}")
 
 

@@ -1,0 +1,32 @@
+"""Finds what exists only in the data directory of a crashed primary, and would not survive a failover."""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from ...domain.model import ServerSnapshot
+from ..server.settings import PgSettings
+
+_STALLED_SECONDS = 60.0
+
+
+def examine(snapshot: ServerSnapshot, settings: PgSettings) -> ServerSnapshot:
+    """Return the snapshot with `stored_slots` and `archiving_stalled`."""
+    try:
+        slots = tuple(sorted(os.listdir(os.path.join(settings.data_dir, "pg_replslot"))))
+        return replace(snapshot, stored_slots=slots, archiving_stalled=_archiving_stalled(settings.wal_dir))
+    except OSError:
+        return replace(snapshot, stored_slots=None)
+
+
+def _archiving_stalled(wal_dir: str) -> bool:
+    directory = os.path.join(wal_dir, "archive_status")
+    segments = [name for name in os.listdir(directory) if name[24:] == ".ready"]
+    with suppress(FileNotFoundError):  # The archiver has just finished this segment.
+        if segments:
+            return os.path.getmtime(os.path.join(directory, min(segments))) < time.time() - _STALLED_SECONDS
+    return False
