@@ -85,6 +85,7 @@ class Network:
             stdout=subprocess.PIPE,
             pass_fds=[descriptor for row in told for _, descriptor in row],
             text=True,
+            start_new_session=True,  # Linux shares the CPU between sessions, and each PostgreSQL process has its own.
         )
         for row in doors:
             for _, door in row:

@@ -158,6 +158,8 @@ def networked_cluster(
             cluster.network = network
             for node, server in zip(nodes, servers, strict=False):
                 server.launcher = network.launcher(node)
+                if isinstance(server, EtcdServer):
+                    server.launcher.append("setsid")  # It gets its own share of the CPU, as the switch does.
             if etcd:
                 etcd.host = network.address(DCS_HOST)
             for member in cluster.members:

@@ -23,8 +23,18 @@ def stop(*processes: int, spared: Collection[int] = ()) -> list[int]:
                 os.kill(pid, signal.SIGSTOP)
                 wait_stopped(pid)
         stopped += new
-        new = [child for pid in new for child in children(pid) if child not in (*stopped, *spared)]
+        parents = _parents()
+        new = [pid for pid, parent in parents.items() if parent in new and pid not in (*stopped, *spared)]
     return stopped
+
+
+def _parents() -> dict[int, int]:
+    """Return the parent of every process. One pass over /proc is much cheaper than `children` for each process."""
+    parents = {}
+    for pid in psutil.pids():
+        with suppress(OSError, IndexError), open(f"/proc/{pid}/stat", "rb", buffering=0) as stat:
+            parents[pid] = int(stat.read(4096).rpartition(b")")[2].split()[1])
+    return parents
 
 
 def children(pid: int) -> list[int]:
