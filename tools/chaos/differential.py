@@ -1,8 +1,9 @@
 """`scripts/differential`: the same events against a cluster of patroni_clone and a cluster of Patroni, side by side.
 
-Each seed stands for a short sequence of ordinary events, and gets two new clusters of three members. A client writes to
-each cluster throughout. After the last event, each cluster has three ttl to accept writes again. A sequence is reported
-if patroni_clone then has no primary, or lacks acknowledged rows, and Patroni is better off.
+Each seed stands for a short sequence of events, and gets two new clusters of three members that run the same workload.
+Both have the settings that `patronictl setup` of the program under test writes, except for Patroni's longer timers.
+A sequence is reported if patroni_clone ends without a primary, or with fewer rows, slots or streaming standbys, and
+Patroni is better off. PATRONI_TEST_VERSION selects the PostgreSQL version.
 """
 
 from __future__ import annotations
@@ -10,8 +11,10 @@ from __future__ import annotations
 import argparse
 import itertools
 import os
+import re
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -27,65 +30,57 @@ from typing import Any
 import psycopg2
 
 from patroni_clone.demo.members import current_leader
-from patroni_clone.demo.writer import Writer
-from tests.support.cluster import TTL
+from tests.support.cluster import LOOP_WAIT, TTL
 from tests.support.networked import NetworkedCluster, networked_cluster
-from tests.support.postgres import SUPERUSER
-from tools.chaos.differential_events import Player, draw
+from tests.support.postgres import bin_dir
+from tools.chaos import deployment
+from tools.chaos.differential_events import Player, Step, draw
 from tools.chaos.mixed_cluster import foreign_launcher, note
-from tools.chaos.random_events import MODES
+from tools.chaos.publisher import Publisher, publishing
+from tools.chaos.random_events import MODES, START_MODE
+from tools.chaos.workload import BATCHES, ROWS, SUBSCRIBED, Audit, Profile, Workload
 
 OURS, PATRONI = "patroni_clone", "Patroni"
-DEFAULT_MODES = ("async", "sync", "quorum")
-RECOVERY_SECONDS = 3 * TTL
+DEFAULT_MODES = (START_MODE,)
+RECOVERY_SECONDS = 4 * TTL
 _STABLE_SECONDS = 5.0  # a primary that is about to step down does not count
-_WRITE_SECONDS = 0.05
-_ASYNC_SLACK = 10  # rows: with asynchronous replication, timing decides whether the last ones survive a failover
+_CATCH_UP_SECONDS = 30.0  # the least time for logical replication and the standbys after writes have resumed
+_ASYNC_SLACK = {ROWS: 5, SUBSCRIBED: 2, BATCHES: 1}  # timing decides whether the last commits survive a failover
+_SETUP_MODES = {"strict": "sync-strict", "failsafe": "sync"}  # setup always turns failsafe mode on
 _SETUP = threading.Lock()  # free ports are chosen by one thread at a time
-
-
-class Client(Writer):
-    """A writer that tries one server at a time. The test network accepts a connection to a dead server and then closes
-    it, after which libpq would not try the next host."""
-
-    def __init__(self, cluster: NetworkedCluster) -> None:
-        self._ports = [member.pg_port for member in cluster.members]
-        super().__init__(self._ports[:1], *SUPERUSER, every=_WRITE_SECONDS)
-
-    def _connect(self, timeout: int = 2) -> Any:
-        self._ports.append(self._ports.pop(0))
-        self._servers["port"] = str(self._ports[0])
-        return super()._connect(timeout)
 
 
 @dataclass(frozen=True)
 class Outcome:
     """The state of one cluster after a sequence."""
 
-    acknowledged: int
-    lost: int | None
-    """Acknowledged rows that the primary lacks; None if no primary accepts writes."""
+    audit: Audit | None
+    """None if no primary accepts writes."""
     longest_gap: float = 0.0
     """The longest time without a commit, in seconds."""
 
     def __str__(self) -> str:
-        if self.lost is None:
-            return "no primary"
-        return f"{self.lost} of {self.acknowledged} rows lost, longest write gap {self.longest_gap:.0f} s"
+        return f"{self.audit}, longest write gap {self.longest_gap:.0f} s" if self.audit else "no primary"
 
 
-def judge(mode: str, ours: Outcome, theirs: Outcome) -> str | None:
-    """Return how patroni_clone is worse off than Patroni, or None if it is not.
+def judge(mode: str, ours: Audit | None, theirs: Audit | None) -> str | None:
+    """Return how patroni_clone is worse off than Patroni, or None if it is not. A side without a primary has no audit.
 
-    In the synchronous modes, having no primary is better than having one that lacks acknowledged rows."""
+    In the synchronous modes, having no primary is better than having one that lacks acknowledged rows. If both sides
+    lose rows, timing decides how many, so only more than twice as many count."""
     asynchronous = "synchronous_mode" not in MODES[mode]
-    if ours.lost is None:
-        refused_a_loss = bool(theirs.lost) and not asynchronous
-        return None if theirs.lost is None or refused_a_loss else "no primary"
-    if theirs.lost is None and asynchronous:
-        return None
-    allowed = 2 * (theirs.lost or 0) + (_ASYNC_SLACK if asynchronous else 0)
-    return "lost rows" if ours.lost > allowed else None
+    if ours is None and theirs and not theirs.standbys and MODES[mode].get("synchronous_mode_strict"):
+        return None  # Commits must wait. Patroni's do not, because it lets the logical consumer confirm them.
+    if ours is None:
+        return None if theirs is None or (theirs.lost[ROWS] and not asynchronous) else "no primary"
+    if theirs is None:
+        theirs = Audit({} if asynchronous else dict.fromkeys(ours.lost, 0), set(), 0)
+    slack = _ASYNC_SLACK if asynchronous else {}
+    allowed = {ledger: 2 * count + slack.get(ledger, 0) for ledger, count in theirs.lost.items()}
+    worse = [f"fewer {ledger}" for ledger, count in ours.lost.items() if count > allowed.get(ledger, count)]
+    worse += [f"no slot {slot}" for slot in sorted(theirs.slots - ours.slots)]
+    worse += ["fewer streaming standbys"] if ours.standbys < theirs.standbys else []
+    return ", ".join(worse) or None
 
 
 @dataclass
@@ -94,6 +89,12 @@ class Run:
 
     programs: dict[str, Path | None]
     logs: Path
+    settings: dict[str, dict[str, Any]]
+    """What `patronictl setup` writes, by mode."""
+    publisher: Publisher
+    separate_dcs: bool
+    failover_slots: bool
+    keep_logs: bool
     interrupted: threading.Event = field(default_factory=threading.Event)
     findings: list[str] = field(default_factory=list)
     compared: int = 0
@@ -116,61 +117,80 @@ class Run:
             note(f"{mode} {seed}: no result: {str(cause).partition(chr(10))[0]} (see {logs})")
             return
         ours, theirs = (future.result() for future in futures)
-        finding, results = judge(mode, ours, theirs), f"{OURS}: {ours}; {PATRONI}: {theirs}"
+        finding, results = judge(mode, ours.audit, theirs.audit), f"{OURS}: {ours}; {PATRONI}: {theirs}"
         self.compared += 1
         note(f"{mode} {seed}: {f'WORSE ({finding})' if finding else 'ok'}. {results}")
         if finding is None:
-            shutil.rmtree(logs, ignore_errors=True)
+            if not self.keep_logs:
+                shutil.rmtree(logs, ignore_errors=True)
             return
+        profile, steps = self._draw(seed)
         lines = [
-            f"{finding}: --mode {mode} --seed {seed} --sequences 1",
-            *map(str, draw(seed)),
+            f"{finding}: --mode {mode} --seed {seed} --sequences 1{' --separate-dcs' if self.separate_dcs else ''}",
+            *map(str, (profile, *steps)),
             results,
             f"logs: {logs}",
         ]
         self.findings.append("\n    ".join(lines))
 
+    def _draw(self, seed: int) -> tuple[Profile, list[Step]]:
+        return draw(seed, separate_dcs=self.separate_dcs, failover_slots=self.failover_slots)
+
     def _play(self, side: str, mode: str, seed: int, start: threading.Barrier, logs: Path) -> Outcome:
+        profile, steps = self._draw(seed)
         with ExitStack() as stack:
             stack.callback(start.abort)  # the other side must not wait for a cluster that has failed to start
             with _SETUP:
-                cluster = stack.enter_context(networked_cluster(dynamic=MODES[mode], plain=True))
+                cluster = stack.enter_context(networked_cluster("" if self.separate_dcs else "etcd3", plain=True))
+            stack.enter_context(deployment.host_names(cluster))
+            deployment.apply_setup(cluster, self.settings[mode])
+            for member in cluster.members:
+                if side == PATRONI:
+                    deployment.configure(member, {"bootstrap": {"dcs": {"ttl": TTL, "loop_wait": LOOP_WAIT}}})
+                if program := self.programs[side]:
+                    member.launcher = [*member.launcher, *foreign_launcher(program)]
             player = Player(cluster, seed, self.interrupted)
+            player.workload = workload = Workload(cluster, self.publisher, profile, seed)
             stack.callback(_save_logs, cluster, player, logs)
+            cluster.start()
+            _wait_until_protected(cluster, mode)
+            stack.enter_context(workload)
             stack.callback(player.thaw)
-            _bootstrap(cluster, mode, self.programs[side])
-            writer = Client(cluster)
-            writer.start()
-            stack.callback(writer.stop)
-            cluster.until_written(writer, 40)
+            workload.wait_until_ready()
+            _wait_until_protected(cluster, mode)  # copying a slot restarts the standbys
             start.wait()
-            player.play(draw(seed))
-            return self._outcome(player, writer)
+            workload.plan_pause()
+            player.play(steps)
+            return self._outcome(player, workload)
 
-    def _outcome(self, player: Player, writer: Writer) -> Outcome:
-        """Wait until the same primary has accepted writes for a few seconds, and count the rows that it lacks."""
-        deadline, primary, since = time.monotonic() + RECOVERY_SECONDS, None, 0.0
-        while (primary or time.monotonic() < deadline) and not self.interrupted.wait(0.5):
-            settled = player.settled_down() or time.monotonic() >= deadline
+    def _outcome(self, player: Player, workload: Workload) -> Outcome:
+        """Wait until one primary has accepted writes for a few seconds and all its followers have caught up."""
+        deadline, primary, since, writer = time.monotonic() + RECOVERY_SECONDS, None, 0.0, workload.writer
+        while not self.interrupted.wait(1):
+            now = time.monotonic()
+            settled = player.settled_down() or now >= deadline
             found = current_leader(player.cluster.members) if settled and writer.silent_for() < 2 else None
-            if found is not primary:
-                primary, since = found, time.monotonic()
-            elif primary is not None and time.monotonic() >= since + _STABLE_SECONDS:
+            if found is None:
+                if now >= deadline + (_CATCH_UP_SECONDS if primary else 0):
+                    break
+            elif found is not primary:
+                primary, since = found, now
+                workload.close_ledgers()
+            elif now >= since + _STABLE_SECONDS:
+                overdue = now >= max(deadline, since + _CATCH_UP_SECONDS)
                 with suppress(psycopg2.Error):
-                    return Outcome(writer.acknowledged, len(writer.missing(primary.pg_port)), writer.longest_silence(0))
-                primary = None
-        return Outcome(writer.acknowledged, None)
+                    if overdue or workload.caught_up(found):
+                        audit = workload.audit(found)
+                        if overdue or audit.standbys == player.remaining - 1:
+                            return Outcome(audit, writer.longest_silence(0))
+            if now >= deadline + RECOVERY_SECONDS:
+                break
+        return Outcome(None)
 
 
-def _bootstrap(cluster: NetworkedCluster, mode: str, program: Path | None) -> None:
-    """Start the cluster with n1 as the primary, and wait until its synchronous standbys are published."""
-    if program is not None:
-        for member in cluster.members:
-            member.launcher = [*member.launcher, *foreign_launcher(program)]
-    cluster.start("n1")
-    cluster.leader()
-    cluster.start("n2", "n3")
-    cluster.settle()
+def _wait_until_protected(cluster: NetworkedCluster, mode: str) -> None:
+    """Wait until the cluster is healthy and its synchronous standbys are published."""
+    cluster.settle(300)
     wanted = {None: 0, True: 1, "quorum": 2}[MODES[mode].get("synchronous_mode")]
     roles = ("sync_standby", "quorum_standby")
     cluster.wait(lambda: sum(row.get("role") in roles for row in cluster.view()) == wanted, 60, "synchronous standbys")
@@ -191,15 +211,28 @@ def _program(text: str) -> Path:
     return Path(text)
 
 
+def _installation(text: str) -> Path:
+    if not os.access(_program(text) / "python", os.X_OK):
+        raise argparse.ArgumentTypeError(f"{text} has no `python`. Name the bin directory of a virtual environment")
+    return Path(text)
+
+
+def _has_failover_slots() -> bool:
+    version = subprocess.check_output([os.path.join(bin_dir(), "postgres"), "--version"], text=True)
+    return int(re.findall(r"\d+", version)[0]) >= 17
+
+
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/differential", description=__doc__)
     add = parser.add_argument
     add("--minutes", type=float, default=60, metavar="N", help="start no sequence after this time (default 60)")
     add("--sequences", type=int, metavar="N", help="stop after this many sequences")
     add("--seed", type=int, default=0, metavar="S", help="the first seed (default 0)")
-    add("--mode", choices=list(MODES), action="append", help="may be repeated (default: async, sync, quorum in turn)")
-    add("--jobs", type=int, default=5, metavar="N", help="pairs of clusters at a time (default 5)")
-    add("--ours", type=_program, metavar="DIR", help="test the program `patroni` in DIR instead of this checkout")
+    add("--mode", choices=list(MODES), action="append", help=f"may be repeated (default {START_MODE})")
+    add("--separate-dcs", action="store_true", help="run one etcd on its own machine instead of one on each member")
+    add("--keep-logs", action="store_true", help="keep the logs of all sequences, not only those of findings")
+    add("--jobs", type=int, default=3, metavar="N", help="pairs of clusters at a time, each up to 4 GB (default 3)")
+    add("--ours", type=_installation, metavar="DIR", help="test `patroni` in DIR, with the settings of its setup")
     add("--patroni", type=_program, metavar="DIR", required=True, help="compare with the program `patroni` in DIR")
     given = parser.parse_args()
     if given.jobs < 1 or (given.sequences is not None and given.sequences < 1):
@@ -210,7 +243,25 @@ def _arguments() -> argparse.Namespace:
 def main() -> int:
     """Return 1 if there is a finding, 2 if no sequence could be compared, and 0 otherwise."""
     given = _arguments()
-    run = Run({OURS: given.ours, PATRONI: given.patroni}, Path(tempfile.mkdtemp(prefix="differential-")))
+    with deployment.chosen_postgresql(), publishing() as publisher:
+        settings = {
+            mode: deployment.setup_settings(given.ours, _SETUP_MODES.get(mode, mode), separate_dcs=given.separate_dcs)
+            for mode in given.mode or DEFAULT_MODES
+        }
+        run = Run(
+            programs={OURS: given.ours, PATRONI: given.patroni},
+            logs=Path(tempfile.mkdtemp(prefix="differential-")),
+            settings=settings,
+            publisher=publisher,
+            separate_dcs=given.separate_dcs,
+            failover_slots=_has_failover_slots(),
+            keep_logs=given.keep_logs,
+        )
+        note(f"logs: {run.logs}")
+        return _compare_all(run, given)
+
+
+def _compare_all(run: Run, given: argparse.Namespace) -> int:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: run.interrupted.set())
     everything = zip(itertools.cycle(given.mode or DEFAULT_MODES), itertools.count(given.seed))

@@ -5,9 +5,10 @@ An event names its target by role, not by member name, because two clusters may 
 
 from __future__ import annotations
 
+import functools
 import heapq
 import itertools
-import os
+import math
 import random
 import signal
 import threading
@@ -19,10 +20,13 @@ from dataclasses import dataclass
 
 import psutil
 
-from patroni_clone.demo.members import Member
+from patroni_clone.demo.members import Member, cluster_view
 from tests.support import standstill
+from tests.support.etcd import EtcdServer
 from tests.support.networked import DCS_HOST, NetworkedCluster
+from tools.chaos.incidents import INCIDENTS, kill_all, processes
 from tools.chaos.random_events import Experiment
+from tools.chaos.workload import Profile
 
 PRIMARY, FIRST, SECOND, BOTH = "the primary", "standby 1", "standby 2", "both standbys"
 _TARGETS = (PRIMARY, PRIMARY, FIRST, SECOND, BOTH, BOTH)
@@ -31,6 +35,19 @@ _TEMPORARY = ("restart_daemon", "reboot", "stall_machine", "stall_replication", 
 _INSTANT = ("restart", "kill_server", "kill_backend")
 _FOR_GOOD = ("stop_for_good", "power_off_for_good")
 _LASTING = (*_TEMPORARY, "pause_cluster", "stall_dcs", "stop_dcs")
+_INCIDENTS = {incident.__name__: incident for incident in INCIDENTS}
+_ANY = (*_OF_THE_CLUSTER, *_TEMPORARY, *_INSTANT, *_INCIDENTS, *("interrupt_rewind", "reset_to_snapshot") * 3)
+_NEED_NO_FAILOVER = (
+    *_INSTANT,
+    *("load", "stall_replication", "remove_library"),
+    *("kill_job_repeatedly",) * 4,
+    *("lock_catalog", "slow_dns") * 2,
+)
+_TARGETS_BY_EVENT = {
+    **dict.fromkeys((*_OF_THE_CLUSTER, *_INCIDENTS), ("",)),
+    "reset_to_snapshot": (PRIMARY, PRIMARY, FIRST),
+    "remove_library": (FIRST, SECOND),
+}
 _DURATIONS = (2, 6, 12, 18, 30)  # seconds, on both sides of the shortest ttl that Patroni accepts
 _DELAYS = (0, 1, 3, 8, 12, 25)
 _STOP_SECONDS = 90
@@ -38,7 +55,7 @@ _STOP_SECONDS = 90
 
 @dataclass(frozen=True)
 class Step:
-    """`event` is the name of a method of `Player`. It happens `delay` seconds after the previous step has begun."""
+    """`event` names an incident or a method of `Player`. It happens `delay` seconds after the previous one returns."""
 
     event: str
     target: str
@@ -50,16 +67,22 @@ class Step:
         return f"+{self.delay} s {self.event}{target}" + (f" for {self.duration} s" if self.duration else "")
 
 
-def draw(seed: int) -> list[Step]:
-    """Return the sequence of a seed. Most sequences lose the primary for good at the end, and one member remains."""
+def draw(seed: int, *, separate_dcs: bool, failover_slots: bool) -> tuple[Profile, list[Step]]:
+    """Return the workload and the events of a seed.
+
+    The workload is prepared for a failover whenever the events can justify one. Otherwise the shorter ttl of `setup`
+    would count as a fault. Two members are lost for good only if the DCS survives that."""
     chance = random.Random(f"differential {seed}")
-    events = [chance.choice((*_OF_THE_CLUSTER, *_TEMPORARY * 2, *_INSTANT)) for _ in range(chance.randint(1, 3))]
-    pairs = [(event, "" if event in _OF_THE_CLUSTER else chance.choice(_TARGETS)) for event in events]
-    if chance.random() < 0.2:
+    may_fail_over = chance.random() < 0.55
+    profile = Profile(may_fail_over or chance.random() < 0.3, chance.random() < 0.7 and failover_slots)
+    events = chance.choices(_ANY if may_fail_over else _NEED_NO_FAILOVER, k=chance.randint(2, 3))
+    pairs = [(event, chance.choice(_TARGETS_BY_EVENT.get(event, _TARGETS))) for event in events]
+    one_is_lost = may_fail_over and chance.random() < 0.2
+    if one_is_lost:
         pairs.insert(chance.randint(0, len(pairs)), (chance.choice(_FOR_GOOD), chance.choice((PRIMARY, FIRST, SECOND))))
-    if chance.random() < 0.7:
+    if may_fail_over and chance.random() < 0.5 and (separate_dcs or not one_is_lost):
         pairs.append((chance.choice(_FOR_GOOD), PRIMARY))
-    return [
+    return profile, [
         Step(event, target, chance.choice(_DELAYS) if i else 0, chance.choice(_DURATIONS) if event in _LASTING else 0)
         for i, (event, target) in enumerate(pairs)
     ]
@@ -75,33 +98,62 @@ class Player(Experiment):
         super().__init__(cluster, random.Random(seed))
         self._interrupted = interrupted
         self._primary = cluster.members[0]
+        self._roles: dict[str, str] = {}
         self._gone: set[str] = set()
         self._down: Counter[str] = Counter()
         """For each member, the number of events that keep its daemon from running."""
-        self._cuts: list[tuple[str, tuple[str, ...]]] = []
-        self._dcs_faults = 0
+        self._seed = seed
+        self._etcd = [server for server in cluster.servers if isinstance(server, EtcdServer)]
+        self._etcd_down: Counter[EtcdServer] = Counter()
+        self._etcd_stalled: Counter[EtcdServer] = Counter()
+        self._order = itertools.count()
+        self._due: list[tuple[float, int, Callable[[], object]]] = []
         self._paused = False
         self.trace: list[str] = []
 
+    @property
+    def remaining(self) -> int:
+        """The number of members that have not been removed for good."""
+        return len(self.cluster.members) - len(self._gone)
+
     def play(self, steps: Sequence[Step]) -> None:
         """Return when all events have happened and all temporary ones have ended."""
-        order, begun = itertools.count(), time.monotonic()
-        times = itertools.accumulate(step.delay for step in steps)
-        due: list[tuple[float, int, Step | Callable[[], object]]]
-        due = [(begun + at, next(order), step) for at, step in zip(times, steps, strict=True)]
-        while due and not self._interrupted.wait(max(0.0, min(0.2, due[0][0] - time.monotonic()))):
-            self.restore()
-            if time.monotonic() < due[0][0]:
-                continue
-            step = heapq.heappop(due)[2]
-            if not isinstance(step, Step):
-                step()
-                continue
+        for number, step in enumerate(steps):
+            self.wait(step.delay)
+            if self._interrupted.is_set():
+                return
+            self.chance.seed(f"{self._seed} {number}")  # Earlier events may have drawn differently on the two sides.
             for member in self._targets(step.target):
-                self.trace.append(f"{time.strftime('%H:%M:%S')} {step.event} {member.name if step.target else ''}")
-                undo = getattr(self, step.event)(member)
-                if undo is not None:
-                    heapq.heappush(due, (time.monotonic() + step.duration, next(order), undo))
+                self.say(f"{step.event} {member.name if step.target else ''}")
+                if step.event in _INCIDENTS:
+                    _INCIDENTS[step.event](self, member)
+                elif undo := getattr(self, step.event)(member):
+                    self.undo_after(step.duration, undo)
+        self.wait(math.inf, lambda: not self._due)
+
+    def wait(self, seconds: float, condition: Callable[[], object] = bool) -> bool:
+        """While waiting, also end the faults that are due."""
+
+        def check() -> object:
+            while self._due and self._due[0][0] <= time.monotonic():
+                heapq.heappop(self._due)[2]()
+            self.restore()
+            return self._interrupted.is_set() or condition()
+
+        return super().wait(seconds, check) and not self._interrupted.is_set()
+
+    def undo_after(self, seconds: float, undo: Callable[[], object]) -> None:
+        heapq.heappush(self._due, (time.monotonic() + seconds, next(self._order), undo))
+
+    def say(self, text: str) -> None:
+        self.trace.append(f"{time.strftime('%H:%M:%S')} {text}")
+
+    def take_down(self, *members: Member) -> None:
+        super().take_down(*members)
+        self._down.update(member.name for member in members)
+
+    def bring_up(self, *members: Member) -> None:
+        self._down.subtract(member.name for member in members)
 
     def restore(self) -> None:
         """Start each daemon that has exited and is not meant to be down, as systemd would."""
@@ -120,9 +172,27 @@ class Player(Experiment):
         """Let all stalled processes continue, so that they can be stopped."""
         standstill.go_on(self._frozen)
 
+    def leader(self) -> Member | None:
+        """Return the primary as of the beginning of the current step."""
+        return self._primary
+
+    def _refresh_roles(self) -> None:
+        """Ask all members at once, and only briefly, because a slow answer would prolong the current faults."""
+        views: list[dict[str, str]] = []
+
+        def ask(member: Member) -> None:
+            if rows := cluster_view([member]):
+                views.append({row["name"]: row["role"] for row in rows})
+
+        for member in self.cluster.members:
+            self.later(functools.partial(ask, member))
+        if self.wait(1 if self._roles else 10, lambda: views):
+            self._roles = views[0]
+
     def _targets(self, target: str) -> list[Member]:
         """Return the members that have the role now. Without a primary, the last one counts."""
-        roles = {row["name"]: row.get("role") for row in self.cluster.view()} if target else {}
+        self._refresh_roles()
+        roles = self._roles
         left = [member for member in self.cluster.members if member.name not in self._gone]
         self._primary = next((member for member in left if roles.get(member.name) == "leader"), self._primary)
         standbys = [member for member in left if member is not self._primary]
@@ -155,8 +225,9 @@ class Player(Experiment):
 
         def shut_down() -> None:
             if member.wait(_STOP_SECONDS) is None:
-                _kill_all(member)
+                kill_all(member)
             member.kill_postmaster(signal.SIGINT)
+            self._stop_etcd(self._etcd_on(member))
 
         self.later(shut_down)
 
@@ -164,14 +235,15 @@ class Player(Experiment):
 
     def reboot(self, member: Member) -> Undo:
         """Cut the power. The machine disappears from the network without closing its connections."""
-        standstill.stop(*_processes(member))
+        standstill.stop(*processes(member))
         reconnect = self.isolate(member)
-        _kill_all(member)
-        self._down[member.name] += 1
+        start_etcd = self._stop_etcd(self._etcd_on(member))
+        self.take_down(member)
 
         def power_on() -> None:
             reconnect()
-            self._down[member.name] -= 1
+            start_etcd()
+            self.bring_up(member)
 
         return power_on
 
@@ -180,7 +252,8 @@ class Player(Experiment):
         self.reboot(member)
 
     def stall_machine(self, member: Member) -> Undo:
-        return self._stall(_processes(member))
+        resume, resume_etcd = self._stall(processes(member)), self._stall_etcd(self._etcd_on(member))
+        return lambda: (resume_etcd(), resume())
 
     def stall_replication(self, member: Member) -> Undo:
         """Stop the walreceiver of a standby, or the walsenders of a primary."""
@@ -191,7 +264,7 @@ class Player(Experiment):
                 pids += [pid] if "walreceiver" in title or "walsender" in title else []
         return self._stall(pids)
 
-    def _stall(self, pids: Sequence[int]) -> Undo:
+    def _stall(self, pids: Sequence[int]) -> Callable[[], None]:
         stopped = standstill.stop(*pids)
         self._frozen += stopped
 
@@ -202,51 +275,44 @@ class Player(Experiment):
 
         return resume
 
-    # -- the network and the DCS
-
-    def isolate(self, member: Member, towards: tuple[str, ...] = ()) -> Callable[[], None]:
-        self._cuts.append((member.name, towards))
-        self.cluster.network.lose(1, member.name, towards=towards)
-
-        def reconnect() -> None:
-            self._cuts.remove((member.name, towards))
-            self.cluster.network.lose(0, member.name, towards=towards)
-            for name, others in self._cuts:
-                self.cluster.network.lose(1, name, towards=others)
-
-        return reconnect
+    # -- the DCS
 
     def isolate_from_dcs(self, member: Member) -> Undo:
-        return self.isolate(member, (DCS_HOST,))
+        """If the DCS runs on the members, only the member's own etcd server stops answering."""
+        return self.isolate(member, (DCS_HOST,)) if self.cluster.etcd else self._stall_etcd(self._etcd_on(member))
 
     def stall_dcs(self, member: Member) -> Undo:
-        self.freeze_dcs(member)
-        return self._dcs_fault()
+        return self._stall_etcd(self._etcd)
 
-    def stop_dcs(self, member: Member) -> Undo:
-        self.restart_dcs(member)
-        return self._dcs_fault()
+    def stop_dcs(self, member: Member) -> Callable[[], None]:
+        return self._stop_etcd(self._etcd)
 
-    def _dcs_fault(self) -> Undo:
-        self._dcs_faults += 1
+    def _etcd_on(self, member: Member) -> list[EtcdServer]:
+        return [] if self.cluster.etcd else [self._etcd[self.cluster.members.index(member)]]
 
-        def end() -> None:
-            self._dcs_faults -= 1
-            if not self._dcs_faults:
-                self._restore_dcs()
+    def _stop_etcd(self, servers: Sequence[EtcdServer]) -> Callable[[], None]:
+        self._etcd_down.update(servers)
+        for server in servers:
+            server.kill()
 
-        return end
+        def start() -> None:
+            self._etcd_down.subtract(servers)
+            for server in servers:
+                if not self._etcd_down[server]:
+                    server.start()
 
+        return start
 
-def _processes(member: Member) -> list[int]:
-    """Return the pids of the member's daemon and postmaster."""
-    daemon = member.process.pid if member.running and member.process else None
-    return [pid for pid in (daemon, member.postmaster()) if pid]
+    def _stall_etcd(self, servers: Sequence[EtcdServer]) -> Callable[[], None]:
+        self._etcd_stalled.update(servers)
+        for server in servers:
+            if not self._etcd_down[server]:
+                server.freeze()
 
+        def resume() -> None:
+            self._etcd_stalled.subtract(servers)
+            for server in servers:
+                if not (self._etcd_down[server] or self._etcd_stalled[server]):
+                    server.thaw()
 
-def _kill_all(member: Member) -> None:
-    """Kill the daemon, the server and their children, none of which gets to react."""
-    for pid in standstill.stop(*_processes(member)):
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
-    member.wait(5)
+        return resume

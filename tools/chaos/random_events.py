@@ -1,9 +1,9 @@
 """`python -m tools.chaos.random_events`: what happens to a cluster in production, in any order, on real servers.
 
 Each round draws some events: work of operators, load, and faults of processes, machines, networks and the DCS. Then
-all faults end, and the cluster must be healthy again by itself. An application writes all the time. No acknowledged row
-may be lost, unless replication is asynchronous and a leader was lost; and two servers never take writes at once. The
-seed chooses the events; how they meet depends on the machine.
+all faults end, and the cluster must be healthy again by itself. The applications of `workload` run all the time.
+They may lose only what the events permit, and two servers must never accept writes at once. The seed chooses the
+events, but their exact timing depends on the machine.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import Any
 
 import psycopg2
@@ -28,14 +28,20 @@ from patroni_clone.demo.writer import Writer
 from tests.support import standstill
 from tests.support.networked import DCS_HOST, NetworkedCluster, networked_cluster
 from tests.support.primaries import one_primary
+from tools.chaos import deployment, event_catalog, incidents
 from tools.chaos.event_catalog import MORE, Cost, Event
+from tools.chaos.publisher import publishing
+from tools.chaos.workload import AUDITED, CHANGES, WAL, Audit, Profile, Workload
 
 TIMING = {"ttl": 20, "loop_wait": 5, "retry_timeout": 5}
+START_MODE = "quorum-strict"
+"""The mode of docs/start.md."""
 MODES: Mapping[str, Mapping[str, Any]] = {
     "async": {},
     "sync": {"synchronous_mode": True},
     "strict": {"synchronous_mode": True, "synchronous_mode_strict": True},
     "quorum": {"synchronous_mode": "quorum"},
+    START_MODE: {"synchronous_mode": "quorum", "synchronous_mode_strict": True},
     "failsafe": {"failsafe_mode": True, "synchronous_mode": True},
 }
 SERVER = {
@@ -55,12 +61,15 @@ class Experiment:
         self._frozen: list[int] = []
         self._work: list[threading.Thread] = []
         self._dcs_down = False
+        self._earliest_end = 0.0
         self._afterwards: list[Callable[[], object]] = []
         self._config: Any = None
         self._logs: dict[str, int] = {}
         self.wrong: list[str] = []
         """What must not have happened."""
         self.may_need_copy = False
+        self.workload: Workload | None = None
+        self._cuts: list[tuple[str, tuple[str, ...]]] = []
 
     # -- operators
 
@@ -134,10 +143,10 @@ class Experiment:
 
     def cut(self, member: Member) -> None:
         """From all others and the DCS."""
-        self.cluster.network.lose(1, member.name)
+        self.isolate(member)
 
     def cut_from_store(self, member: Member) -> None:
-        self.cluster.network.lose(1, member.name, towards=[DCS_HOST])
+        self.isolate(member, (DCS_HOST,))
 
     def lossy(self, member: Member) -> None:
         self.cluster.network.lose(0.2, member.name)
@@ -153,6 +162,57 @@ class Experiment:
         if not self._dcs_down:
             self.cluster.etcd.kill()
             self._dcs_down = True
+
+    # -- the stages of incidents
+
+    def isolate(self, member: Member, towards: tuple[str, ...] = ()) -> Callable[[], None]:
+        """Cut the member off from all nodes, or from `towards`. Return the function that reconnects it."""
+        self._cuts.append((member.name, towards))
+        self.cluster.network.lose(1, member.name, towards=towards)
+
+        def reconnect() -> None:
+            self._cuts.remove((member.name, towards))
+            self.cluster.network.lose(0, member.name, towards=towards)
+            for name, others in self._cuts:
+                self.cluster.network.lose(1, name, towards=others)
+
+        return reconnect
+
+    def stop_dcs(self, member: Member) -> Callable[[], None]:
+        """Kill the DCS, and return the function that starts it."""
+        self.restart_dcs(member)
+        return self._restore_dcs
+
+    def take_down(self, *members: Member) -> None:
+        """Kill the members' daemons and servers, which stay down until `bring_up`."""
+        incidents.kill_all(*members)
+
+    def bring_up(self, *members: Member) -> None:
+        for member in members:
+            member.start()
+
+    @contextmanager
+    def suspended(self, member: Member) -> Iterator[None]:
+        """Suspend the member's processes. Those that another event has frozen do not continue afterwards."""
+        stopped = standstill.stop(*incidents.processes(member))
+        try:
+            yield
+        finally:
+            standstill.go_on(pid for pid in stopped if pid not in self._frozen)
+
+    def wait(self, seconds: float, condition: Callable[[], object] = bool) -> bool:
+        """Return True as soon as a cheap condition holds, or False after `seconds`."""
+        deadline = time.monotonic() + seconds
+        while not condition():
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(0.02)
+        return True
+
+    def undo_after(self, seconds: float, undo: Callable[[], object]) -> None:
+        """End a fault with the round, but not before it has lasted `seconds`."""
+        self.afterwards(undo)
+        self._earliest_end = max(self._earliest_end, time.monotonic() + seconds)
 
     # -- how
 
@@ -190,6 +250,10 @@ class Experiment:
 
     def begin(self) -> None:
         """The cluster is as it should be."""
+        if self.workload:
+            self.workload.wait_until_ready()
+            self.settled()
+            self.workload.plan_pause()
         if self._config is None:
             self._config = self.cluster.leader().get("/config")
         self._logs = {member.name: member.log_size() for member in self.cluster.members}
@@ -198,7 +262,9 @@ class Experiment:
     def heal(self) -> None:
         """All faults end, and people put right what they have changed. What the cluster does then is its own."""
         cluster = self.cluster
+        self.wait(self._earliest_end - time.monotonic())
         cluster.network.heal()
+        self._cuts.clear()
         self._restore_dcs()
         standstill.go_on(self._frozen)
         self._frozen.clear()
@@ -304,15 +370,47 @@ EVENTS: Mapping[Event, Cost] = {
     **dict.fromkeys(COSTLY, Cost.LEADER),
     Experiment.freeze_machine: Cost.LEADER | Cost.TWICE,
     **MORE,
+    incidents.kill_job_repeatedly: Cost.NOTHING,
+    incidents.interrupt_rewind: Cost.LEADER,
+    incidents.reset_to_snapshot: Cost.LEADER,
+    incidents.lock_catalog: Cost.NOTHING,
+    incidents.slow_dns: Cost.LEADER,
+    incidents.remove_library: Cost.NOTHING,
 }
+_MAY_RESET_SLOTS = {event_catalog.change_rules, event_catalog.keep_little_wal, event_catalog.delete_settings}
+"""With these events the operator turns the slots off, or limits the WAL that they retain."""
+
+
+def _may_lose_commits(mode: str, cost: Cost) -> bool:
+    asynchronous = mode == "async" or Cost.MODE in cost
+    return Cost.COMMITS in cost or (asynchronous and Cost.LEADER in cost)
+
+
+def _check_ledgers(experiment: Experiment, before: Audit | None, drawn: Sequence[Event], may_lose: bool) -> Audit:
+    """Return the audit of the workload. Fails if the round has lost something that its events do not permit."""
+    workload, cluster = experiment.workload, experiment.cluster
+    assert workload
+    workload.close_ledgers()
+    workload.wait_until_ready()
+
+    def try_audit() -> Audit | None:
+        with suppress(psycopg2.Error):
+            return workload.audit(cluster.leader())
+        return None
+
+    audit = cluster.wait(try_audit, HEALTHY_SECONDS, "an audit")
+    experiment.say(f"so far: {audit}")
+    grown = {ledger for ledger, count in audit.lost.items() if count > (before.lost.get(ledger, 0) if before else 0)}
+    permitted = grown - {AUDITED} if may_lose else {CHANGES, WAL} if _MAY_RESET_SLOTS.intersection(drawn) else set()
+    assert grown <= permitted, f"this round has lost {' and '.join(sorted(grown - permitted))}"
+    return audit
 
 
 def newly_missing(experiment: Experiment, writer: Writer, mode: str, cost: Cost, lost: set[int]) -> set[int]:
     """The acknowledged rows that this round has lost. Fails if its events do not permit that."""
     experiment.cluster.until_written(writer)
     missing = experiment.missing(writer) - lost
-    asynchronous = mode == "async" or Cost.MODE in cost
-    may_lose = Cost.COMMITS in cost or (asynchronous and Cost.LEADER in cost)
+    may_lose = _may_lose_commits(mode, cost)
     assert may_lose or not missing, f"{len(missing)} acknowledged rows are lost, from {min(missing)} on"
     return missing
 
@@ -326,8 +424,8 @@ def live(
 ) -> str:
     """Rounds of events until the time is over. Gives a line about them."""
     cluster, chance, end = experiment.cluster, experiment.chance, time.monotonic() + seconds
-    lost, rounds = set[int](), 0
-    with cluster.writing() as writer:
+    lost, rounds, audit = set[int](), 0, None
+    with nullcontext(experiment.workload.writer) if experiment.workload else cluster.writing() as writer:
         while time.monotonic() < end:
             rounds += 1
             experiment.begin()
@@ -350,6 +448,8 @@ def live(
             whole = time.monotonic() - healed
             missing = newly_missing(experiment, writer, mode, cost, lost)
             lost |= missing
+            if experiment.workload:
+                audit = _check_ledgers(experiment, audit, drawn, _may_lose_commits(mode, cost))
             cluster.no_traceback()
             assert not experiment.wrong, "\n".join(experiment.wrong)
             silence = writer.longest_silence(begun)
@@ -374,16 +474,28 @@ def main() -> int:
     )
     parser.add_argument("--minutes", type=float, default=30, metavar="N", help="how long (default 30)")
     parser.add_argument("--seed", type=int, default=0, metavar="S", help="of the events (default 0)")
-    parser.add_argument("--mode", choices=list(MODES), default="sync", help="of replication (default sync)")
+    parser.add_argument(
+        "--mode", choices=list(MODES), default=START_MODE, help=f"of replication (default {START_MODE}, as after setup)"
+    )
     parser.add_argument("events", nargs="*", help="only these: " + ", ".join(event.__name__ for event in EVENTS))
     given = parser.parse_args()
     dynamic = {**TIMING, **MODES[given.mode], "postgresql": SERVER}
     chosen = named(parser, given.events, EVENTS)
     harmless = [event for event in chosen if EVENTS[event] is Cost.NOTHING]
     costly = [event for event in chosen if event not in harmless]
-    with networked_cluster(megabytes=MEGABYTES, wal_megabytes=MEGABYTES, dynamic=dynamic) as cluster:
+    with (
+        deployment.chosen_postgresql(),
+        publishing() as publisher,
+        networked_cluster(megabytes=MEGABYTES, wal_megabytes=MEGABYTES, dynamic=dynamic) as cluster,
+        deployment.host_names(cluster),
+        ExitStack() as stack,
+    ):
+        if given.mode == START_MODE:
+            deployment.apply_setup(cluster, deployment.setup_settings(None, START_MODE, separate_dcs=True))
+        workload = Workload(cluster, publisher, Profile(), given.seed)
         cluster.bootstrap()
         experiment = Experiment(cluster, random.Random(f"{given.mode} {given.seed}"))
+        experiment.workload = stack.enter_context(workload)
         print(live(experiment, given.mode, 60 * given.minutes, costly, harmless))
     return 0
 

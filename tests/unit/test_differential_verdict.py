@@ -1,0 +1,44 @@
+"""When `scripts/differential` reports that patroni_clone is worse off than Patroni."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tools.chaos.differential import judge
+from tools.chaos.workload import AUDITED, BATCHES, CHANGES, LOGICAL_SLOT, PHYSICAL_SLOT, ROWS, SUBSCRIBED, WAL, Audit
+
+LEDGERS = (ROWS, BATCHES, SUBSCRIBED, CHANGES, WAL, AUDITED)
+INTACT = Audit(dict.fromkeys(LEDGERS, 0), {LOGICAL_SLOT, PHYSICAL_SLOT}, standbys=2)
+
+
+def lacking(ledger: str) -> Audit:
+    return replace(INTACT, lost={**INTACT.lost, ledger: 1})
+
+
+@pytest.mark.parametrize(
+    ("damaged", "finding"),
+    [
+        *((lacking(ledger), f"fewer {ledger}") for ledger in LEDGERS),
+        (replace(INTACT, slots={PHYSICAL_SLOT}), "no slot consumer"),
+        (replace(INTACT, standbys=1), "fewer streaming standbys"),
+        (None, "no primary"),
+    ],
+)
+def test_damage_is_reported_unless_patroni_has_it_too(damaged: Audit | None, finding: str) -> None:
+    assert judge("quorum-strict", damaged, INTACT) == finding
+    assert judge("quorum-strict", damaged, damaged) is None
+    assert judge("quorum-strict", INTACT, damaged) is None
+
+
+def test_a_lost_row_is_worse_than_no_primary_only_in_synchronous_mode() -> None:
+    assert judge("sync", lacking(ROWS), None) == "fewer written rows"
+    assert judge("sync", None, lacking(ROWS)) is None
+    assert judge("async", lacking(ROWS), None) is None
+    assert judge("async", None, lacking(ROWS)) == "no primary"
+
+
+def test_strict_mode_may_refuse_writes_that_patroni_accepts_without_a_standby() -> None:
+    assert judge("quorum-strict", None, replace(INTACT, standbys=0)) is None
+    assert judge("quorum", None, replace(INTACT, standbys=0)) == "no primary"
