@@ -401,6 +401,19 @@ class RemotePosition(Struct, frozen=True):
     position: int = 0
     """The end of the WAL that the leader has written or received, in bytes; 0 if unknown."""
 
+    def continues(self, history: tuple[HistoryLine, ...]) -> bool:
+        """Return True if the leader's history has every switchpoint of another history."""
+        return {(line.timeline, line.lsn) for line in history} <= {(line.timeline, line.lsn) for line in self.history}
+
+    def switchpoint(self, timeline: int) -> int | None:
+        """Return the position up to which the leader has the WAL of an earlier timeline, or None if it is no ancestor.
+
+        A point-in-time recovery that stops before a switchpoint keeps that line of the history, and appends a lower
+        one."""
+        if all(line.timeline != timeline for line in self.history):
+            return None
+        return min(line.lsn for line in self.history if line.timeline >= timeline)
+
 
 class ShutdownLsns(Struct, frozen=True):
     """The shutdown checkpoint of a cleanly stopped primary, and the end of the data before it, in bytes.
@@ -551,3 +564,5 @@ class ServerOptions(Struct, frozen=True):
     """The URL of the REST API of each member in `bootstrap.founding_members`, by name."""
     removed_members: tuple[str, ...] = ()
     """The names of members that will not return, so that their replication slots need not be kept."""
+    remove_on_interrupted_rewind: bool = False
+    """A data directory that pg_rewind has left unusable is replaced with a new clone."""

@@ -182,6 +182,8 @@ def make_room(state: LoopState, leader: Upstream, before: ServerSnapshot | None,
     facts = DivergenceFacts(server.local_position(), server.remote_position(leader))
     standby_cluster = state.dynamic(state.view).standby_cluster is not None
     why = reason_to_keep.reason_to_keep(server.control_data(), facts, standby_cluster=standby_cluster, before=before)
+    if not why and state.memory.divergence.rewind is rewind_memory.Rewind.FOREIGN:
+        why = "its WAL differs from the leader's"
     return _clear(state, why, leader, reusable=reusable)
 
 
@@ -387,7 +389,8 @@ def _rewind(procedure: RewindFrom, state: LoopState, task: CriticalTask) -> bool
         return False
     state.apply(rewind_memory.REWIND_FAILED)
     options = parts.server.options()
-    if options.remove_on_rewind_failure or options.remove_on_diverged_timelines:
+    local = parts.server.local_position() if options.remove_on_interrupted_rewind else None
+    if options.remove_on_rewind_failure or options.remove_on_diverged_timelines or (local and local.damaged):
         logger.warning("pg_rewind failed, replacing the data directory as configured")
         if _clear(state, "it has diverged and pg_rewind failed", source):
             state.apply(rewind_memory.RESET)

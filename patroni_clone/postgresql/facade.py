@@ -450,7 +450,7 @@ class Postgresql:
         return self._rewinder().remote_position(source)
 
     def same_wal(self, source: Upstream, local: LocalPosition, remote: RemotePosition) -> bool | None:
-        return self._rewinder().same_wal(source, local, remote)
+        return self._rewinder().same_wal(source, local, remote, stopped=not self.runtime.postmaster())
 
     def rewind(self, source: Upstream) -> RewindResult:
         if self.runtime.commands.cancelled or not self._provisioner.claim_data_directory():
@@ -510,6 +510,7 @@ def _options(settings: PgSettings) -> ServerOptions:
     return ServerOptions(
         use_slots=settings.use_slots,
         use_pg_rewind=settings.use_pg_rewind,
+        remove_on_interrupted_rewind=settings.remove_on_interrupted_rewind,
         remove_on_rewind_failure=settings.remove_on_rewind_failure,
         remove_on_diverged_timelines=settings.remove_on_diverged_timelines,
         can_create_replica_without_leader=any(

@@ -184,6 +184,8 @@ def _system_identifier(obs: Observation) -> Decision | None:
     if not valid_system_identifier(mine):
         if obs.server.primary:
             return None  # The server accepts writes, so a later row must renew the lock or stop it.
+        if replacing := divergence.replace_damaged(obs):
+            return replacing  # Before PostgreSQL 14, pg_rewind empties pg_control while it copies.
         text = "data dir for the cluster is not empty, but system ID is invalid; consider doing reinitialize"
         # The member key may share its lease with the lock, so a lock that is merely not renewed does not expire.
         return done(text, *((WatchdogOff(), SetRole(Role.DEMOTED), ReleaseLock(voluntary=True)) if obs.owner else ()))

@@ -290,10 +290,13 @@ class SimServer(SimProcess):
         node = self._node.world.reached(self._node.name, source.name)
         if node is None or node.server.data is None or self.data is None:
             return None
-        left = {line.timeline: line.lsn for line in remote.history} | {remote.timeline: local.checkpoint_end}
+        if not local.was_primary and not remote.continues(local.history):
+            return None
+        end = local.checkpoint_end or local.lsn
+        left = {line.timeline: line.lsn for line in remote.history} | {remote.timeline: end}
         if local.timeline not in left:
             return None
-        end = min(local.checkpoint_end, left[local.timeline])
+        end = min(end, left[local.timeline])
         last = (end - FIRST) // RECORD - 1
         return self.data.wal[last : last + 1] == node.server.data.wal[last : last + 1]
 

@@ -244,3 +244,25 @@ def test_a_full_disk_does_not_condemn_data_that_nobody_has_touched(
     assert os.listdir(tmp_path) == ["data"]
     rewind_marker.mark(str(data), "timeline 2")
     assert rewind_marker.marked_source(str(data)) == "timeline 2"
+
+
+def test_source_that_is_lost_repeatedly_before_the_copy_only_postpones_the_rewind(tmp_path: Path) -> None:
+    output = "pg_rewind: connected to server\npg_rewind: error: could not fetch file list: server closed the connection"
+    script = f'case "$*" in *--dry-run*) ;; *) test -e {tmp_path}/gate && echo "{output}" >&2 && exit 1;; esac'
+    with diverged(tmp_path, script) as case:
+        case.gate.touch()
+        assert case.one.server.rewind(case.two.upstream) is RewindResult.RETRY
+        assert not case.mark.exists()
+        case.gate.unlink()
+        assert case.one.server.rewind(case.two.upstream) is RewindResult.OK
+
+
+def test_segments_of_an_interrupted_rewind_are_not_archived(case: Interrupted, tmp_path: Path) -> None:
+    case.interrupt()
+    restarted, segment = Member.of(case.one.config, NO_SLOTS), "000000020000000000000009"
+    with open(restarted.settings.postgresql_conf, "a") as file:
+        file.write(f"archive_mode = on\narchive_command = 'cp %p {tmp_path}/%f'\n")
+    for name in (segment, f"archive_status/{segment}.ready"):  # pg_rewind creates the source's files empty
+        Path(restarted.settings.wal_dir, name).touch()
+    assert restarted.server.rewind(case.two.upstream) is RewindResult.OK
+    assert not list(tmp_path.glob(f"**/{segment}"))

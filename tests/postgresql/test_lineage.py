@@ -1,11 +1,12 @@
-"""Former primaries whose last WAL is not the cluster's: somebody has run a copy of it as a server of its own."""
+"""Divergences that pg_rewind cannot see in timeline numbers and histories."""
 
 from __future__ import annotations
 
 import shutil
+import subprocess
 from pathlib import Path
 
-from patroni_clone.domain.model import LocalPosition, RemotePosition, Role, StartResult, StopMode
+from patroni_clone.domain.model import LocalPosition, RemotePosition, RewindResult, Role, StartResult, StopMode
 from patroni_clone.postgresql.configuration.recovery import remove_signals
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.model import DivergenceFacts
@@ -95,3 +96,74 @@ def test_a_copy_that_was_killed_is_distinguished_from_a_snapshot(tmp_path: Path)
         one.query("INSERT INTO t VALUES ('later')")
         same, local, _ = compared(copy, one)
         assert (same, local.crashed) == (True, True)
+
+
+def promote(member: Member) -> None:
+    assert member.server.follow(None, Role.REPLICA) is StartResult.UP
+    assert member.server.promote(wait_seconds=60)
+    eventually(lambda: member.server.observe().primary)
+
+
+def catch_up(member: Member, leader: Member) -> None:
+    position = leader.server.observe().flush_lsn
+    eventually(lambda: member.server.observe().replay_lsn >= position)
+
+
+def go_back_to(copy: Path, member: Member) -> None:
+    assert member.server.stop()
+    shutil.rmtree(member.settings.data_dir)
+    copy.rename(member.settings.data_dir)
+
+
+def test_standby_is_distinguished_from_a_cold_copy_that_repeats_its_timeline(tmp_path: Path) -> None:
+    with (
+        primary(member_config(tmp_path, plain=True), NO_SLOTS) as one,
+        standby(member_config(tmp_path, "n2", plain=True), one, NO_SLOTS) as two,
+        standby(member_config(tmp_path, "n3", plain=True), one, NO_SLOTS) as killed,
+    ):
+        assert one.server.stop()
+        shutil.copytree(one.settings.data_dir, tmp_path / "copy")
+        promote(one)
+        one.query("CREATE TABLE abandoned AS SELECT 1 AS n")
+        for member, mode in ((two, StopMode.FAST), (killed, StopMode.IMMEDIATE)):
+            catch_up(member, one)
+            assert member.server.stop(mode)
+            assert compared(member, one)[0] is True
+
+        go_back_to(tmp_path / "copy", one)
+        promote(one)
+        assert [compared(member, one)[0] for member in (two, killed)] == [False, False]
+        one.query("CREATE TABLE t AS SELECT repeat('x', 500) FROM generate_series(1, 2000)")
+        for member in (two, killed):
+            same, local, remote = compared(member, one)
+            assert remote.position > local.lsn
+            assert (same, verdict(DivergenceFacts(local, remote))[0]) == (False, Rewind.NOT_NEED)
+
+
+def test_standby_has_diverged_after_a_recovery_to_a_point_before_an_earlier_promotion(tmp_path: Path) -> None:
+    """pg_rewind would report that no rewind is required."""
+    with (
+        primary(member_config(tmp_path, plain=True), NO_SLOTS) as one,
+        standby(member_config(tmp_path, "n2", plain=True), one, NO_SLOTS) as two,
+        standby(member_config(tmp_path, "n3", plain=True), one, NO_SLOTS) as restored,
+    ):
+        assert restored.server.stop()
+        one.query("SELECT pg_create_restore_point('good')")
+        one.query("CREATE TABLE abandoned AS SELECT 1 AS n")
+        catch_up(two, one)
+        assert two.server.stop()
+        assert one.server.stop()
+        promote(one)
+        settings = restored.settings
+        conf = Path(settings.postgresql_conf)
+        conf.write_text(conf.read_text().replace("recovery_target", "#recovery_target"))
+        options = f"-c restore_command='cp {one.settings.wal_dir}/%f %p' -c recovery_target_name=good"
+        start = [settings.program("pg_ctl"), "start", "-D", settings.data_dir]
+        subprocess.run([*start, "-o", f"{options} -c recovery_target_action=promote"], check=True)
+        eventually(lambda: restored.query("SELECT pg_is_in_recovery()") == [(False,)])
+        restored.query("CHECKPOINT")
+
+        same, local, remote = compared(two, restored)
+        assert remote.history[1].lsn < local.lsn <= remote.history[0].lsn
+        assert (same, verdict(DivergenceFacts(local, remote))[0]) == (True, Rewind.NEED)
+        assert two.server.rewind(restored.upstream) is RewindResult.FAILED

@@ -105,8 +105,13 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
         "postgresql": _postgresql(plan, member, layout),
     }
     if member.founder:
+        rejoining = {
+            "use_pg_rewind": True,
+            "remove_data_directory_on_rewind_failure": True,
+            "basebackup": {"checkpoint": "fast"},  # In strict mode, commits may be waiting for the new standby.
+        }
         config["bootstrap"] = {
-            "dcs": {**CHOICES[plan.failover_time], **replication_settings(plan), "postgresql": {"use_pg_rewind": True}},
+            "dcs": {**CHOICES[plan.failover_time], **replication_settings(plan), "postgresql": rejoining},
             "initdb": [{"encoding": "UTF8"}, "data-checksums"],
         }
         if plan.repository is not None:  # It also keeps empty machines from running initdb while backups exist.

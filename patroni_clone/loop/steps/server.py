@@ -29,7 +29,7 @@ def _check_divergence(loop: Context, step: s.CheckDivergence, obs: m.Observation
     remote = loop.parts.server.remote_position(step.source)
     local = loop.parts.server.local_position() if remote is not None else None
     same = None
-    if remote is not None and local is not None and local.was_primary and not remote.in_recovery:
+    if remote is not None and local is not None and not local.damaged and not remote.in_recovery:
         same = None if step.source.remote else loop.parts.server.same_wal(step.source, local, remote)
     return answered(obs, divergence=m.DivergenceFacts(local, remote, same))
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ...domain.model import RemotePosition
 from ...domain.values import format_lsn, parse_lsn
 from ..server.connection import QueryError, run_once
 from ..server.controldata import read_control_data
@@ -33,11 +34,12 @@ def why_unusable(settings: PgSettings, conn: Mapping[str, Any]) -> str:
         return ""
     if timeline >= now and _is_standby(conn):
         return ""  # a standby leader reports its replay position, which may be delayed by hours
-    ends = {line.timeline: line.lsn for line in parse_history(history, f"history of timeline {now}")} | {now: end}
-    if timeline not in ends:
+    source = RemotePosition(now, False, parse_history(history, f"history of timeline {now}"))
+    limit = end if timeline == now else source.switchpoint(timeline)
+    if limit is None:
         return f"it is from timeline {timeline}, which is not in the leader's timeline history"
-    if position > ends[timeline]:
-        left = format_lsn(ends[timeline])
+    if position > limit:
+        left = format_lsn(limit)
         return f"it reaches {format_lsn(position)} on timeline {timeline}, but the leader left that timeline at {left}"
     return ""
 

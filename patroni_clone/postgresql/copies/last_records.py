@@ -11,6 +11,7 @@ from ..server.settings import PgSettings
 _END_OF_WAL = re.compile(r"error in WAL record at (\S+): invalid record length at ([0-9A-Fa-f]+/[0-9A-Fa-f]+): ")
 _LAST_RECORD = re.compile(r"error in WAL record at ([0-9A-Fa-f]+/[0-9A-Fa-f]+): ")
 _RECORD = re.compile(r"^rmgr: .*\blsn: (\S+), prev ")
+_STANDBY_SECONDS = 1.0  # its start waits for the result, and a delayed standby may have gigabytes of WAL
 
 
 def checkpoint_end(settings: PgSettings, timeline: int, checkpoint: int) -> int:
@@ -22,6 +23,12 @@ def checkpoint_end(settings: PgSettings, timeline: int, checkpoint: int) -> int:
     if len(records) != 1 or not found or parse_lsn(records[0]) != checkpoint or parse_lsn(found[1]) != checkpoint:
         return 0
     return parse_lsn(found[2])
+
+
+def last_received_record(settings: PgSettings, timeline: int, start: int) -> int:
+    """Return the LSN of a stopped standby's last record after `start`, or 0 if none is found quickly."""
+    found = _LAST_RECORD.search(run_waldump(settings, timeline, start, "--stats", timeout=_STANDBY_SECONDS).stderr)
+    return parse_lsn(found[1]) if found else 0
 
 
 def last_record(settings: PgSettings, timeline: int, checkpoint: int) -> int:

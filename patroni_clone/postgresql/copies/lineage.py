@@ -1,50 +1,64 @@
-"""Determines whether a former primary wrote its last WAL as the cluster's primary or as an independent server.
+"""Finds the divergences that pg_rewind cannot see in timeline numbers and histories.
 
 A copy of the cluster may have been started on its own: to look at a table, as a test, or because a machine image starts
 PostgreSQL. It continues the original's timeline, so neither timeline numbers nor histories reveal that. pg_rewind then
 finds nothing to do, or starts at the wrong checkpoint and leaves changed pages in place. Only the WAL itself reveals
 it: at positions that both servers have, the bytes must be equal.
+
+Standbys are affected too if the primary is replaced with an older copy of itself. The promotion of that copy can repeat
+both the number and the switchpoint of their timeline.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ...domain.model import HistoryLine, LocalPosition, RemotePosition
+from ...domain.model import ControlData, HistoryLine, LocalPosition, RemotePosition
+from ...domain.values import parse_lsn
 from ..server.connection import QueryError
 from ..server.controldata import read_control_data
 from ..server.cut_off import segment_name
 from ..server.settings import PgSettings
+from ..server.timelines import local_history, newest_segment
+from .last_records import last_received_record
+from .missing_wal import common_wal
 from .source_sessions import open_session
 
 logger = logging.getLogger(__name__)
 
 _BYTES = 256  # enough for the last record's checksum or timestamp
+_HEADER_BYTES = 24  # the size of a record header, which contains the checksum
 _SECONDS = 5.0
 
 
 def same_wal(
     settings: PgSettings, conn: Mapping[str, Any], local: LocalPosition, remote: RemotePosition
 ) -> bool | None:
-    """Return True if this stopped former primary has the same WAL as the source, or None if that cannot be determined.
+    """Return True if this server has the same WAL as the source, or None if that cannot be determined.
 
     The comparison ends at the end of the local WAL, or where the source left the local timeline. `conn` is for SQL on
     the source.
     """
-    left = {line.timeline: line.lsn for line in remote.history}
-    end = local.checkpoint_end or local.lsn
+    control = read_control_data(settings)
+    if not local.was_primary:
+        if _restores_backup(settings, control) or control.system_identifier != remote.system_identifier:
+            return None
+        if not remote.continues(local.history):
+            return None  # the histories already show the divergence
+    end, size = local.checkpoint_end or local.lsn, control.segment_size
     if local.timeline != remote.timeline:
-        end = min(end, left.get(local.timeline, 0))
+        end = min(end, remote.switchpoint(local.timeline) or 0)
     elif 0 < remote.position < end:
         return False
-    size = read_control_data(settings).segment_size
     if not size or not end:
         return None
     first = (end - 1) // size * size
     start = max(first, end - _BYTES)
+    start -= start % control.number("WAL block size")
     mine = os.path.join(settings.wal_dir, _segment(start, local.timeline, local.history, size))
     theirs = f"{os.path.basename(settings.wal_dir)}/{_segment(start, remote.timeline, remote.history, size)}"
     sql = f"SELECT pg_catalog.pg_read_binary_file('{theirs}', {start - first}, {end - start}, true)"
@@ -53,9 +67,50 @@ def same_wal(
             file.seek(start - first)
             here, there = file.read(end - start), session.query(sql, timeout=_SECONDS)[0][0]
     except (OSError, QueryError) as error:
-        logger.info("The end of the local WAL could not be compared with the leader's: %s", error)
+        level = logging.INFO if local.was_primary else logging.DEBUG  # a standby may be compared in every cycle
+        logger.log(level, "The end of the local WAL could not be compared with the leader's: %s", error)
         return None
-    return None if there is None else here == bytes(there)
+    if there is None:
+        return None
+    if not local.was_primary and not (_is_page(here, start) and _is_page(bytes(there), start)):
+        return None
+    return here == bytes(there)
+
+
+def _is_page(content: bytes, lsn: int) -> bool:
+    """Return True if the content begins with the WAL page of this position, and not with an unused or recycled one."""
+    return int.from_bytes(content[8:16], sys.byteorder) == lsn
+
+
+def _restores_backup(settings: PgSettings, control: ControlData) -> bool:
+    """Return True if a clone or rewound server is not consistent yet. It may lack the WAL that pg_control names."""
+    begun = parse_lsn(control.labels.get("Backup start location", "0/0"))
+    return bool(begun) or os.path.exists(os.path.join(settings.data_dir, "backup_label"))
+
+
+def received_position(settings: PgSettings, local: LocalPosition) -> LocalPosition:
+    """Return the position of a stopped standby's last record, which can be far beyond what pg_control shows."""
+    control, timeline = read_control_data(settings), newest_segment(settings.wal_dir)
+    size, history = control.segment_size, local_history(settings.wal_dir, timeline)
+    if not size or timeline < local.timeline or _restores_backup(settings, control):
+        return local
+    start = max(local.lsn, history[-1].lsn if history else 0)
+    if start % size == 0:
+        start = max(start - size, history[-1].lsn if history else 0)  # a segment switch leaves padding at the end
+    if not os.path.exists(os.path.join(settings.wal_dir, segment_name(timeline, start, size))):
+        return local  # pg_waldump would wait for the file
+    last = last_received_record(settings, timeline, start)
+    return LocalPosition(timeline, last + _HEADER_BYTES, history=history) if last else local
+
+
+def misleads_pg_rewind(timeline: int, history: Sequence[HistoryLine], remote: RemotePosition) -> bool:
+    """Return True if pg_rewind would assume too late a divergence point, and leave the earlier changes in place.
+
+    It reads both histories only up to their first difference, and so misses a lower switchpoint in a later line.
+    """
+    common = common_wal(history, timeline, (*remote.history, HistoryLine(remote.timeline, 1 << 64)))
+    last, assumed = max(common.items(), default=(0, 0))
+    return any(line.timeline > last and line.lsn < assumed for line in (*history, *remote.history))
 
 
 def _segment(lsn: int, timeline: int, history: Sequence[HistoryLine], size: int) -> str:
@@ -63,7 +118,7 @@ def _segment(lsn: int, timeline: int, history: Sequence[HistoryLine], size: int)
 
     Each timeline begins with a copy of the segment in which the previous one ended.
     """
-    for line in sorted(history, key=lambda line: line.lsn, reverse=True):
+    for line in reversed(history):
         if line.lsn // size <= lsn // size:
             break
         timeline = line.timeline

@@ -13,6 +13,10 @@ from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
 _MB = 1 << 20
 _PLAN = re.compile(r"need to copy (\d+) MB \(total source directory size is (\d+) MB\)", re.I)
 _NOT_CONNECTED = re.compile(r"^pg_rewind: (?:error|fatal): (?:connection to server at|could not connect to) ", re.M)
+_SOURCE_LOST = re.compile(
+    "server closed the connection|terminating connection|the database system is|could not (?:receive|send) data"
+    "|SSL SYSCALL|SSL connection has been closed|unexpected eof"
+)
 _BLOCKS = "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)"
 _MAY_READ = f"SELECT pg_catalog.has_function_privilege('{_BLOCKS}', 'EXECUTE')"
 
@@ -24,8 +28,17 @@ def is_plan_line(line: str) -> bool:
 
 
 def changed_nothing(done: Completed) -> bool:
-    """Return True if a failed pg_rewind certainly did not begin to copy, because it could not connect."""
-    return _NOT_CONNECTED.search(done.stderr) is not None
+    """Return True if a failed pg_rewind certainly did not begin to copy, because it did not reach or lost its source.
+
+    It reports its plan before it changes the first file."""
+    output = done.stdout + done.stderr
+    planning = done.code == 1 and "connected to server" in output and not _PLAN.search(output)
+    return (planning and was_interrupted(done)) or _NOT_CONNECTED.search(done.stderr) is not None
+
+
+def was_interrupted(done: Completed) -> bool:
+    """Return True if pg_rewind was killed or lost its source, which may be back before the daemon asks it."""
+    return (done.code or 0) < 0 or _SOURCE_LOST.search(done.stdout + done.stderr) is not None
 
 
 def missing_privilege(session: Connection, user: str, limits: TimeLimits = DEFAULT_LIMITS) -> str:

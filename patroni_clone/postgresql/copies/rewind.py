@@ -80,6 +80,7 @@ _HEADER_BYTES = 24  # the size of a record header, which contains the checksum
 _CRASHED = ("in production", "shutting down", "in crash recovery")
 _SAME_TIMELINE = "on the same timeline"
 _OWN_ERROR = re.compile(r"^pg_rewind: (?:error|fatal): (?!.*restore_command)(.*)$", re.M)
+_TIMELINES = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
 _CLEAN = ("shut down", "shut down in recovery")
 
 
@@ -99,6 +100,7 @@ class Rewinder:
         self._publish = publish
         self._complaints = set() if complaints is None else complaints
         self._source_history: tuple[HistoryLine, ...] = ()  # the source's timeline history
+        self._interrupted = False  # the last failure shows nothing about the data, and no clone is configured
 
     # -- facts
 
@@ -148,8 +150,7 @@ class Rewinder:
             self._complaints.clear()
             return timeline
         except QueryError as error:
-            names = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
-            least = max(control.number(name) for name in names)
+            least = max(control.number(name) for name in _TIMELINES)
             most = newest_segment(self._settings.wal_dir)
             known = least if least == most else 0
             text = f"The local server did not report its timeline over a replication connection: {error}"
@@ -200,7 +201,7 @@ class Rewinder:
         for server in each_host(source):
             try:
                 conn = {**address(server, self._settings.replication), "replication": "1"}
-                in_recovery = is_standby(conn, self._settings.limits)
+                in_recovery = is_standby(conn, self._settings.limits, self._sql_conn(server))
                 timeline, history, system_identifier, position = identify(
                     conn, with_history=True, limits=self._settings.limits
                 )
@@ -216,8 +217,17 @@ class Rewinder:
             logger.warning("%s did not report its timeline: %s", source.name, "; ".join(errors))
         return max(standbys, key=lambda standby: (standby.timeline, standby.position), default=None)
 
-    def same_wal(self, source: Upstream, local: LocalPosition, remote: RemotePosition) -> bool | None:
+    def same_wal(
+        self, source: Upstream, local: LocalPosition, remote: RemotePosition, *, stopped: bool = True
+    ) -> bool | None:
         """See `lineage`."""
+        if stopped and not local.was_primary:
+            local = lineage.received_position(self._settings, local)
+        if not stopped and local.timeline == remote.timeline and local.lsn > remote.position:
+            current = self.remote_position(source)  # the standby may have advanced since the source was asked
+            if current is None or current.in_recovery:
+                return None
+            remote = current
         return lineage.same_wal(self._settings, self._sql_conn(source), local, remote)
 
     def size_of(self, source: Upstream) -> int:
@@ -256,13 +266,14 @@ class Rewinder:
         if problem := missing_external_dirs(self._settings.data_dir):
             logger.error("pg_rewind is postponed: %s", problem)
             return RewindResult.RETRY
-        archive_ready_segments(self._settings, self._commands)
+        data_dir = self._settings.data_dir
+        if not marked(data_dir):  # an interrupted run leaves truncated segments, and the source's status files
+            archive_ready_segments(self._settings, self._commands)
         if not self._source_ready(source):
             return RewindResult.RETRY
         remote = self.remote_position(source)
         if remote is None or remote.in_recovery:
             return RewindResult.RETRY
-        data_dir = self._settings.data_dir
         if marked(data_dir) and marked_source(data_dir) != _origin(remote):
             # A rewind to another history would neither find nor replace the files that were already copied.
             logger.error(
@@ -271,12 +282,16 @@ class Rewinder:
                 *(data_dir, source.name, mark_path(data_dir)),
             )
             return RewindResult.FAILED
+        timeline = max(map(read_control_data(self._settings).number, _TIMELINES))
+        if not marked(data_dir) and lineage.misleads_pg_rewind(timeline, self._history(timeline), remote):
+            logger.error("pg_rewind cannot run, because a point-in-time recovery went back before an earlier promotion")
+            return RewindResult.FAILED
         self._source_history = remote.history
         for _ in range(_TRIES):
             result = self._copy(source, _origin(remote))
             if result is not None:
                 return result
-        return RewindResult.FAILED
+        return RewindResult.RETRY if self._interrupted else RewindResult.FAILED
 
     def _copy(self, source: Upstream, origin: str) -> RewindResult | None:
         """Do a dry run, then the real run with the marker set. None means to try again; see `_handle_failure`."""
@@ -300,11 +315,11 @@ class Rewinder:
                 return self._handle_failure(source, done)
             if _SAME_TIMELINE in done.stdout + done.stderr:
                 return self._same_timeline(source, repeated)
-            full = rehearsal.missing_space(data_dir, done.stderr, unarchived_bytes(self._settings))
+            full = rehearsal.missing_space(data_dir, done.stderr, 0 if repeated else unarchived_bytes(self._settings))
             if full:
                 logger.error("pg_rewind is postponed: %s", full)
                 return RewindResult.RETRY
-        problem = keep_unarchived(self._settings)
+        problem = "" if repeated else keep_unarchived(self._settings)
         if problem:
             logger.error("pg_rewind cannot run: %s", problem)
             return RewindResult.RETRY
@@ -340,8 +355,7 @@ class Rewinder:
         """
         if control.state != "shut down in recovery" or major_version(self._settings.data_dir) >= 160000:
             return False
-        names = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
-        checkpoint, newest = (control.number(name) for name in names)
+        checkpoint, newest = (control.number(name) for name in _TIMELINES)
         return checkpoint < newest
 
     def _check_privilege(self, source: Upstream) -> RewindResult:
@@ -374,6 +388,7 @@ class Rewinder:
             logger.error("pg_control is damaged, so %s can no longer be rewound", self._settings.data_dir)
             return RewindResult.FAILED
         replaceable = self._settings.remove_on_rewind_failure or self._settings.remove_on_diverged_timelines
+        self._interrupted = rehearsal.was_interrupted(done) and not replaceable
         if self._commands.cancelled or ("No space left on device" in done.stderr and not replaceable):
             return RewindResult.RETRY
         try:
@@ -415,8 +430,7 @@ class Rewinder:
         remote = self.remote_position(source)
         if remote is None or remote.in_recovery:
             return RewindResult.RETRY
-        theirs = {line.timeline: line.lsn for line in remote.history}
-        if all(theirs.get(line.timeline) == line.lsn for line in self._history(remote.timeline)):
+        if remote.continues(self._history(remote.timeline)):
             return RewindResult.OK
         logger.error(
             "pg_rewind cannot repair this server from %s, because timeline %d has a different history there. This "

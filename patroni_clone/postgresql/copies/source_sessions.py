@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ...domain.model import Upstream
 from ..configuration.conninfo import source_conn
-from ..server.connection import Connection
+from ..server.connection import Connection, QueryError
 from ..server.settings import APPLICATION, CONNECT_TIMEOUT, Credentials
 from ..server.time_limits import TimeLimits
 
@@ -34,9 +34,15 @@ def address(source: Upstream, login: Credentials) -> dict[str, Any]:
     return source_conn(source, login, connect_timeout=CONNECT_TIMEOUT)
 
 
-def is_standby(conn: Mapping[str, Any], limits: TimeLimits) -> bool:
+def is_standby(conn: Mapping[str, Any], limits: TimeLimits, sql_conn: Mapping[str, Any] | None = None) -> bool:
     """Return True if the server is in recovery. Raises QueryError.
 
-    `conn` describes a replication connection, which also succeeds while applications use all ordinary connections."""
+    `conn` describes a replication connection, which also succeeds while applications use all ordinary connections.
+    PostgreSQL 9.6 has no SHOW there, and is asked through `sql_conn`."""
     with open_session({**conn, "options": "-c default_transaction_read_only=off"}) as session:
-        return bool(session.query("SHOW transaction_read_only", timeout=limits.source_query)[0][0] == "on")
+        try:
+            return bool(session.query("SHOW transaction_read_only", timeout=limits.source_query)[0][0] == "on")
+        except QueryError:
+            if sql_conn is None or not 0 < session.server_version < 100000:
+                raise
+    return is_standby(sql_conn, limits)

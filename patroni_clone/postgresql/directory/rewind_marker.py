@@ -26,8 +26,8 @@ def marked(data_dir: str) -> bool:
 def refusal(data_dir: str) -> str:
     """Return the message that explains why the server must not be started."""
     return (
-        f"A pg_rewind of {data_dir} did not complete (see {mark_path(data_dir)}). It will be repeated when the same "
-        "leader is reachable. Otherwise, reinitialize this member (patronictl reinit)"
+        f"A pg_rewind of {data_dir} did not complete (see {mark_path(data_dir)}). It is repeated if possible. "
+        "Otherwise this member needs a new clone (patronictl reinit, or remove_data_directory_on_rewind_failure)"
     )
 
 

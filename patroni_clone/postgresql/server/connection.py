@@ -50,6 +50,8 @@ _XLOG_NAMES = {
 
 def with_xlog_names(sql: str) -> str:
     """Rewrite the schema-qualified calls of WAL functions for PostgreSQL 9.6, in which they have other names."""
+    if "pg_catalog.pg_control_checkpoint()" in sql:
+        sql = sql.replace("redo_lsn", "redo_location")
     return re.sub(r"(?<=pg_catalog\.)\w+(?=\()", lambda name: _XLOG_NAMES.get(name[0], name[0]), sql)
 
 

@@ -282,6 +282,16 @@ class PgSettings:
     """Which replaced data directories are kept; see `directory.kept_copies`."""
 
     @property
+    def remove_on_interrupted_rewind(self) -> bool:
+        """Whether a data directory that pg_rewind has left unusable is replaced with a new clone.
+
+        Up to release 1.2.0, `patronictl setup` wrote no setting for this. `founding_members` identifies its clusters.
+        """
+        unset = self.raw.get("remove_data_directory_on_rewind_failure") is None
+        implied = unset and bool(self.bootstrap.get("founding_members"))
+        return implied or self.remove_on_rewind_failure or self.remove_on_diverged_timelines
+
+    @property
     def wal_dir(self) -> str:
         """The WAL directory, which is `pg_xlog` in PostgreSQL 9.6. Finding it accesses the disk."""
         current, former = (os.path.join(self.data_dir, name) for name in ("pg_wal", "pg_xlog"))

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ...domain.cluster import Member
 from ...domain.model import RecoveryChange, Role, Upstream
 from ..failover import clean_stop, failsafe, history, precedence
-from ..memory import recovery_memory, rewind_memory
+from ..memory import recovery_memory
 from ..memory.rewind_memory import Rewind
 from ..model import DEMOTE_CLUSTER, Observation, upstream_of
 from ..remote_cluster import remote
@@ -177,7 +177,7 @@ def _check_ended_timeline(obs: Observation) -> Decision | None:
     if obs.memory.divergence.rewind is Rewind.FAILED and obs.server.receiving and obs.server.timeline == timeline:
         # It receives WAL of the leader's timeline anyway, for example because only the tail of a record was past the
         # switchpoint.
-        return ask(rewind_memory.CHECK_REQUIRED) if obs.answers.divergence is None else None
+        return divergence.reconsider(obs)
     settled = obs.memory.divergence.rewind in (Rewind.INITIAL, Rewind.NOT_NEED, Rewind.SUCCESS)
     if not (timeline and settled) or obs.answers.divergence is not None:  # The check has just been made.
         return None

@@ -264,7 +264,7 @@ def _is_silent(owing: Owing | None, counts: bool, now: float) -> bool:
 
 def _is_eligible(obs: Observation, member: Member, senders: Senders) -> bool:
     """Return True if the member runs, may be synchronous, and should stream from this server instead of a standby."""
-    if not member.running or member.tags.nosync or member.tags.nostream:
+    if not member.running or member.diverged or member.tags.nosync or member.tags.nostream:
         return False
     if cascade.forms_cycle(obs.cluster, member.name, member.tags):
         return True

@@ -366,7 +366,7 @@ def _discarded(obs: Observation) -> str:
     facts = obs.answers.divergence
     if facts is None or facts.local is None or facts.remote is None or facts.local.damaged:
         return ""
-    end = next((line.lsn for line in facts.remote.history if line.timeline == facts.local.timeline), None)
+    end = facts.remote.switchpoint(facts.local.timeline)
     if end is None or end > facts.local.lsn:
         return ""
     size = format_size(max(facts.local.lsn, facts.local.checkpoint_end) - end)

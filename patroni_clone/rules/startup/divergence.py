@@ -24,12 +24,13 @@ from ..steps import (
     RecoverCrash,
     RewindFrom,
     Step,
+    StopNow,
     UpdateMemory,
     ask,
     done,
 )
 
-WAITS = "this server has run as a separate primary, and must be reinitialized (patronictl reinit)"
+WAITS = "this server has run as a separate primary or followed one, and must be reinitialized (patronictl reinit)"
 COMMITS_KEPT = (
     "The primary lacks acknowledged commits that this member has, so this member is not rewound. Copy the rows that "
     "you need from it, and then run patronictl reinit"
@@ -79,7 +80,7 @@ def verdict(facts: DivergenceFacts) -> tuple[Rewind, str]:
         return Rewind.NEED, forked
     if local.timeline == remote.timeline:
         return Rewind.NOT_NEED, f"on the leader's timeline {remote.timeline}"
-    end = next((line.lsn for line in remote.history if line.timeline == local.timeline), None)
+    end = remote.switchpoint(local.timeline)
     if end is None:
         return Rewind.NEED, f"local timeline {local.timeline} is not in the leader's history"
     where = (
@@ -127,8 +128,11 @@ def resolve(obs: Observation) -> Decision | None:
     """Return the next step of the divergence check or of the repair, or None to continue following the leader."""
     state = obs.memory.divergence.rewind
     recheck = state is Rewind.FAILED and obs.memory.divergence.recheck  # The flag lasts until there is a result.
+    if state is Rewind.FOREIGN and obs.server.in_recovery and not obs.pause and compared_with(obs):
+        # The primary would accept this standby, and count its confirmations.
+        return done("stopping PostgreSQL, because its WAL differs from the primary's", StopNow())
     if state not in (Rewind.CHECK, Rewind.NEED) and not recheck:
-        return None
+        return replace_damaged(obs) if state is Rewind.FAILED else None
     source = compared_with(obs)
     if source is None:
         return None
@@ -144,7 +148,7 @@ def resolve(obs: Observation) -> Decision | None:
             return ask(CheckDivergence(source))
         found, why = verdict(facts)
         if facts.same_wal is False and not _rewindable_fork(facts):
-            return _handle_foreign_wal(obs, source)
+            return _handle_foreign_wal(obs, source, standby=facts.local is not None and not facts.local.was_primary)
         if found is Rewind.CHECK or (found is Rewind.NOT_NEED and _may_pass_switchpoint(facts)):
             return None
         if found is Rewind.NEED and demotion.forbids_rewind(obs, facts.remote):
@@ -153,6 +157,37 @@ def resolve(obs: Observation) -> Decision | None:
             return _keep_protected_commits(obs, why)
         return _conclude(obs, found, why, _checkpoint_warning(facts))
     return _repair(obs, source)
+
+
+def replace_damaged(obs: Observation) -> Decision | None:
+    """Resume an interrupted rewind if its failure leads to a new clone. Return None in all other cases.
+
+    An earlier attempt may have lacked the disk space to keep the old directory, or the setting that allows a clone."""
+    source, facts = compared_with(obs), obs.answers.divergence
+    if source is None or obs.pause or obs.owner or obs.server.postmaster_alive:
+        return None
+    if not obs.options.remove_on_interrupted_rewind:
+        return None
+    if facts is None:
+        return ask(CheckDivergence(source))
+    return _begin_rewind(source) if facts.local is not None and facts.local.damaged else None
+
+
+def reconsider(obs: Observation) -> Decision | None:
+    """Withdraw the verdict on a standby that could not be rewound, if it is on the leader's history after all.
+
+    Receiving WAL does not prove that, because the primary compares only timeline numbers."""
+    source, facts = compared_with(obs), obs.answers.divergence
+    if remote.configured(obs) or source is None:
+        return ask(rewind_memory.CHECK_REQUIRED) if facts is None else None
+    if facts is None:
+        return ask(CheckDivergence(source))
+    return ask(rewind_memory.CHECK_REQUIRED) if verdict(facts)[0] is Rewind.NOT_NEED else None
+
+
+def _begin_rewind(source: Upstream) -> Decision:
+    name = f"running pg_rewind from {source.name}"
+    return done(name, Begin(name, RewindFrom(source)))
 
 
 def began_here(obs: Observation) -> bool:
@@ -240,12 +275,14 @@ def _keep_protected_commits(obs: Observation, why: str) -> Decision:
     return Decision((*steps, noted | rewind_memory.WAL_UNREPAIRABLE), reasons=(Reason(Code.DIVERGENCE, why),))
 
 
-def _handle_foreign_wal(obs: Observation, source: Upstream) -> Decision:
-    """Handle data that have run as a separate server, or to which crash recovery has added WAL.
+def _handle_foreign_wal(obs: Observation, source: Upstream, *, standby: bool) -> Decision:
+    """Handle data that have run as a separate server or followed one, or to which crash recovery has added WAL.
 
     The member neither streams nor races, because it would seem to have the most WAL if the leader failed."""
-    why = f"The last local WAL differs from that of {source.name}, so this server has run as a separate primary"
-    if obs.options.remove_on_diverged_timelines and not obs.pause:
+    cause = "has followed another primary with the same timeline number" if standby else "has run as a separate primary"
+    why = f"The last local WAL differs from that of {source.name}, so this server {cause}"
+    acknowledged = standby and obs.dynamic.synchronous_mode != "off"  # It may have the only copy of such commits.
+    if obs.options.remove_on_diverged_timelines and not obs.pause and not acknowledged:
         name = "reinitializing due to diverged timelines"
         return done(name, Log(why, "warning"), Begin(name, Reclone(source)))
     text = f"{why}. It is not started until this member is reinitialized (patronictl reinit)"
@@ -284,8 +321,7 @@ def _repair(obs: Observation, source: Upstream) -> Decision | None:
             if found is Rewind.NOT_NEED:
                 return Decision((rewind_memory.CHECK_REQUIRED,))
             return done(CRASH_RECOVERY, recovery_memory.CRASH_RECOVERY_TRIED, Begin(CRASH_RECOVERY, RecoverCrash()))
-        name = f"running pg_rewind from {source.name}"
-        return done(name, Begin(name, RewindFrom(source)))
+        return _begin_rewind(source)
     if obs.options.remove_on_diverged_timelines and not remote.configured(obs):
         name = "reinitializing due to diverged timelines"
         return done(name, Begin(name, Reclone(source)))

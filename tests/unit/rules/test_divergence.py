@@ -23,7 +23,16 @@ from patroni_clone.rules.model import DivergenceFacts
 from patroni_clone.rules.replication import slots
 from patroni_clone.rules.reporting import status
 from patroni_clone.rules.startup import divergence
-from patroni_clone.rules.steps import Begin, CheckDivergence, Log, Reclone, RecoverCrash, RewindFrom, UpdateMemory
+from patroni_clone.rules.steps import (
+    Begin,
+    CheckDivergence,
+    Log,
+    Reclone,
+    RecoverCrash,
+    RewindFrom,
+    StopNow,
+    UpdateMemory,
+)
 from tests.support.rules import (
     POSITION,
     PRIMARY,
@@ -276,3 +285,31 @@ def test_members_with_colliding_slot_names_are_reported() -> None:
     """
     view = cluster("a", member("a"), member("node-1"), member("node.1"))
     assert "node-1 and node.1" in slots.colliding_members(observation(view=view))[0]
+
+
+def test_standby_with_foreign_wal_is_stopped() -> None:
+    obs = observation(STANDBY, cluster("n2"), memory=memory_with(cluster_seen=True, rewind=Rewind.FOREIGN))
+    assert steps(decide(obs), StopNow)
+
+
+@pytest.mark.parametrize(("switchpoint", "withdrawn"), [(100, True), (90, False)])
+def test_streaming_withdraws_a_verdict_only_if_the_histories_agree(switchpoint: int, withdrawn: bool) -> None:
+    obs = observation(STANDBY, cluster("n2"), memory=memory_with(cluster_seen=True, rewind=Rewind.FAILED))
+    local = LocalPosition(3, 900, history=(HistoryLine(1, switchpoint), HistoryLine(2, 200)))
+    assert (divergence.reconsider(answered(obs, divergence=DivergenceFacts(local, REMOTE))) is not None) is withdrawn
+
+
+@pytest.mark.parametrize("control_readable", [True, False])
+@pytest.mark.parametrize(("allowed", "damaged"), [(True, True), (True, False), (False, True)])
+def test_interrupted_rewind_is_resumed_if_it_may_end_in_a_clone(
+    control_readable: bool, allowed: bool, damaged: bool
+) -> None:
+    server = down() if control_readable else replace(down(), system_identifier="")
+    memory = memory_with(cluster_seen=True, rewind=Rewind.FAILED, crash_recovery_done=True)
+    obs = replace(
+        observation(server, cluster("n2"), memory=memory), options=ServerOptions(remove_on_interrupted_rewind=allowed)
+    )
+    decision = decide(
+        answered(obs, reloaded=True, divergence=DivergenceFacts(LocalPosition(0, 0, damaged=damaged), REMOTE))
+    )
+    assert any(isinstance(step.procedure, RewindFrom) for step in steps(decision, Begin)) is (allowed and damaged)
