@@ -82,6 +82,11 @@ def test_tags(tags, chosen) -> None:
     assert wants(looking(sender("n2", POSITION + 1), sender("n3"), members=members)) == {chosen}
 
 
+def test_diverged_standby_is_not_chosen_although_it_streams() -> None:
+    members = (member("n1", role="primary"), member("n2", diverged=True), member("n3"))
+    assert wants(looking(sender("n2", POSITION + 1), sender("n3"), members=members)) == {"n3"}
+
+
 def test_a_circle_of_replicatefrom_ends() -> None:
     """Hazard: The `replicatefrom` tags form a cycle."""
     members = (
