@@ -133,7 +133,7 @@ def reset_to_snapshot(experiment: Experiment, member: Member) -> None:
     others = [other for other in experiment.cluster.members if all_fail and other is not member]
     disk, snapshot = member.data_dir.parent, experiment.cluster.where / "snapshot"
     with experiment.suspended(member):
-        subprocess.run(["cp", "-a", f"{disk}/.", snapshot], check=True)
+        subprocess.run(["cp", "-a", f"{disk}/.", snapshot], check=True, start_new_session=True)
     if primary := _await_primary(experiment):
         with ExitStack() as stack:
             _run_in_session(experiment, stack, primary, _WRITE_WAL.format(30))
@@ -153,7 +153,7 @@ def _restore(snapshot: Path, disk: Path) -> None:
         for path in (Path(directory, name) for name in (*files, *subdirectories)):
             if path.is_symlink() or not (snapshot / path.relative_to(disk)).exists():
                 path.rmdir() if path.is_dir() and not path.is_symlink() else path.unlink()
-    subprocess.run(["cp", "-a", f"{snapshot}/.", disk], check=True)
+    subprocess.run(["cp", "-a", f"{snapshot}/.", disk], check=True, start_new_session=True)
     shutil.rmtree(snapshot)
 
 
