@@ -138,6 +138,14 @@ groups:
           summary: "Members of {{ $labels.scope }} are on different timelines"
           description: "`patronictl explain {{ $labels.scope }}` shows which member did not follow the last change of the leader, and why. A delayed replica is healthy, but stays on the old timeline for as long as its delay. Do not reinitialize it."
 
+      - alert: PatroniRestorableLag
+        expr: max by (scope) (patroni_restorable_lag_seconds) > 900 or max by (scope) (patroni_archive_gap) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Recent commits of cluster {{ $labels.scope }} cannot be restored"
+          description: "The WAL archive is behind or has a gap. `patronictl backup list {{ $labels.scope }}` shows what can be restored."
+
       - alert: PatroniArchivingFails
         expr: max by (scope) (patroni_archiving_failed) == 1
         for: 5m

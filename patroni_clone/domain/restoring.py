@@ -49,6 +49,10 @@ class RestorePlan(Struct, frozen=True):
     """The lowest timeline number that the cluster had not used when the restore began."""
     fallbacks: tuple[tuple[str, str], ...] = ()
     """The label and the `target_timeline` of each backup to try in turn if `backup` is damaged."""
+    source: str = ""
+    """The other cluster's stanza from which this one is copied, or '' for the cluster's own stanza."""
+    archive_ends: tuple[str, ...] = ()
+    """The last segments that the stanza had when this cluster took it over. Later ones reveal another writer."""
 
 
 class Reached(Struct, frozen=True):

@@ -117,6 +117,38 @@ class Backups:
         for member in cluster.members:
             cluster.until_value(member, f"SELECT count(DISTINCT id) FROM {table}", 2000)
 
+    def write_and_archive(self, name: str) -> str:
+        """Add a row to the table `who`, wait until the server has archived it, and return its segment."""
+        cluster, leader = self.cluster, self.cluster.leader()
+        cluster.sql(leader, f"CREATE TABLE IF NOT EXISTS who (name text); INSERT INTO who VALUES ('{name}')")
+        segment = cluster.value(leader, "SELECT pg_walfile_name(pg_switch_wal())")
+        ready = Path(leader.data_dir, "pg_wal", "archive_status", f"{segment}.ready")
+        cluster.wait(lambda: not ready.exists(), 120, f"the archiving of {segment}")
+        return segment
+
+    def rows(self) -> list[str]:
+        return [name for (name,) in self.cluster.sql(self.cluster.leader(), "SELECT name FROM who ORDER BY name")]
+
+    @contextmanager
+    def new_cluster(self, scope: str, section: Mapping[str, str] | None = None, **settings: Any) -> Iterator[Backups]:
+        """Yield another cluster with this repository, whose only member waits for a restore.
+
+        `section` is the section `backup` of that member's file."""
+
+        def change(config: dict[str, Any]) -> None:
+            config["backup"] = dict(section or {})
+
+        with backed_up_cluster(scope=scope, count=1, repository=self._options, change=change, **settings) as other:
+            other.cluster.start()
+            other.cluster.until_logged(other.cluster.members[0], "waiting for patronictl restore")
+            yield other
+
+    def fill(self, target: str = "latest") -> Member:
+        """Restore a cluster that has no data, and return its leader."""
+        self.cluster.ctl("restore", "--to", target, "--force", timeout=300)
+        self.cluster.ctl("restore", "--commit", "--force", timeout=300)
+        return self.cluster.leader()
+
     def refusal(self, *arguments: str, typed: str = "") -> str:
         """Run patronictl, which must fail without a traceback, and return all that it has printed."""
         member = self.cluster.members[0]

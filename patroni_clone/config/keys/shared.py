@@ -85,6 +85,12 @@ _BACKUP = (
     Key("backup.program", "text", "pgbackrest", "name or path of the pgBackRest program", "both", single_line=True),
     Key("backup.config", "text", None, "path of pgBackRest's configuration file. By default, pgBackRest looks in its "
         "usual places and in `PGBACKREST_CONFIG`", "both", single_line=True),
+    Key("backup.replaces", "text", None, "`scope` of a cluster that is shut down for good, and whose stanza this "
+        "cluster continues", "both", single_line=True),
+    Key("backup.source_stanza", "text", None, "stanza of another cluster, from which `patronictl restore` creates "
+        "this one. It is only read", "local", single_line=True),
+    Key("backup.source_config", "text", None, "path of pgBackRest's configuration file for `backup.source_stanza`. "
+        "The default is `backup.config`", "local", single_line=True),
 )  # fmt: skip
 
 KEYS = (*chain.from_iterable((key, *_INSIDE.get(key.path, ())) for key in dynamic.KEYS), *_POOLERS, *_BACKUP)

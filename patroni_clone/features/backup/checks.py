@@ -8,6 +8,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from ...postgresql.server.connection import QueryError
+from . import ownership
 from .archives import file_times
 from .context import Context
 from .messages import Check, CheckRequest
@@ -45,6 +46,8 @@ def check(context: Context, request: CheckRequest) -> Check:
             raise BackupError("This member is not the primary. Repeat the command")
         if state == "foreign":
             raise BackupError(foreign_stanza(repository, identifier))
+        if why := ownership.obstacle(tool, repository, context.state.view.restore):
+            raise BackupError(why)
         if state == "missing":
             tool.create_stanza(context.server.settings.data_dir)
             state = "ready"

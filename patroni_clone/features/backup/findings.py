@@ -17,6 +17,7 @@ BACKUP, ARCHIVE, RESTORE = "backup", "WAL archive", "restore"
 
 _DISCARDED = "discarded"
 _GRACE_SECONDS = 3600
+_BACKLOG_SECONDS = 300
 _DECIDE = "To replace the cluster's data, run: patronictl restore CLUSTER --commit. Otherwise use --cancel"
 _STATES: dict[str, str] = {
     RestorePhase.PREPARED: "restored",
@@ -56,14 +57,17 @@ def backup_notes(cluster: Cluster, now: float) -> Iterator[str]:
     report = _report(cluster)
     if report is not None and (last := report.last):
         archiving = report.archiving
-        archived = ", and WAL archiving works" if archiving and archiving.on and not archiving.failing_since else ""
+        works = archiving and archiving.on and not archiving.failing_since and not report.gap
+        archived = ", and WAL archiving works" if works else ""
         yield f"The last backup ({last.type}) was completed {_duration(now - last.stopped)} ago{archived}."
+        if (lag := report.restorable_lag(now)) is not None:
+            yield f"A restore from the repository could lack the commits of the last {_duration(lag)}."
     if report is not None and (running := report.running):
         yield f"{cluster.leader_name} is taking a backup ({running.type}, {running.percent}%)."
 
 
 def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
-    """Check the leader's report. Only failing archiving degrades the cluster, because WAL then fills the disk."""
+    """Check the leader's report. Only failing archiving and a gap degrade the cluster."""
     report = _report(cluster)
     if report is None:
         return
@@ -79,6 +83,7 @@ def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
             "then, new commits cannot be restored, and WAL fills the disk"
         )
         yield degrading(ARCHIVE, f"{text}, beginning with {archiving.failed_wal}", remedy)
+    yield from _restore_problems(report, now)
     again = "Fix the cause. The daemon retries by itself. To retry at once, run: patronictl backup now CLUSTER"
     if failure := report.failure:
         yield warning(BACKUP, f"the last attempt to take a backup has failed: {failure.message}", again)
@@ -95,6 +100,21 @@ def backup_problems(cluster: Cluster, now: float) -> Iterator[CheckResult]:
             "them. Check its disk, and switch over to a standby whose copy is intact, before older backups expire"
         )
         yield warning(BACKUP, f"the last backup has pages with checksum errors ({last.label})", remedy)
+
+
+def _restore_problems(report: Report, now: float) -> Iterator[CheckResult]:
+    """Report what keeps recent commits from being restored although `archive_command` succeeds."""
+    archiving, follow = report.archiving, "To follow it, run: patronictl backup list CLUSTER"
+    if gap := report.gap:
+        text = f"the archive has a gap at {gap.wal}, so commits after {format_time(gap.after)} cannot be restored"
+        remedy = f"Check the repository and archive-push-queue-max. The daemon takes a new backup. {follow}"
+        yield degrading(ARCHIVE, text, remedy)
+    elif archiving and not archiving.failing_since and 0 < archiving.waiting_since < now - _BACKLOG_SECONDS:
+        text = f"WAL archiving is {_duration(now - archiving.waiting_since)} behind"
+        yield warning(ARCHIVE, text, "Check the repository's speed, and pgBackRest's archive-async and process-max")
+    if report.damaged:
+        remedy = f"Check the repository's storage. The daemon takes a full backup. {follow}"
+        yield warning(BACKUP, f"the backup {report.damaged} is damaged", remedy)
 
 
 def _duration(seconds: float) -> str:

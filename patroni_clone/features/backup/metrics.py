@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 from ...domain.restoring import RestorePhase
@@ -42,3 +43,7 @@ def metrics(facts: Facts) -> Iterator[Metric]:
     if archiving is not None:
         failing = bool(archiving.failing_since) or not archiving.on
         yield "archiving_failed", "gauge", "1 if the primary does not archive its WAL, else 0.", failing
+    if (lag := report.restorable_lag(time.time())) is not None:
+        text = "Seconds before now for which commits may be missing from a restore."
+        yield "restorable_lag_seconds", "gauge", text, round(lag)
+        yield "archive_gap", "gauge", "1 if WAL since the last backup is missing, else 0.", report.gap is not None

@@ -7,13 +7,14 @@ import re
 import shlex
 import shutil
 import time
+import zlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ...postgresql.configuration.pgpass import secret_environment
 from ...postgresql.server.commands import Commands, Completed
 from ...postgresql.server.orphans import marker_environment
-from .repository import ANNOTATION, BackupError, BackupType, Repository, parse_info, without_secrets
+from .repository import ANNOTATION, CLUSTER, REPLACES, BackupError, BackupType, Repository, parse_info, without_secrets
 from .settings import Settings, stanza_mistake
 
 TIMEOUT = 30.0
@@ -41,7 +42,18 @@ _LIBPQ_VARIABLES = {
 
 def archive_command(settings: Settings, data_dir: str) -> str:
     """Return the `archive_command` of the server in `data_dir`."""
-    return f"{_wal_command(settings, data_dir)} archive-push %p"
+    command = f"{_wal_command(settings, data_dir)} archive-push %p"
+    path = shlex.quote(permission_file(settings, data_dir)).replace("%", "%%")
+    return f"test {'-e' if settings.needs_permission else '! -e'} {path} && {command}" if settings.scope else command
+
+
+def permission_file(settings: Settings, data_dir: str) -> str:
+    """Return the file that permits archiving if the settings need a permission, and otherwise the one that forbids it.
+
+    Its name depends on the cluster and the stanza, so it has no effect in a snapshot that another cluster uses."""
+    verdict = "stanza_is_own" if settings.needs_permission else "stanza_is_foreign"
+    checksum = zlib.crc32(f"{settings.scope}/{settings.stanza}".encode())
+    return os.path.join(os.path.abspath(data_dir), "pg_stat_tmp", f"{verdict}_{checksum:08x}")
 
 
 def restore_command(settings: Settings, data_dir: str) -> str:
@@ -108,6 +120,9 @@ class PgBackRest:
         """Make the stanza accept the cluster in `data_dir` instead of the present one. The older backups stay."""
         self.run("stanza-upgrade", f"--pg1-path={data_dir}", "--no-online")
 
+    def annotate(self, label: str, key: str, value: str) -> None:
+        self.run("annotate", f"--set={label}", f"--annotation={key}={value}")
+
     def archive(self, data_dir: str, name: str) -> None:
         """Archive one file of `pg_wal` that the server will not archive itself."""
         path = os.path.join(data_dir, "pg_wal", name)
@@ -128,6 +143,8 @@ class PgBackRest:
         There is no time limit. `abort` is polled, and returns why the backup must be stopped, or ''."""
         options = [f"--type={kind}", "--start-fast", "--no-backup-standby", f"--pg1-path={data_dir}"]
         options += [f"--annotation={'='.join(ANNOTATION)}", *([] if expire else ["--no-expire-auto"])]
+        names = {CLUSTER: self.settings.scope, REPLACES: self.settings.replaces}
+        options += [f"--annotation={key}={value}" for key, value in names.items() if value]
         # Without a socket path, libpq takes the host from PGHOST, so pgBackRest connects exactly as the daemon does.
         options += ["--reset-pg1-socket-path", f"--pg1-port={conn['port']}", f"--pg1-database={conn['dbname']}"]
         options += [f"--pg1-user={conn['user']}"] if conn.get("user") else []

@@ -8,6 +8,8 @@ from ...domain.cluster import Cluster, Member
 
 FIELD = "backup"
 """The field of the member key. Only the primary has it, and only while backups are enabled."""
+DAMAGED_FIELD = "damaged_backups"
+"""The field in which any member lists the labels of the damaged backups that it has found."""
 
 
 class LastBackup(Struct, frozen=True, kw_only=True):
@@ -44,6 +46,21 @@ class Archiving(Struct, frozen=True, kw_only=True, omit_defaults=True):
     failing_since: int = 0
     """When the daemon first saw that the last attempt had failed, or 0 if archiving works."""
     failed_wal: str = ""
+    until: int = 0
+    """When the last archived segment was completed, or 0 if that is unknown. All earlier commits are archived."""
+    waiting_since: int = 0
+    """When the first segment that waits for the archiver was completed, or 0 if none waits."""
+    timeout: int | None = None
+    """The server's `archive_timeout` in seconds. Release 1.2.0 publishes none of these three fields."""
+
+
+class Gap(Struct, frozen=True, kw_only=True):
+    """The first segment since the last backup that the archive lacks, although the primary will not archive it."""
+
+    wal: str
+    after: int
+    """When the segment before it was archived."""
+    backup: str
 
 
 class Report(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -61,6 +78,21 @@ class Report(Struct, frozen=True, kw_only=True, omit_defaults=True):
     failure: Failure | None = None
     archiving: Archiving | None = None
     """None until the server has been queried."""
+    gap: Gap | None = None
+    damaged: str = ""
+    """The label of the newest backup, if a restore has found it to be damaged."""
+
+    def restorable_lag(self, now: float) -> float | None:
+        """Return for how many seconds before `now` commits may be missing from a restore, or None if it is unknown."""
+        archiving = self.archiving
+        if self.last is None or archiving is None or archiving.timeout is None:
+            return None
+        if self.gap is not None:
+            return max(now - self.gap.after, 0)
+        until: float = max(archiving.until, self.last.stopped)
+        if archiving.on and archiving.timeout:  # A segment is completed at most that long after its first commit.
+            until = max(until, (archiving.waiting_since or now) - archiving.timeout)
+        return max(now - until, 0)
 
 
 def report_of(member: Member | None) -> Report | None:
@@ -73,3 +105,9 @@ def report_of(member: Member | None) -> Report | None:
 
 def leader_report(cluster: Cluster) -> Report | None:
     return report_of(cluster.leader_member)
+
+
+def damaged_labels(cluster: Cluster) -> frozenset[str]:
+    """Return the labels of the backups that a running member has found to be damaged."""
+    lists = (member.data.get(DAMAGED_FIELD) for member in cluster.members)
+    return frozenset(str(label) for labels in lists if isinstance(labels, list | tuple) for label in labels)

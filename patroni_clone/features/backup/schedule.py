@@ -54,7 +54,8 @@ def usable_backups(
     """Return the backups from which the primary's timeline can be restored, oldest first."""
     if repository.current is None or repository.current.system_identifier != system_identifier:
         return []
-    return [backup for backup in repository.current_backups if in_history(backup, timeline, history)]
+    intact = (backup for backup in repository.current_backups if not backup.damaged)
+    return [backup for backup in intact if in_history(backup, timeline, history)]
 
 
 def next_backup(

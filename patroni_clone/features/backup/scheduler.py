@@ -7,31 +7,36 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from msgspec.structs import replace
 
 from ...domain.incidents import DONE, FAILED, Incident
+from ...domain.model import HistoryLine
 from ...domain.values import format_size
 from ...loop.log import logged
 from ...postgresql.server import timelines
 from ...system.backoff import Backoff
 from ...system.threads import try_start_thread
-from . import schedule
-from .archiving import ArchiveWatch
+from . import coverage, ownership, schedule
+from .archiving import ArchiveWatch, StandbyPermission
 from .context import Context, logger
 from .messages import BackupRequest, Job, Status
 from .pgbackrest import PgBackRest
-from .report import Failure, LastBackup, Report, Running, leader_report
-from .repository import Backup, BackupError, BackupType, Repository
+from .report import Failure, Gap, LastBackup, Report, Running, damaged_labels, leader_report
+from .repository import CLUSTER, DAMAGED, Backup, BackupError, BackupType, Repository
 from .requirements import require_backups
 from .settings import Settings
 
 FIRST_RETRY, LONGEST_RETRY = 60.0, 3600.0
 REFRESH_SECONDS = 300
-"""How often the repository is read while no backup is due, to notice its failure or a backup that was deleted."""
+"""How often the repository is read while no backup is due, to notice its failure or a file that was deleted."""
+_NEW_WAL_SECONDS = 60
+"""How often it is read while WAL is being archived, because pgBackRest reports a dropped segment as archived."""
+_GAP_SECONDS = 10
+"""The time for which a segment must stay missing, because a former primary may still be archiving it."""
 _LOCKED_SECONDS = 10
 _KEPT_JOBS = 8
 _NOT_PRIMARY = "this member is no longer the primary"
@@ -80,6 +85,12 @@ class _Term:
         """True if something has changed that makes it worth reading the repository before `wake_at`."""
         self.may_start = False
         """Whether a backup was allowed to start in the last cycle."""
+        self.read_at, self.read_position = 0.0, 0
+        """When the repository was last read, and up to which segment the server had then archived."""
+        self.missing: Gap | None = None
+        self.missing_since = 0.0
+        self.damaged: frozenset[str] = frozenset()
+        """The labels that the members reported as damaged in the last cycle."""
 
 
 class Scheduler:
@@ -89,6 +100,7 @@ class Scheduler:
         self._context = context
         self._worker = _Background("backup", then=lambda: context.state.wake())
         self._watcher = _Background("archive watch")
+        self._checker, self._permission = _Background("stanza check"), StandbyPermission(context)
         self._term: _Term | None = None
         self._inherited: LastBackup | None = None
         self._new_cluster = False
@@ -108,6 +120,8 @@ class Scheduler:
             self._new_cluster = True
         term = self._term
         if not settings.enabled or not context.is_primary():
+            if self._permission.is_needed(settings):
+                self._checker.start(lambda: self._permission.update(settings))
             return self._end_term(_NOT_PRIMARY if settings.enabled else "backups have been disabled")
         identity = settings.stanza, server.system_identifier, server.timeline
         known = server.in_recovery is False and all(identity)
@@ -116,9 +130,11 @@ class Scheduler:
         if term is None:
             return None
         may_start = not busy and not self._obstacle(term)
-        if settings != term.settings or (may_start and not term.may_start):
+        damaged = damaged_labels(view)
+        changed = settings != term.settings or (may_start and not term.may_start) or damaged - term.damaged
+        term.settings, term.may_start, term.damaged = settings, may_start, damaged
+        if changed:
             term.stale = True
-        term.settings, term.may_start = settings, may_start
         if context.server.disk_silent():
             return None
         self._watcher.start(lambda: self._watch(term))
@@ -181,16 +197,25 @@ class Scheduler:
     def _watch(self, term: _Term) -> None:
         before = term.archiving.state
         term.archiving.update()
-        if term.archiving.state != before:
+        after = term.archiving.state
+        if after is None:
+            return
+        if before is None or (before.on, before.failed_wal) != (after.on, after.failed_wal):
             self._context.state.wake()
+        if before is not None and before.failed_wal and not after.failed_wal:
+            term.stale = True
+        elif term.archiving.position != term.read_position and term.report.failure is None:
+            term.wake_at = min(term.wake_at, term.read_at + _NEW_WAL_SECONDS)
 
     def _work(self, term: _Term) -> None:
         job = self._waiting_job()
         self._update(job, state="running")
         term.stale, term.wake_at = False, time.time() + REFRESH_SECONDS
+        term.read_at, term.read_position = time.time(), term.archiving.position
         try:
             self._update(job, state="done", backup=self._step(term, job.request if job else None))
         except Refused as refusal:
+            term.wake_at = min(term.wake_at, _next_reading(term))
             self._update(job, state="failed", error=str(refusal))
         except Exception as error:
             self._fail(term, str(error))
@@ -202,6 +227,8 @@ class Scheduler:
         """Read the repository, and take the backup that is requested or due. Raises BackupError or Refused."""
         tool = PgBackRest(term.settings)
         repository = tool.info()
+        self._check_owner(term, tool, repository)
+        repository = self._annotate(term, tool, repository)
         usable, plan = self._assess(term, repository)
         if self._context.is_paused() or self._term is not term or not self._context.is_primary():
             raise Refused(self._obstacle(term) or _NOT_PRIMARY)
@@ -224,7 +251,7 @@ class Scheduler:
             return None
         wanted = request.type if request else term.retry if plan.type != "full" else None
         kind = "full" if plan.required else wanted or plan.type
-        why = "An operator requested it." if request else _NO_FULL if plan.required else "It was due by the schedule."
+        why = "An operator requested it." if request else _why_due(term.report, plan)
         return self._reported(kind, why, lambda: self._back_up(term, tool, repository, kind))
 
     @contextmanager
@@ -255,6 +282,31 @@ class Scheduler:
         state.report(replace(incident, status=DONE, what=what))
         return backup
 
+    def _check_owner(self, term: _Term, tool: PgBackRest, repository: Repository) -> None:
+        """Permit archiving, or forbid it and raise BackupError if the stanza is another cluster's."""
+        why = ownership.obstacle(tool, repository, self._context.state.view.restore)
+        try:
+            ownership.permit_archiving(tool.settings, self._context.server.settings.data_dir, not why)
+        except OSError as error:
+            why = why or f"{error.filename}, which archive_command tests, cannot be changed: {error.strerror}"
+        if why:
+            term.report = replace(term.report, known=True, last=None, standby_ready=False)
+            raise BackupError(why)
+
+    def _annotate(self, term: _Term, tool: PgBackRest, repository: Repository) -> Repository:
+        """Record damaged backups, and this cluster's name on its last backup by release 1.2.0. Return the result."""
+        state = schedule.stanza_state(repository, term.identifier, None)
+        if state != "ready" or repository.locked:
+            return repository
+        damaged = [backup for backup in repository.backups if backup.label in term.damaged and not backup.damaged]
+        for backup in damaged:
+            tool.annotate(backup.label, DAMAGED, "yes")
+        for backup in repository.current_backups[-1:]:
+            if backup.by_daemon and not backup.cluster and backup.timeline == term.timeline:
+                with suppress(BackupError):  # The next backup has the name in any case.
+                    tool.annotate(backup.label, CLUSTER, term.settings.scope)
+        return tool.info() if damaged else repository
+
     def _assess(self, term: _Term, repository: Repository) -> tuple[list[Backup], schedule.Plan]:
         """Publish what the repository contains. Return the usable backups, and the next one."""
         now = int(time.time())
@@ -264,8 +316,17 @@ class Scheduler:
         restored = restore.first_timeline(term.identifier) if restore else 0
         plan = schedule.next_backup(term.settings, repository, usable, now, restored)
         last = _summary(usable[-1]) if usable else None
-        next_at = plan.due_at or min(term.report.next_at or now, now)
-        term.report = replace(term.report, known=True, last=last, standby_ready=not plan.required, next_at=next_at)
+        if gap := _confirmed_gap(term, repository, usable, history):
+            plan = replace(plan, due_at=0)
+        term.report = replace(
+            term.report,
+            known=True,
+            last=last,
+            standby_ready=not plan.required,
+            next_at=plan.due_at or min(term.report.next_at or now, now),
+            gap=gap,
+            damaged=next((backup.label for backup in repository.backups[-1:] if backup.damaged), ""),
+        )
         return usable, plan
 
     def _prepare_stanza(self, term: _Term, tool: PgBackRest, repository: Repository) -> None:
@@ -319,16 +380,45 @@ class Scheduler:
     def _succeed(self, term: _Term, due_at: int) -> None:
         term.backoff.reset()
         term.report = replace(term.report, running=None, failure=None)
-        term.wake_at = min(time.time() + REFRESH_SECONDS, due_at)
+        term.wake_at = min(_next_reading(term), due_at)
 
     def _fail(self, term: _Term, message: str) -> None:
         now, pause = time.time(), term.backoff.next_pause()
+        if term.retry is None and not term.report.running:  # Archiving may be waiting for the check of the owner.
+            pause = min(pause, FIRST_RETRY)
         term.wake_at = now + pause
         failure = Failure(at=int(now), message=message, retry_at=int(term.wake_at))
         what = "The backup has failed" if term.report.running else "Backups cannot be taken"
         term.report = replace(term.report, running=None, failure=failure)
         retry = f". Trying again in {pause:.0f} seconds" if self._term is term and self._context.is_primary() else ""
         logger.error("%s: %s%s", what, message, retry)
+
+
+def _confirmed_gap(
+    term: _Term, repository: Repository, usable: Sequence[Backup], history: Sequence[HistoryLine]
+) -> Gap | None:
+    """Return the first gap after the last usable backup, if an earlier call has found it too. Raises BackupError."""
+    watch, found = term.archiving, None
+    if usable and repository.current is not None and watch.state is not None:
+        lines = (*history, HistoryLine(term.timeline, watch.position))
+        tool = PgBackRest(term.settings)
+        found = coverage.find_gap(tool, repository.current.archive_id, usable[-1], lines, watch.segment_size)
+    if found != term.missing:
+        term.missing, term.missing_since = found, time.monotonic()
+    return found if time.monotonic() - term.missing_since >= _GAP_SECONDS else None
+
+
+def _next_reading(term: _Term) -> float:
+    """Return when the repository must be read again, which is soon if a gap has yet to be confirmed."""
+    return time.time() + (_GAP_SECONDS if term.missing != term.report.gap else REFRESH_SECONDS)
+
+
+def _why_due(report: Report, plan: schedule.Plan) -> str:
+    if report.damaged:
+        return f"The backup {report.damaged} is damaged."
+    if report.gap is not None:
+        return f"The archive has a gap at the WAL segment {report.gap.wal}."
+    return _NO_FULL if plan.required else "It was due by the schedule."
 
 
 def _summary(backup: Backup) -> LastBackup:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ...config import schema
 from ...domain.values import mapping_at
@@ -34,6 +35,19 @@ class Settings(Struct, frozen=True, kw_only=True):
     """The seconds that a standby waits for one file from the archive."""
     mistakes: tuple[str, ...] = ()
     """A message for each value that was replaced by its default."""
+    scope: str = ""
+    replaces: str = ""
+    source_stanza: str = ""
+    source_config: str = ""
+
+    @property
+    def needs_permission(self) -> bool:
+        """True if the stanza is not named after the cluster, so that archiving waits for a check of its owner."""
+        return self.scope not in ("", self.stanza)
+
+    def of_source(self, stanza: str) -> Settings:
+        """Return the settings with which another cluster's stanza is read, or these if `stanza` is empty."""
+        return replace(self, stanza=stanza, config=self.source_config) if stanza else self
 
 
 def is_enabled(dynamic: Mapping[str, Any]) -> bool:
@@ -65,6 +79,10 @@ def read_settings(scope: str, local: Mapping[str, Any], dynamic: Mapping[str, An
         config=value("config") or "",
         fetch_timeout=value("fetch_timeout"),
         mistakes=(mistake,) if at is None else (),
+        scope=scope,
+        replaces=value("replaces") or "",
+        source_stanza=str(own.get("source_stanza") or ""),
+        source_config=str(own.get("source_config") or value("config") or ""),
     )
 
 

@@ -8,7 +8,7 @@ daemon has taken. A timeline for which neither gives an answer stays doubtful, a
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 
@@ -19,12 +19,21 @@ from ...domain.model import HistoryLine
 from ...domain.python310 import from_iso
 from ...domain.restoring import CommittedRestore
 from ...domain.values import parse_int
+from ...postgresql.server.cut_off import segment_name
 from ...rules.failover.history import NO_REASON
 from .archives import Archive, Timeline, effective_history
 from .repository import Backup
 
 _ARCHIVING_DELAY = 5.0
 """The seconds that may pass between a promotion and the arrival of its history file in the archive."""
+_SEARCHED_SEGMENTS = 8
+
+LastCommit = Callable[[str], float | None]
+"""Returns the time of the last commit in the named segment, 0 if it has none, or None if it cannot be read."""
+
+
+def _unread(segment: str) -> None:
+    return None
 
 
 class Knowledge(Struct, frozen=True):
@@ -96,43 +105,66 @@ class Succession:
             archive = Archive(archive.database, archive.backups, timelines, archive.segment_size)
         self.archive = archive
         self._original_times = archive.times_are_original
-        self._seen = self._last_seen()
-        ancestors = (line.timeline for number in self._seen for line in archive.timelines[number].history)
-        self._proven = {*self._seen, *ancestors}
+        self._contested = self._find_contested()
+        self._confirmed_at = self._confirmations()
+        self._proven = {ancestor for number in self._confirmed_at for ancestor in self._lineage(number)}
         self.own: list[int] = []
         self.doubtful: list[int] = []
         self._classify()
 
-    def _last_seen(self) -> dict[int, float]:
+    def _lineage(self, number: int) -> list[int]:
+        """Return the ancestors of a timeline, and the timeline itself."""
+        return [*(line.timeline for line in self.archive.timelines[number].history), number]
+
+    def _find_contested(self) -> set[int]:
+        """Return the timelines that were written while another cluster wrote an earlier one, and their descendants.
+
+        A restored cluster begins with a full backup. Nothing is added to an earlier timeline after that, unless the
+        original is still running."""
+        archive, contested, earlier_written_at = self.archive, set[int](), -math.inf
+        for number, timeline in sorted(archive.timelines.items()):
+            backups = [backup for backup in archive.backups if backup.timeline == number and backup.by_daemon]
+            overlaps = any(first.type == "full" and first.started < earlier_written_at for first in backups[:1])
+            if overlaps or timeline.parent in contested:
+                contested.add(number)
+            archived = timeline.segments.values() if self._original_times else ()
+            earlier_written_at = max((earlier_written_at, *archived, *(backup.started for backup in backups)))
+        return contested
+
+    def _confirmations(self) -> dict[int, float]:
         """Return the timelines that were certainly the primary's, each with the last time at which that is known."""
         known, archive = self.known, self.archive
-        seen = [(backup.timeline, float(backup.stopped)) for backup in archive.backups if backup.by_daemon]
+        backups = (backup for backup in archive.backups if backup.by_daemon and backup.timeline not in self._contested)
+        records = [(backup.timeline, float(backup.stopped)) for backup in backups]
         for restore in self.restores:
-            seen += [(restore.former_timeline, restore.committed_at), (restore.timeline, restore.committed_at)]
-        seen.append((known.timeline, known.now if known.running else -math.inf))
-        found = {timeline: time for timeline, time in sorted(seen) if timeline in archive.timelines}
-        return found or {backup.timeline: -math.inf for backup in archive.backups[:1]}
+            records += [(restore.former_timeline, restore.committed_at), (restore.timeline, restore.committed_at)]
+        records.append((known.timeline, known.now if known.running else -math.inf))
+        latest = {timeline: time for timeline, time in sorted(records) if timeline in archive.timelines}
+        return latest or {backup.timeline: -math.inf for backup in archive.backups[:1]}
 
     def _classify(self) -> None:
+        """Fill `own` and `doubtful`. A timeline that enters neither list belongs to a copy."""
         archive, known = self.archive, self.known
         for number in sorted(archive.timelines):
             if known.running and number > known.timeline:
                 continue
             continues = bool(self.own) and self.continues(self.own[-1], number)
-            if number in self._seen:
+            if number in self._confirmed_at:
                 self.own.append(number)
-            elif not continues and self._lower_seen(number) > self._began[number][1]:
+            elif number in self._contested:
+                (self.own if number in self._proven else self.doubtful).append(number)
+            elif not continues and self._earlier_confirmed_at(number) > self._start_bounds[number][1]:
                 continue  # The primary was still on an earlier timeline when this one began.
             elif number in self._proven:
                 self.own.append(number)
             elif self._skipped_by_failover(number):
                 self.doubtful += [number] if continues else []
-            elif continues and not self._has_rival(number) and not 0 < known.timeline < number:
+            elif continues and not self._has_other_candidate(number) and not 0 < known.timeline < number:
                 self.own.append(number)
             elif self.own:
                 self.doubtful.append(number)
 
-    def _has_rival(self, number: int) -> bool:
+    def _has_other_candidate(self, number: int) -> bool:
         """Return True if another timeline without a record may also have succeeded the cluster's last one."""
         parent = self.own[-1]
         later = (other for other in self.archive.timelines if other > number and other not in self._proven)
@@ -147,8 +179,9 @@ class Succession:
         restored = any(restore.timeline == successor.number for restore in self.restores)
         return 0 < successor.parent < number and successor.history[-1].reason == NO_REASON and not restored
 
-    def _lower_seen(self, number: int) -> float:
-        return max((time for other, time in self._seen.items() if other < number), default=-math.inf)
+    def _earlier_confirmed_at(self, number: int) -> float:
+        """Return the last time at which the primary is known to have been on a timeline below this one."""
+        return max((time for other, time in self._confirmed_at.items() if other < number), default=-math.inf)
 
     def continues(self, parent: int, number: int) -> bool:
         """Return True if a timeline includes all the archived WAL of its parent, as it does after a switchover."""
@@ -156,7 +189,7 @@ class Succession:
         return timeline.parent == parent and timeline.fork >= self.archive.known_end_of(parent)
 
     @cached_property
-    def _began(self) -> dict[int, tuple[float, float]]:
+    def _start_bounds(self) -> dict[int, tuple[float, float]]:
         """The earliest and the latest time at which each timeline may have begun, according to its own records."""
         bounds: dict[int, tuple[float, float]] = {}
         for number, timeline in sorted(self.archive.timelines.items(), reverse=True):
@@ -166,7 +199,7 @@ class Succession:
                 *(bounds[child.number][1] for child in self.archive.children(number) if child.number in bounds),
                 self.known.now,
             )
-            exact = self._recorded_begin(timeline)
+            exact = self._recorded_start(timeline)
             if exact is not None and exact <= latest + _ARCHIVING_DELAY:
                 bounds[number] = (exact, exact)
             elif self._original_times and timeline.archived_at <= latest + _ARCHIVING_DELAY:
@@ -175,7 +208,8 @@ class Succession:
                 bounds[number] = (-math.inf, latest)
         return bounds
 
-    def _recorded_begin(self, timeline: Timeline) -> float | None:
+    def _recorded_start(self, timeline: Timeline) -> float | None:
+        """Return the time of the restore or the promotion that began a timeline, if the DCS has it."""
         for restore in self.restores:
             if restore.timeline == timeline.number:
                 return restore.committed_at
@@ -186,16 +220,16 @@ class Succession:
         """Return the earliest and the latest time at which a timeline may have become the primary's."""
         if self.own and number == self.own[0]:
             return -math.inf, -math.inf
-        earliest, latest = self._began[number]
-        seen = self._lower_seen(number)
-        return max(earliest, seen), max(latest, seen)
+        earliest, latest = self._start_bounds[number]
+        not_before = -math.inf if number in self._contested else self._earlier_confirmed_at(number)
+        return max(earliest, not_before), max(latest, not_before)
 
     def at(self, time: float) -> list[int]:
         """Return the timelines that may have been the primary's at a time. The last certain one comes first."""
         certain = max(number for number in self.own if self.began(number)[1] < time)
-        reached = self.continuation(certain)
-        others = sorted(number for number in (*self.own, *self.doubtful) if number > certain and number not in reached)
-        return [certain, *(number for number in others if self.began(number)[0] < time)]
+        followed = self.continuation(certain)
+        later = sorted(number for number in (*self.own, *self.doubtful) if number > certain and number not in followed)
+        return [certain, *(number for number in later if self.began(number)[0] < time)]
 
     def continuation(self, number: int) -> list[int]:
         """Return a timeline of the cluster and its successors, up to the first that has left archived WAL behind.
@@ -230,28 +264,48 @@ class Succession:
         history = self.archive.timelines[number].history
         return [backup for backup in self.archive.backups if in_history(backup, number, history)]
 
-    def periods(self) -> Iterator[Period]:
+    def periods(self, last_commit: LastCommit = _unread) -> Iterator[Period]:
         """Yield the restorable periods of each of the cluster's timelines. They may overlap."""
         recoveries: dict[int, list[Period]] = {}
         for index, number in enumerate(self.own):
             followed = self.continuation(number)[-1]
             if followed not in recoveries:
-                recoveries[followed] = list(self._periods_along(followed))
+                recoveries[followed] = list(self._periods_along(followed, last_commit))
             start = self.began(number)[1]
             end = self.began(self.own[index + 1])[1] if index + 1 < len(self.own) else self.known.now
             clipped = (Period(max(start, period.start), min(end, period.end)) for period in recoveries[followed])
             yield from (period for period in clipped if period.start <= period.end)
 
-    def _periods_along(self, number: int) -> Iterator[Period]:
-        segments = self.archive.segments_to(number)
+    def _periods_along(self, number: int, last_commit: LastCommit) -> Iterator[Period]:
+        """Yield a period for each unbroken series of segments in a timeline's history that contains a backup."""
+        segments, size = self.archive.segments_to(number), self.archive.segment_size
+        series: dict[int, list[Backup]] = {}
         last = -1
         for backup in self.backups_for(number):
-            first = backup.start_lsn // self.archive.segment_size
-            if first > last and first in segments:
-                last = last_before_gap(segments, first)
-                goes_on = self.is_open(number) or (self.is_closed(number) and number != self.own[-1])
-                end = math.inf if goes_on and last == max(segments) else segments[last][1] + 1
-                yield Period(backup.stopped + 1, end)
+            if backup.start_lsn // size > last:
+                last = last_before_gap(segments, backup.start_lsn // size)
+            if not backup.damaged and last >= (backup.stop_lsn - 1) // size:
+                series.setdefault(last, []).append(backup)
+        has_successor = self.is_closed(number) and number != self.own[-1]
+        for last, backups in series.items():
+            complete = has_successor and last == max(segments)
+            end = math.inf if complete else self._end_time(segments, backups[-1], last, last_commit)
+            yield Period(backups[0].stopped + 1, max(end, backups[-1].stopped + 1))
+
+    def _end_time(
+        self, segments: Mapping[int, tuple[int, float]], backup: Backup, last: int, last_commit: LastCommit
+    ) -> float:
+        """Return the time of the last commit between a backup and the end of the segment `last`, or 0 if there is none.
+
+        If the search ends early, the result is the time at which the first unread segment was archived."""
+        size = self.archive.segment_size
+        for segment in range(last, (backup.stop_lsn - 1) // size - 1, -1):
+            timeline, archived_at = segments[segment]
+            searched = self.newest and last - segment < _SEARCHED_SEGMENTS
+            time = last_commit(segment_name(timeline, segment * size, size)) if searched else None
+            if time != 0:
+                return time or archived_at
+        return 0
 
 
 def last_before_gap(segments: Mapping[int, object], first: int) -> int:
@@ -265,11 +319,12 @@ def successions(archives: Sequence[Archive], known: Knowledge) -> list[Successio
     return [Succession(archive, known, newest=archive is archives[-1]) for archive in archives]
 
 
-def periods(archives: Sequence[Archive], known: Knowledge) -> list[Period]:
+def periods(archives: Sequence[Archive], known: Knowledge, last_commit: LastCommit = _unread) -> list[Period]:
     """Return the periods to which the cluster can be restored, oldest first. Those of other databases are omitted."""
     merged: list[Period] = []
     usable = (s for s in successions(archives, known) if known.system_id in ("", s.archive.database.system_identifier))
-    for period in sorted((period for s in usable for period in s.periods()), key=lambda period: period.start):
+    found = (period for succession in usable for period in succession.periods(last_commit))
+    for period in sorted(found, key=lambda period: period.start):
         if merged and period.start <= merged[-1].end:
             merged[-1] = Period(merged[-1].start, max(merged[-1].end, period.end))
         else:

@@ -88,8 +88,12 @@ def show(session: Session, name: str | None, output: str) -> None:
         click.echo(f"The stanza {repository.stanza} has no backups")
     else:
         click.echo(f"The repository has no stanza {repository.stanza}. To create it, run patronictl backup enable")
-    for start, end in listing.periods:
+    for index, (start, end) in enumerate(listing.periods):
+        if index:
+            click.echo(f"Gap from {format_time(listing.periods[index - 1][1])} to {format_time(start)}")
         click.echo(f"Can be restored to any time from {format_time(start)} to {format_time(end)}")
+    if report and report.gap:
+        click.echo(f"Gap: the archive lacks {report.gap.wal}, so later commits need a new backup")
     if report and report.running:
         click.echo(f"{cluster.leader_name} is taking a backup ({report.running.type}): {report.running.percent}%")
     elif report and report.failure:
@@ -118,6 +122,7 @@ def _row(listing: Listing, backup: Backup) -> dict[str, object]:
         "abandoned timeline": backup.label in listing.abandoned,
         "before a change of the major version": database != listing.repository.current,
         "checksum errors": backup.checksum_errors,
+        "damaged": backup.damaged,
     }
     values = (
         *(backup.label, backup.type, format_time(backup.stopped), format_size(backup.size), format_size(backup.stored)),
@@ -140,6 +145,7 @@ def _document(listing: Listing) -> dict[str, Any]:
             "timeline": backup.timeline,
             "abandoned": backup.label in listing.abandoned,
             "checksum_errors": backup.checksum_errors,
+            "damaged": backup.damaged,
         }
         for backup in repository.backups
     ]

@@ -206,6 +206,8 @@ def committed(key: Restore, primary: Member) -> str:
 
 
 def undo(key: Restore) -> str:
+    if key.plan.source:
+        return f"The cluster is a copy from the stanza {key.plan.source}. For another target, create it anew."
     if not key.commits:
         return "To undo it, restore to a time before its commit."
     moment = math.floor(key.commits[-1].committed_at * 1000) / 1000  # Rounding up would select the new timeline.

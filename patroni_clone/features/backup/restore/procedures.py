@@ -137,7 +137,7 @@ class Procedures:
 
     def _check_stanza(self, _: s.CheckStanza, state: LoopState, task: CriticalTask) -> bool:
         obstacle = (
-            "No new cluster is created, because the repository has backups of this one. Run patronictl restore --to "
+            "No new cluster is created, because the repository has backups for this one. Run patronictl restore --to "
             "latest. To begin with an empty cluster instead, delete the stanza or choose another with backup.stanza"
         )
         try:

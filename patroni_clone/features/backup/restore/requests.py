@@ -89,7 +89,7 @@ class Requests:
             return Answer(412, f"{key.member}, which has the restored data, is down. Start it, or cancel the restore")
         if why := facts.cluster_obstacle(obs):
             return Answer(412, why)
-        if not facts.backups_enabled(obs):
+        if not facts.backups_enabled(obs) and not key.plan.source:
             return Answer(412, "Backups are turned off, so the commit could not be undone. Enable them again first")
         return self._write(replace(key, phase=RestorePhase.FINISHING))
 

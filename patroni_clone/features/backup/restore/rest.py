@@ -10,7 +10,7 @@ from msgspec import Meta, Struct, ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
 from ....config import Config
-from ....domain.cluster import restore_document
+from ....domain.cluster import Cluster, restore_document
 from ....domain.node import ChangeConfig, Request
 from ....domain.restoring import RestorePlan
 from ....postgresql.server.connection import QueryError
@@ -19,17 +19,12 @@ from ....rest.endpoint import OPERATION, STORE, Answer, Body, Endpoint, text
 from ....rest.handlers import Handlers
 from ....rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
 from ....rest.schemas import OBJECT, TEXT, described, object_of
-from ..pgbackrest import PgBackRest
 from ..repository import BackupError
 from . import primary
 from .requests import CancelRestore, CheckRestore, CommitRestore, PrepareRestore
 from .restorer import PgBackRestRestorer
 
 Action = Literal["archive", "impact", "plan", "prepare", "commit", "cancel"]
-_NOT_ENABLED = (
-    "Backups are not enabled, so the stanza is unknown. Run patronictl backup enable. If the cluster and its DCS are "
-    "lost, add the section backup to bootstrap.dcs in the members' files, and restart their daemons"
-)
 
 
 class RestoreRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -126,8 +121,8 @@ class RestoreApi:
 
     def _plan(self, handlers: Handlers, body: RestoreRequest) -> tuple[dict[str, Any], RestorePlan]:
         """Return the choice of backup and timeline, for the client and for the loop. Raises a Reply."""
-        from ..archives import read_archives
         from ..choice import choose
+        from ..source import read_origin
         from ..target import TargetError, parse_target
         from ..timelines import Knowledge
 
@@ -136,13 +131,11 @@ class RestoreApi:
         except TargetError as error:
             refuse(400, str(error))
         _ask(handlers, CheckRestore())
-        if not self._restorer.section():
-            refuse(412, _NOT_ENABLED)
         try:
-            tool = PgBackRest(self._restorer.settings())
-            archives = read_archives(tool, tool.info())
-            cluster = handlers.node.fresh_cluster()
-            choice = choose(archives, Knowledge.of(cluster, time.time()), target, body.timeline, body.backup)
+            origin = read_origin(self._restorer.settings(), handlers.node.fresh_cluster())
+            cluster = Cluster() if origin.source else handlers.node.fresh_cluster()
+            choice = choose(origin.archives, Knowledge.of(cluster, time.time()), target, body.timeline, body.backup)
+            choice = replace(choice, notes=(*origin.notes, *choice.notes))
         except BackupError as error:
             refuse(503, str(error))
         except TargetError as error:
@@ -162,6 +155,8 @@ class RestoreApi:
             max([choice.wal_end, *ends]),
             choice.closed,
             fallbacks=choice.fallbacks,
+            source=origin.source,
+            archive_ends=origin.archive_ends,
         )
 
 

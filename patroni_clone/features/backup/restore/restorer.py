@@ -26,7 +26,7 @@ from ....postgresql.lifecycle import archive
 from ....postgresql.server import controldata, orphans, timelines
 from ....postgresql.server.connection import QueryError
 from ....postgresql.server.permissions import file_mode, write_atomically
-from .. import pgbackrest
+from .. import ownership, pgbackrest
 from ..pgbackrest import PgBackRest
 from ..repository import BackupError
 from ..settings import Settings, is_enabled, read_settings
@@ -99,12 +99,14 @@ class PgBackRestRestorer:
             logger.warning("Could not write %s: %s", note.path, error.strerror or error)
 
     def had_backups(self) -> bool:
-        return bool(self._section) or self._section_damaged
+        return bool(self._section or self.settings().source_stanza) or self._section_damaged
 
     def stanza_has_backups(self) -> bool:
         method = self._server.settings.bootstrap.get("method") or "initdb"
         if mapping_at(self._server.settings.bootstrap, str(method)).get("command"):
             return False
+        if self.settings().source_stanza:
+            return True
         if not self.section():
             if self._section_damaged and (note := self._note(note_names.BACKUP_SECTION)).exists():
                 raise RestoreError(
@@ -115,8 +117,8 @@ class PgBackRestRestorer:
         with self._reporting():
             return bool(self._tool().info().backups)
 
-    def _tool(self) -> PgBackRest:
-        return PgBackRest(self.settings(), self._runtime.commands)
+    def _tool(self, source: str = "") -> PgBackRest:
+        return PgBackRest(self.settings().of_source(source), self._runtime.commands)
 
     @contextmanager
     def _reporting(self) -> Iterator[None]:
@@ -178,7 +180,7 @@ class PgBackRestRestorer:
             plan = replace(plan, backup=record.plan.backup, target_timeline=record.plan.target_timeline)
             self._record.write(replace(record, data=RestoredData(restore_id), plan=plan))
             own_files.forget(settings.data_dir)
-            command = pgbackrest.restore_command(self.settings(), os.path.abspath(settings.data_dir))
+            command = pgbackrest.restore_command(self._tool(plan.source).settings, os.path.abspath(settings.data_dir))
             reached = private.recover(plan, command, again=again)
             if private.has_locked_tables():
                 # Recovery stops just before the commit of a DROP TABLE, and would keep its lock on the lost table.
@@ -188,13 +190,16 @@ class PgBackRestRestorer:
 
     def _copy(self, restore_id: str, plan: RestorePlan, before: Record | None) -> Record:
         """Restore a backup with the member's own configuration files, and return the record for these data."""
+        from ..source import remove_archiving
         from .copying import copy_intact_backup
 
         settings = self._server.settings
         if before is not None and before.own_files:
             self.keep_own_files()
         self._record.write(Record(RestoredData(restore_id)))
-        copied = copy_intact_backup(self._server, self._tool(), plan, self.report_damage)
+        copied = copy_intact_backup(self._server, self._tool(plan.source), plan, self.report_damage)
+        if plan.source:
+            remove_archiving(settings)
         return Record(RestoredData(restore_id), copied, self.damaged_backups, own_files.put_back(settings.data_dir))
 
     @contextmanager
@@ -211,6 +216,8 @@ class PgBackRestRestorer:
             raise RestoreError(f"{self._record.note} has been removed or changed")
         with self._reporting(), self._stopping_on_failure():
             self._runtime.set_progress(Progress("pgbackrest", "ending recovery"))
+            if why := ownership.other_writer(self._tool(), record.plan.archive_ends):
+                raise RestoreError(why)
             wanted = self._begin_timeline(record.plan, least_timeline)
             self._private_server().shut_down()
             control = controldata.read_control_data(settings)
@@ -236,7 +243,7 @@ class PgBackRestRestorer:
         return wanted
 
     def _newest_archived_timeline(self, plan: RestorePlan) -> int:
-        tool = self._tool()
+        tool = self._tool(plan.source)
         archives = [db.archive_id for db in tool.info().databases if db.system_identifier == plan.system_identifier]
         names = [name for one in archives for name in tool.list_files(f"archive/{tool.settings.stanza}/{one}")]
         return max((int(match[1], 16) for match in map(_TIMELINE.fullmatch, names) if match), default=0)

@@ -315,7 +315,15 @@ def test_a_gap_in_the_archive_is_reported_and_splits_the_period(world: World) ->
     world.backup()
     first, second = periods([world.read()], world.known())
     assert first.end < moment < second.start
-    assert second.end == world.now
+    assert second.end < world.now
+
+
+def test_the_period_ends_with_the_archive_although_the_primary_runs(world: World) -> None:
+    archived = world.write()
+    world.flush()
+    unarchived = world.write()
+    (period,) = periods([world.read()], world.known())
+    assert archived < period.end < unarchived
 
 
 def test_targets_outside_the_period_are_refused_with_that_period(world: World) -> None:

@@ -13,7 +13,7 @@ from patroni_clone.domain.cluster import Cluster, ClusterConfig
 from patroni_clone.domain.restoring import CommittedRestore, Reached, Restore, RestorePlan
 from patroni_clone.features.backup import standbys
 from patroni_clone.features.backup.cli.attachments import BACKUP
-from patroni_clone.features.backup.report import Archiving, Failure, LastBackup, Report, Running
+from patroni_clone.features.backup.report import Archiving, Failure, Gap, LastBackup, Report, Running
 from patroni_clone.rules.reporting.overview import Evidence, Overview, overview
 from tests.support.backup_views import served_metrics, with_report
 from tests.support.overview import troubleshooting_section
@@ -22,6 +22,8 @@ NOW, HOUR = 1_900_000_000, 3600
 LAST = LastBackup(label="20300317-020000F", type="full", stopped=NOW - 3 * HOUR)
 GOOD = Report(stanza="batman", known=True, last=LAST, standby_ready=True, archiving=Archiving(on=True))
 KEY = Restore("1", "db3", "preparing", RestorePlan("2030-03-17 12:00:00+00"))
+TIMELY = Archiving(on=True, until=NOW - HOUR, timeout=60)
+GAP = Gap(wal="00000002", after=NOW - 900, backup=LAST.label)
 SET_ASIDE = {"role": "uninitialized", "state": "creating replica", "replication_state": None}
 
 
@@ -34,7 +36,11 @@ def seen(cluster: Cluster, dcs_error: str = "") -> Overview:
 
 
 def samples(cluster: Cluster) -> dict[str, int]:
-    found = re.findall(r"^patroni_((?:backup|archiving|restore)_\w+)\S* (\d+)$", served_metrics(cluster), re.MULTILINE)
+    found = re.findall(
+        r"^patroni_((?:backup|archiving|archive|restore|restorable)_\w+)\S* (\d+)$",
+        served_metrics(cluster),
+        re.MULTILINE,
+    )
     return {name: int(value) for name, value in found}
 
 
@@ -71,6 +77,9 @@ def test_a_healthy_cluster_shows_the_age_of_its_backup() -> None:
             replace(GOOD, archiving=Archiving(on=True, failing_since=NOW - 300, failed_wal="00000001")),
             *("degraded", "failing for 5 min", "archiving_failed"),
         ),
+        (replace(GOOD, archiving=TIMELY, gap=GAP), "degraded", "has a gap at 00000002", "archive_gap"),
+        (replace(GOOD, archiving=replace(TIMELY, waiting_since=NOW - 600)), "healthy", "is 10 min behind", ""),
+        (replace(GOOD, damaged="F"), "healthy", "the backup F is damaged", ""),
     ],
 )
 def test_a_problem_is_reported(report: Report, state: str, message: str, metric: str) -> None:
@@ -86,6 +95,24 @@ def test_the_remedy_for_a_missing_backup_is_a_command_that_works(pause: bool, co
     config = ClusterConfig({"backup": {"every": "1d"}, "pause": pause}, 1)
     [problem] = BACKUP.checks(None, replace(with_report(replace(GOOD, last=None)), config=config), ())
     assert command in problem.remedy
+
+
+@pytest.mark.parametrize(
+    ("archiving", "gap", "lag"),
+    [
+        (TIMELY, None, "60 s"),
+        (replace(TIMELY, until=NOW - 5), None, "5 s"),
+        (replace(TIMELY, timeout=0), None, "60 min"),
+        (replace(TIMELY, waiting_since=NOW - 600), None, "11 min"),
+        (TIMELY, GAP, "15 min"),
+    ],
+)
+def test_status_shows_how_far_a_restore_is_behind(archiving: Archiving, gap: Gap | None, lag: str) -> None:
+    cluster = with_report(replace(GOOD, archiving=archiving, gap=gap))
+    notes = " ".join(seen(cluster).notes)
+    assert f"could lack the commits of the last {lag}." in notes
+    assert ("WAL archiving works" in notes) == (gap is None)
+    assert "restorable_lag_seconds" in samples(cluster)
 
 
 def test_nothing_is_claimed_without_backups_or_without_current_knowledge() -> None:

@@ -33,13 +33,13 @@ CHECK = Check(time=0, stanza="main", version="2.45", state="missing", marked=Tru
 
 @pytest.mark.parametrize("dynamic", [{}, {"backup": None}, {"backup": {}}, {"backup": False}, {"backup": {"x": 1}}])
 def test_backups_are_off_without_a_section(dynamic: dict[str, Any]) -> None:
-    assert read_settings("main", {"backup": {"program": "pgbackrest"}}, dynamic) == replace(ENABLED, enabled=False)
+    assert read_settings("main", {"backup": {"program": "pgbackrest"}}, dynamic).enabled is False
 
 
 def test_a_member_overrides_the_program_but_not_the_schedule() -> None:
     local, dynamic = {"program": "/opt/own", "every": "1h"}, {"program": "/opt/shared", "every": "12h", "stanza": "s"}
     found = read_settings("main", {"backup": local}, {"backup": dynamic})
-    assert found == Settings(stanza="s", program="/opt/own", every=43200)
+    assert found == Settings(stanza="s", program="/opt/own", every=43200, scope="main")
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("00:00", 0), ("0:30", 1800), ("02:00", 7200), ("14:30", 52200)])
@@ -50,7 +50,7 @@ def test_the_time_of_day_needs_no_quotes_in_yaml(text: str, seconds: int) -> Non
 
 def test_invalid_values_give_way_to_the_defaults() -> None:
     found = read_settings("main", {}, {"backup": {"at": "25:00", "every": "soon", "full_every": 0, "stanza": []}})
-    assert replace(found, mistakes=()) == ENABLED
+    assert replace(found, mistakes=(), scope="") == ENABLED
     assert "backup.at must be a time" in found.mistakes[0]
 
 

@@ -1,0 +1,93 @@
+"""Chooses the stanza that a restore reads: the cluster's own, or for a new copy that of `backup.source_stanza`."""
+
+from __future__ import annotations
+
+import os
+
+from msgspec import Struct
+
+from ...domain.cluster import Cluster
+from ...domain.restoring import RestorePhase
+from ...postgresql.configuration.configfiles import ConfigFiles
+from ...postgresql.server.settings import PgSettings
+from . import ownership
+from .archives import Archive, read_archives
+from .pgbackrest import PgBackRest
+from .repository import BackupError, Repository
+from .settings import Settings
+from .target import TargetError, format_time
+
+_NOT_ENABLED = (
+    "Backups are not enabled, so the stanza is unknown. Run patronictl backup enable. If the cluster and its DCS are "
+    "lost, add the section backup to bootstrap.dcs in the members' files, and restart their daemons"
+)
+
+
+class Origin(Struct, frozen=True):
+    """What a restore can choose from. For `source` and `archive_ends`, see `RestorePlan`."""
+
+    archives: tuple[Archive, ...]
+    source: str = ""
+    archive_ends: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+    """Sentences that the operator should read before the restore begins."""
+
+
+def read_source(settings: Settings, cluster: Cluster) -> tuple[PgBackRest, Repository] | None:
+    """Return the source if this cluster is a copy that has neither data nor backups yet. Raises BackupError."""
+    key = cluster.restore
+    interrupted = key is not None and key.plan.source and key.phase == RestorePhase.COMMITTED
+    if not settings.source_stanza or (cluster.initialized and not interrupted):
+        return None
+    own = PgBackRest(settings).info().backups if settings.enabled else ()
+    if own and settings.source_stanza != settings.stanza:
+        return None
+    tool = PgBackRest(settings.of_source(settings.source_stanza))
+    remedy = "Check backup.source_stanza, and the repository in backup.source_config"
+    try:
+        repository = tool.info()
+    except BackupError as error:
+        raise BackupError(f"The source {settings.source_stanza} cannot be read: {error}. {remedy}") from None
+    if not repository.backups:
+        raise BackupError(f"The source {settings.source_stanza} does not exist or has no backup. {remedy}")
+    if set(own) & set(repository.backups):
+        raise BackupError(f"This copy would archive into its source {settings.stanza}. Set another backup.stanza")
+    return None if own else (tool, repository)
+
+
+def read_origin(settings: Settings, cluster: Cluster) -> Origin:
+    """Read the stanza from which this cluster is restored. Raises BackupError, or TargetError if it must not be."""
+    if source := read_source(settings, cluster):
+        archiving = f"archives into the stanza {settings.stanza}" if settings.enabled else "takes no backups"
+        note = f"This creates a copy from the stanza {settings.source_stanza}, which is only read. It {archiving}."
+        return Origin(read_archives(*source), settings.source_stanza, notes=(note,))
+    if not settings.enabled:
+        copied = "This copy has no backups of its own, and only a new cluster is restored from backup.source_stanza"
+        raise TargetError(copied if settings.source_stanza else _NOT_ENABLED)
+    tool = PgBackRest(settings)
+    repository = tool.info()
+    if why := ownership.other_owner(settings, repository):
+        raise TargetError(why)
+    archives = read_archives(tool, repository)
+    notes = [f"The copy is restored from its own stanza {settings.stanza}."] if settings.source_stanza else []
+    if cluster.initialized or not archives:
+        return Origin(archives, "", ownership.abandoned_ends(cluster.restore), tuple(notes))
+    if times := [time for timeline in archives[-1].timelines.values() for time in timeline.segments.values()]:
+        notes.append(
+            f"This cluster takes over the stanza {settings.stanza}, which last received WAL on "
+            f"{format_time(max(times))}. The cluster that wrote it must stay off."
+        )
+    return Origin(archives, "", ownership.archive_ends(archives[-1]), tuple(notes))
+
+
+def remove_archiving(server: PgSettings) -> None:
+    """Cancel the archiving settings that a copy's files have inherited. Raises ConfigError or OSError."""
+    names = ("archive_mode", "archive_command", "archive_library", "archive_cleanup_command", "restore_command")
+    ConfigFiles(server).strip_auto_conf(names)
+    for name in (f"{server.config_base_name}.conf", f"{server.config_base_name}.base.conf"):
+        if os.path.isfile(path := os.path.join(server.data_dir, name)):
+            with open(path, "a", encoding="ascii") as file:
+                file.write("\n# A copy must not write into the archive of its source.\n")
+                file.write("archive_mode = off\narchive_command = ''\n")
+                file.flush()
+                os.fsync(file.fileno())

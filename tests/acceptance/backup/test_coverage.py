@@ -1,0 +1,53 @@
+"""The restorable period, and the backup that follows a gap in the archive."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from datetime import datetime
+
+import pytest
+
+from tests.support.backup import Backups, backed_up_cluster
+
+pytestmark = pytest.mark.timeout(600)
+
+
+@pytest.fixture
+def backups() -> Iterator[Backups]:
+    parameters = {"track_commit_timestamp": "on", "autovacuum": "off", "archive_timeout": 0}
+    with backed_up_cluster(count=1, dynamic={"postgresql": {"parameters": parameters}}) as found:
+        found.bootstrap()
+        yield found
+
+
+def period_ends(backups: Backups) -> list[float]:
+    periods = json.loads(backups.cluster.ctl("backup", "list", "-f", "json"))["restorable"]
+    return [datetime.fromisoformat(period["to"]).timestamp() for period in periods]
+
+
+def test_the_period_ends_at_the_last_archived_commit(backups: Backups) -> None:
+    cluster, leader = backups.cluster, backups.cluster.leader()
+    cluster.until_value(leader, f"SELECT now() > to_timestamp({backups.report(leader)['last']['stopped'] + 2})", True)
+    backups.write_and_archive("archived")
+    committed = int(cluster.value(leader, "SELECT pg_xact_commit_timestamp(xmin) FROM who").timestamp())
+    cluster.until_value(leader, f"SELECT now() > to_timestamp({committed + 2})", True)
+    cluster.sql(leader, "CHECKPOINT")
+    without_commit = cluster.value(leader, "SELECT pg_walfile_name(pg_switch_wal())")
+    cluster.until_value(leader, "SELECT last_archived_wal FROM pg_stat_archiver", without_commit)
+    cluster.sql(leader, "INSERT INTO who VALUES ('not archived')")
+    assert period_ends(backups) == [committed]
+
+
+def test_a_gap_is_reported_and_causes_a_backup(backups: Backups) -> None:
+    cluster, leader = backups.cluster, backups.cluster.leader()
+    first = backups.report(leader)["last"]["label"]
+    cluster.pause()
+    lost = backups.write_and_archive("lost")
+    next(backups.directory.rglob(f"{lost}-*")).unlink()
+    cluster.wait(lambda: backups.report(leader).get("gap"), 180, "the report of the gap")
+    cluster.wait(lambda: f"has a gap at {lost}" in leader.rest("GET", "/overview")[1], 60, "the finding")
+    cluster.resume()
+    backups.until_backed_up(leader, other_than=first)
+    assert "gap" not in backups.report(leader)
+    assert "Gap from" in cluster.ctl("backup", "list")
