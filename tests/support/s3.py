@@ -5,12 +5,10 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import ssl
 import subprocess
 import tempfile
-import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,7 +19,9 @@ from .certificates import CertificateAuthority
 from .ports import free_ports
 
 SECRET_KEY, PASSPHRASE = "s3-secret-of-the-test", "passphrase-of-the-test"
-_BUCKET = "backups"
+HOST = "s3.test"
+"""A further name in the server's certificate."""
+_BUCKET = "acme-backups"
 _MAIN = """
 import contextlib, socketserver, moto.server
 
@@ -66,30 +66,22 @@ class S3Server:
 
 
 @contextmanager
-def s3_server() -> Iterator[S3Server]:
-    """Yield a running server with an empty bucket."""
+def s3_server(address: str = LOCALHOST, launcher: Sequence[str] = ()) -> Iterator[S3Server]:
+    """Yield a running server with an empty bucket. `launcher` enters the network namespace that has `address`."""
     program = shutil.which("moto_server") or pytest.skip("moto is not installed")
     (port,) = free_ports(1)
     with tempfile.TemporaryDirectory(prefix="pc-s3-") as directory:
         ca = CertificateAuthority(Path(directory))
-        certificate, key = ca.issue("s3")
+        certificate, key = ca.issue("s3", names=[HOST])
         python = str(Path(program).resolve().with_name("python"))
-        argv = [python, "-c", _MAIN, "-H", LOCALHOST, "-p", str(port), "-c", certificate, "-k", key]
+        argv = [*launcher, python, "-c", _MAIN, "-H", address, "-p", str(port), "-c", certificate, "-k", key]
         environment = {"PATH": os.environ["PATH"], "TMPDIR": directory, "AWS_EC2_METADATA_DISABLED": "true"}
         process = subprocess.Popen(argv, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
-            wait_until(lambda: _create_bucket(port, ca.cafile), 120, "the S3 server")
+            create = [*launcher, "curl", "--fail", "--noproxy", "*", "--max-time", "30", "--cacert", ca.cafile]
+            create += ["--resolve", f"{HOST}:{port}:{address}", "-X", "PUT", f"https://{HOST}:{port}/{_BUCKET}"]
+            wait_until(lambda: subprocess.run(create, capture_output=True).returncode == 0, 120, "the S3 server")
             yield S3Server(process, port, ca.cafile)
         finally:
             process.kill()
             process.wait()
-
-
-def _create_bucket(port: int, ca_file: str) -> bool:
-    context = ssl.create_default_context(cafile=ca_file)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
-    request = urllib.request.Request(f"https://{LOCALHOST}:{port}/{_BUCKET}", method="PUT")
-    with suppress(OSError), opener.open(request, timeout=30):
-        return True
-    return False

@@ -17,6 +17,7 @@ SecretName = Literal[
     "superuser", "replication", "rewind", "restapi", "raft", "raft-old",
     "etcd", "etcd-ca.pem", "etcd-client.pem", "etcd-client.key",
     "backup-s3-key", "backup-s3-ca.pem", "backup-passphrase",
+    "source-s3-key", "source-s3-ca.pem", "source-passphrase",
 ]  # fmt: skip
 """The names of the files in `secrets/`. Those that begin with `etcd` belong to an existing etcd."""
 
@@ -32,13 +33,15 @@ def generated_secrets(plan: Plan) -> tuple[SecretName, ...]:
 
 
 def repository_secrets(plan: Plan) -> tuple[SecretName, ...]:
-    """Return the names of the files that the backup repository needs. The operator provides them."""
-    if plan.repository is None:
-        return ()
+    """Return the names of the files that the backup repository and the source need. The operator provides them."""
+    own, source = plan.repository, plan.source.repository if plan.source else None
     needed: dict[SecretName, object] = {
-        "backup-s3-key": plan.repository.bucket,
-        "backup-s3-ca.pem": plan.repository.own_ca,
-        "backup-passphrase": plan.repository.encrypted,
+        "backup-s3-key": own and own.bucket,
+        "backup-s3-ca.pem": own and own.own_ca,
+        "backup-passphrase": own and own.encrypted,
+        "source-s3-key": source and source.bucket,
+        "source-s3-ca.pem": source and source.own_ca,
+        "source-passphrase": source and source.encrypted,
     }
     return tuple(name for name, is_needed in needed.items() if is_needed)
 

@@ -45,6 +45,16 @@ option_timeout = click.option(
     help="Wait this many seconds for the member (default: 120).",
 )
 option_dry_run = click.option("--dry-run", is_flag=True, help="Run the checks and list the files, but write nothing.")
+_describes_source = combined(
+    click.option("--source-stanza", metavar="NAME", help="Create a copy from the backups of this cluster."),
+    click.option("--source-repository", metavar="LOCATION", help="Read those backups from this repository."),
+    click.option("--source-passphrase-file", metavar="FILE", help="The source's --passphrase-file."),
+    click.option("--source-s3-endpoint", metavar="URL", help="The source's --s3-endpoint."),
+    click.option("--source-s3-key-file", metavar="FILE", help="The source's --s3-key-file. Read access suffices."),
+    click.option("--source-s3-region", metavar="NAME", help="The source's --s3-region."),
+    click.option("--source-s3-uri-style", type=click.Choice(("path", "host")), help="The source's --s3-uri-style."),
+    click.option("--source-s3-cacert", metavar="FILE", help="The source's --s3-cacert."),
+)
 _describes_repository = combined(
     click.option(
         "--keep-days", type=click.IntRange(1, 36500), help="Keep backups for restores this far back (default: 14)."
@@ -124,6 +134,7 @@ COMMANDS = _setup.commands
 @click.option("--etcd-password-file", metavar="FILE", help="Read the etcd user's password from this file.")
 @click.option("--repository", metavar="LOCATION", help="Keep backups in this shared directory or in s3://BUCKET/PATH.")
 @_describes_repository
+@_describes_source
 @option_days
 @option_directory
 @option_bin_dir

@@ -78,6 +78,11 @@ class Layout(Struct, frozen=True):
     def etcd_file(self) -> Path:
         return Path(self.config_dir, "etcd.conf")  # Not *.yml, which the unit patroni@.service would offer.
 
+    @property
+    def source_file(self) -> Path:
+        """pgBackRest's configuration for the source of a copy."""
+        return Path(self.config_dir, "pgbackrest-source.conf")
+
     def secret(self, name: str) -> Path:
         return Path(self.config_dir, "secrets", name)
 
@@ -116,6 +121,8 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
         }
         if plan.repository is not None:  # It also keeps empty machines from running initdb while backups exist.
             config["bootstrap"]["dcs"]["backup"] = {"every": "1d"}
+    if plan.source is not None:
+        config["backup"] = {"source_stanza": plan.source.stanza, "source_config": str(layout.source_file)}
     config.setdefault("bootstrap", {})["founding_members"] = {each.name: plan.api_url(each) for each in plan.members}
     if removed := sorted({former.name for former in plan.former_members if plan.member(former.name) is None}):
         config["postgresql"]["removed_members"] = removed

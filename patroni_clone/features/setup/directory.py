@@ -68,7 +68,9 @@ def create(
             "\nWarning: each machine will use its newest PostgreSQL. If the machines differ, repeat this command "
             "with --force and the --bin-dir of one version."
         )
-    if plan.repository is not None:
+    if plan.source is not None:
+        click.echo("\nEach machine needs pgBackRest. To fill the copy afterwards, run: patronictl restore --to latest")
+    elif plan.repository is not None:
         click.echo("\nEach machine needs pgBackRest. To check the repository later, run: patronictl backup enable")
     click.echo(f"\nA matching HAProxy configuration is in {directory / 'haproxy.cfg'}.")
     click.echo("When the members are running, this command connects to the primary:")
@@ -132,6 +134,7 @@ def _as_revision_of(stored: Plan, plan: Plan, directory: Path, *, force: bool) -
         ca_step=stored.ca_step,
         raft_step=stored.raft_step,
         repository=plan.repository or stored.repository,
+        source=plan.source or stored.source,
     )
     different = [name.replace("_", " ") for name, value in asdict(plan).items() if value != getattr(stored, name)]
     if different and not force:

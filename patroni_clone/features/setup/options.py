@@ -53,6 +53,7 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
         replication=options.get("replication") or "async",
         bin_dir=os.path.abspath(options["bin_dir"]) if options.get("bin_dir") else "",
         repository=repository.from_options(options),
+        source=repository.source_from_options(options),
     )
 
 

@@ -71,6 +71,13 @@ class Repository(Struct, frozen=True):
         return f"s3://{self.bucket}{self.path}" if self.bucket else self.path
 
 
+class Source(Struct, frozen=True):
+    """The backups of another cluster, from which this one is created."""
+
+    stanza: str
+    repository: Repository
+
+
 class Plan(Struct, frozen=True):
     """What the operator has decided. It contains no secret."""
 
@@ -110,6 +117,7 @@ class Plan(Struct, frozen=True):
     recoveries: int = 0
     """How often the cluster was rebuilt from one survivor. Each recovery creates a new DCS."""
     repository: Repository | None = None
+    source: Source | None = None
 
     def member(self, name: str) -> Member | None:
         return next((member for member in self.members if member.name == name), None)
@@ -266,6 +274,11 @@ def check(plan: Plan) -> None:
         check_repository(plan.repository)
         if plan.cluster == "global":
             raise SetupError("A cluster named global cannot have a repository, because pgBackRest reserves that name")
+    if plan.source is not None:
+        check_repository(plan.source.repository)
+        check_name(plan.source.stanza, "stanza")
+        if plan.source.stanza == plan.cluster:
+            raise SetupError(f"A copy needs another name than its source {plan.cluster}")
     for member in plan.members:
         ports = plan.ports_in_use(member)
         if same := _duplicate(map(str, ports.values())):

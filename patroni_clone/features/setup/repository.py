@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from . import certificates
 from .bundle import SecretName
 from .changes import read_text
-from .plan import Repository, SetupError, check_repository, parse_host
+from .plan import Repository, SetupError, Source, check_repository, parse_host
 
 _S3_OPTIONS = ("s3_endpoint", "s3_region", "s3_uri_style", "s3_key_file", "s3_cacert")
 _OPTIONS = ("keep_days", "passphrase_file", *_S3_OPTIONS)
@@ -22,6 +22,9 @@ _FILES: Mapping[str, SecretName] = {
     "s3_key_file": "backup-s3-key",
     "s3_cacert": "backup-s3-ca.pem",
     "passphrase_file": "backup-passphrase",
+    "source_s3_key_file": "source-s3-key",
+    "source_s3_cacert": "source-s3-ca.pem",
+    "source_passphrase_file": "source-passphrase",
 }
 
 
@@ -53,6 +56,18 @@ def from_options(options: Mapping[str, Any], stored: Repository | None = None) -
     )
     check_repository(result)
     return result
+
+
+def source_from_options(options: Mapping[str, Any]) -> Source | None:
+    """Return what the options `--source-...` describe, or None if there are none. Raises SetupError."""
+    given = {name.removeprefix("source_"): value for name, value in options.items() if name.startswith("source_")}
+    try:
+        found = from_options(given)
+    except SetupError as error:
+        raise SetupError(re.sub(r"(?<!\S)--", "--source-", error.message)) from None
+    if bool(found) != bool(given.get("stanza")):
+        raise SetupError("A copy needs both --source-stanza and --source-repository")
+    return Source(given["stanza"], found) if found else None
 
 
 def _spelled(option: str) -> str:
@@ -97,10 +112,10 @@ def read_secrets(options: Mapping[str, Any]) -> dict[SecretName, str]:
 def check_secret(name: SecretName, content: str, place: str) -> None:
     """Check that a secret has its form. A line break in it would add an option to pgBackRest's file."""
     text = content.strip()
-    if name == "backup-s3-ca.pem":
+    if name.endswith("-s3-ca.pem"):
         if not certificates.split(content):
             raise SetupError(f"{place} must contain a certificate in PEM format")
-    elif name == "backup-s3-key":
+    elif name.endswith("-s3-key"):
         if not (re.fullmatch(r"[^\s:]+:\S+", text) and text.isprintable()):
             raise SetupError(f"{place} must contain one line of the form ACCESS_KEY_ID:SECRET_ACCESS_KEY")
     elif not (text and text.isprintable()):

@@ -168,7 +168,7 @@ def reason_to_wait(plan: Plan, member: Member, layout: Layout) -> str:
         return f"{member.name} is waiting for a primary to clone. Start {missing}. {RECOVER}"
     # Such a server has the identity of the lost one, but not its log.
     discard = f"stop {layout.etcd_unit}, delete {layout.data_dir}/etcd, and " if plan.runs_etcd(member) else ""
-    unless = ", unless the repository has backups" if plan.repository else ""
+    unless = ", unless the repository has backups" if plan.repository or plan.source else ""
     return (
         f"{member.name} is waiting for the other members. Install the bundles of {missing} next.\n"
         f"A new cluster is created as soon as all members have reported that they have no data{unless}. If this "

@@ -35,7 +35,7 @@ def test_an_encrypted_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         pgbackrest_file.check(read("db1"), None, USER)
         install_files()
         context.undo()
-        lines = pgbackrest_file.location("batman").read_text().splitlines()[2:]
+        lines = pgbackrest_file.location("batman").read_text().partition("spool-path")[0].splitlines()[2:]
         with backed_up_cluster(etcd=True, count=2, repository=dict(line.split("=", 1) for line in lines)) as backups:
             backups.bootstrap()
             backups.check_round_trip("orders")

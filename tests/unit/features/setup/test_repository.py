@@ -29,9 +29,9 @@ def _in_an_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     Path("passphrase").write_text(PASSPHRASE)
 
 
-def pgbackrest_option(name: str) -> str:
+def pgbackrest_option(name: str, subcommand: str = "backup") -> str:
     """Return the value that pgBackRest reads from its files."""
-    command = [needed("pgbackrest"), "--stanza=batman", "help", "backup", name]
+    command = [needed("pgbackrest"), "--stanza=batman", "help", subcommand, name]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     return output.partition("current: ")[2].partition("\n")[0]
 
@@ -78,17 +78,17 @@ def test_the_secrets_are_only_in_private_files() -> None:
 def test_a_new_key_keeps_the_other_settings_and_reaches_the_member() -> None:
     run(*CREATE, "--repository", *S3, "--passphrase-file", "passphrase", "--keep-days", "3")
     before, path = install_files(), pgbackrest_file.location("batman")
-    path.write_text(path.read_text() + "process-max=2\n")
+    path.write_text(path.read_text() + "io-timeout=20\n")
     run("renew")
     before = install_files(before=before)
-    assert "process-max=2" in path.read_text()
+    assert "io-timeout=20" in path.read_text()
     Path("key").write_text("second-id:second-secret")
     run("set-repository", S3[0], "--s3-key-file", "key")
     after = install_files(before=before)
     assert (after.plan.repository, after.plan.serial) == (before.plan.repository, before.plan.serial + 1)
     assert "repo1-s3-key-secret=second-secret\n" in path.read_text()
     [previous] = path.parent.glob("*.before-*")
-    assert "process-max=2" in previous.read_text()
+    assert "io-timeout=20" in previous.read_text()
     assert stat.S_IMODE(previous.stat().st_mode) == 0o600
 
 
@@ -165,3 +165,53 @@ def test_a_file_of_the_operator_is_not_replaced() -> None:
     with pytest.raises(SetupError, match="has not written it"):
         install_files()
     assert not Path("etc").exists()
+
+
+def test_the_defaults_suit_a_large_database() -> None:
+    run(*CREATE, "--repository", "/backup")
+    install_files()
+    assert pgbackrest_option("compress-type") == "zst"
+    assert 2 <= int(pgbackrest_option("process-max")) <= int(pgbackrest_option("process-max", "restore"))
+    assert pgbackrest_option("archive-async", "archive-push") in ("true", "y")
+    assert not pgbackrest_option("archive-async", "archive-get")
+
+
+def test_the_defaults_do_not_override_the_operators_options() -> None:
+    run(*CREATE, "--repository", "/backup")
+    Path("pgbackrest").mkdir()
+    Path("pgbackrest/pgbackrest.conf").write_text("[global]\ncompress-type=lz4\nprocess-max=1\n")
+    install_files()
+    assert (pgbackrest_option("compress-type"), pgbackrest_option("process-max", "restore")) == ("lz4", "1")
+
+
+def test_a_copy_keeps_its_source_apart_from_its_own_repository() -> None:
+    source = [word.replace("--", "--source-") for word in ("--stanza", "prod", "--repository", *S3)]
+    output = run(*CREATE, *source, "--repository", "/backup").output
+    run("renew")
+    install_files()
+    section = yaml.safe_load(Path("etc/patroni.yml").read_text())["backup"]
+    path = Path(section["source_config"])
+    assert (section["source_stanza"], stat.S_IMODE(path.stat().st_mode)) == ("prod", 0o600)
+    assert SECRET in path.read_text()
+    assert SECRET not in output + pgbackrest_file.location("batman").read_text()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (("--source-stanza", "prod"), "needs both --source-stanza and --source-repository"),
+        (("--source-stanza", "batman", "--source-repository", "/backup"), "another name than its source"),
+        (("--source-stanza", "a]\ncmd=x", "--source-repository", "/backup"), "not a usable stanza"),
+        (("--source-stanza", "prod", "--source-repository", "s3://bucket"), "needs --source-s3-endpoint"),
+    ],
+)
+def test_an_invalid_source_is_refused(arguments: tuple[str, ...], message: str) -> None:
+    assert message in run(*CREATE, *arguments, code=1).output
+    assert not DIRECTORY.exists()
+
+
+def test_install_refuses_a_source_without_backups() -> None:
+    needed("pgbackrest")
+    run(*CREATE, "--source-stanza", "prod", "--source-repository", os.getcwd())
+    with pytest.raises(SetupError, match=r"cannot read a backup of prod in .*: missing stanza path"):
+        pgbackrest_file.check(read("db1"), None, USER)
