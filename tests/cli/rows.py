@@ -249,6 +249,7 @@ SELECTION = [
     Row("§4.4 flush", "flush {c} n1 restart", (r"Are you sure you want to flush members n1\? \[y/N\]: n\n", "Error: Aborted flush"), 1, "n\n"),
 ]  # fmt: skip
 
+SLOT_WITHOUT_COPY = both(publish("n0", logical_slots={"orders": True}), publish("n1", logical_slots={}))
 HANDOVER = [
     Row(
         "§5 the whole dialogue",
@@ -264,6 +265,8 @@ HANDOVER = [
         answers={"n0 POST /switchover": (200, 'Successfully switched over to "n1"')},
         asks=(("n0", "POST /switchover", {"candidate": "n1", "leader": "n0"}),),
     ),
+    Row("a lost slot is named before the question", "switchover --leader n0 --candidate n1", (r"Warning: logical slot orders has no usable copy on n1.*\nAre you sure",), 1, "now\nn\n", given=SLOT_WITHOUT_COPY),
+    Row("a lost slot is named in the dry run", "switchover --candidate n1 --dry-run", ("Warning: logical slot orders has no usable copy on n1",), given=SLOT_WITHOUT_COPY, answers={"n0 GET /explain?action=switchover&leader=n0&candidate=n1": (200, '{"text": "", "able": ["n1"]}')}),
     Row("§5.3 no leader", "switchover", ("Error: This cluster has no leader",), 1, given=no_leader),
     Row("§5.3 standby cluster", "switchover", (r"Standby Leader \[n0\]: ",), 1, given=dynamic(standby_cluster=SECTION)),
     Row("§5.3 --force takes the current one", "switchover --force", ("ok",), answers={"n0 POST /switchover": OK}, asks=(("n0", "POST /switchover", {"candidate": None, "leader": "n0"}),)),

@@ -10,6 +10,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
+from ...rules.replication import slot_copies
 from ..check import server_catalogue
 from ..members import dynamic
 from ..session import Session, with_group
@@ -59,6 +60,7 @@ def examine(session: Session, name: str | None, group: int | None) -> Iterator[C
     for sentence in complaints:
         yield warning("passwords", sentence, "Fix the file, its permissions or the command, which the daemon uses too")
     yield from cluster_checks.leadership(cluster)
+    yield from slot_copies.problems(cluster, settings)
     yield from sites.examine(session.config, cluster)
     yield from cluster_checks.configuration(cluster, server_catalogue(session, cluster), citus=dcs.group is not None)
     facts = collect(session, cluster, known, dcs.name)
