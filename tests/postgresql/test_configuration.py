@@ -346,15 +346,16 @@ def test_what_a_new_operating_system_lacks_stops_no_start(server: Member) -> Non
     assert running(server, "work_mem", "maintenance_work_mem") == {"work_mem": "5MB", "maintenance_work_mem": "55MB"}
 
 
-def test_a_custom_conf_that_is_not_there_stops_neither_changes_nor_starts(server: Member, tmp_path: Path) -> None:
+def test_missing_custom_conf_prevents_only_a_start_without_its_backup(server: Member, tmp_path: Path) -> None:
     path = tmp_path / "custom.conf"
     server.config["postgresql"]["custom_conf"] = str(path)
     change(server, {"work_mem": "6MB"})
     assert running(server, "work_mem") == {"work_mem": "6MB"}
     server.server.stop(StopMode.IMMEDIATE)
-    assert server.server.start(Role.PRIMARY, None) is StartResult.UP
+    assert server.server.start(Role.PRIMARY, None) is StartResult.FAILED
+    assert f"{path} does not exist" in str(server.server.runtime.remarks.get("start"))
     path.write_text("maintenance_work_mem = 77MB\n")
-    assert server.server.restart() is StartResult.UP
+    assert server.server.start(Role.PRIMARY, None) is StartResult.UP
     assert running(server, "maintenance_work_mem") == {"maintenance_work_mem": "77MB"}
     path.unlink()
     server.server.stop(StopMode.IMMEDIATE)

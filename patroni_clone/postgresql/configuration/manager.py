@@ -154,7 +154,7 @@ class Configuration:
         """
         self._check.forget_libraries()
         wanted = self.wanted()
-        if problem := self._missing_session_library(wanted):
+        if problem := self._missing_session_library(wanted) or self._users_file.start_refusal():
             raise ConfigError(problem)
         self.runtime.pending_restart, self._left_by_promotion = {}, {}
         if control.labels:

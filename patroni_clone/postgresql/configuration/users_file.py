@@ -56,6 +56,12 @@ class UsersFile:
         """Return PostgreSQL's error message for the file, or '' if it can read the file."""
         return self._unreadable(self.path, parameters)
 
+    def start_refusal(self) -> str:
+        """Return an error if `custom_conf` and its backup are missing. It may set libraries, TLS or archiving."""
+        if not self._settings.custom_conf or os.path.exists(self.path) or os.path.exists(self._copy):
+            return ""
+        return f"postgresql.custom_conf: {self.path} does not exist. Create the file, or correct the setting"
+
     def save_copy(self) -> None:
         """Save a backup after a successful start with this file. Errors are logged."""
         if self._error or not self._settings.custom_conf:
@@ -87,8 +93,7 @@ class UsersFile:
         return None if _INCLUDES.search(content) else content
 
     def _substitutes(self, parameters: Mapping[str, str]) -> Iterator[str]:
-        """Yield the possible substitutes. A file that never existed, such as a mistyped `custom_conf`, is not worth an
-        outage."""
+        """Yield the possible substitutes. A running server must accept reloads even if `custom_conf` is mistyped."""
         if copy := self._usable_copy():
             yield copy
         if corrected := self._write_corrected(parameters):
