@@ -34,6 +34,7 @@ def adapt(parts: Parts) -> Parts:
     server, peers, upgrader = parts.server, parts.peers, parts.upgrader
     # The winner of an election treats a voter that cannot detach like a Patroni member.
     of_server = _missing(server, detach=lambda upstream, may_stop: None)
+    of_server |= _missing(server, wal_ends_before=lambda timeline, position: False)
     for name, argument in _NEW_ARGUMENTS:
         if _implements(server, name) and not _accepts(getattr(server, name), argument):
             of_server[name] = _without(of_server.get(name) or getattr(server, name), argument)

@@ -21,6 +21,8 @@ class ElectionNote(Struct, frozen=True, omit_defaults=True):
     """The timeline and position up to which this member's WAL contains commits that no failover may lose."""
     broken: bool = False
     """True if a member that lacks some of that WAL has been promoted."""
+    lost_wal: bool = False
+    """True if this member has lost WAL that it had flushed, and has not caught up with a primary since."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self).decode()

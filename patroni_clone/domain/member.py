@@ -163,6 +163,11 @@ class Member(Struct, frozen=True, dict=True):
         return "diverged" in self.data and is_true(self.data["diverged"])
 
     @property
+    def lost_wal(self) -> bool:
+        """The member has returned with less WAL than it had flushed, and has not caught up with a primary since."""
+        return "lost_wal" in self.data and is_true(self.data["lost_wal"])
+
+    @property
     def dcs_outdated(self) -> bool:
         """True if the member has seen newer keys than the DCS has now."""
         return "dcs_outdated" in self.data and is_true(self.data["dcs_outdated"])

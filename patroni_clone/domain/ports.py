@@ -392,6 +392,10 @@ class Server(Protocol):
         """Return where the local WAL ends, or None if that cannot be determined yet."""
         ...
 
+    def wal_ends_before(self, timeline: int, position: int) -> bool:
+        """Return True if the WAL of the crashed primary certainly lacks the record that ends at this position."""
+        return False
+
     def clean_end(self) -> ShutdownLsns | None:
         """Return where the WAL of a cleanly stopped primary ends, or None if it is running, crashed or was a
         standby."""

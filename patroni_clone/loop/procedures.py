@@ -21,8 +21,16 @@ from ..domain.cluster import Member, primary_role
 from ..domain.model import RewindResult, Role, ServerSnapshot, StartResult, StopMode, Upstream
 from ..domain.node import Answer
 from ..domain.ports import CriticalTask
+from ..rules.failover import lost_wal
 from ..rules.health import assessment
-from ..rules.memory import bootstrap_memory, handover_memory, promotion_memory, recovery_memory, rewind_memory
+from ..rules.memory import (
+    bootstrap_memory,
+    election_memory,
+    handover_memory,
+    promotion_memory,
+    recovery_memory,
+    rewind_memory,
+)
 from ..rules.memory.bootstrap_memory import PostBootstrap
 from ..rules.model import DivergenceFacts, upstream_of
 from ..rules.remote_cluster.remote import clone_source
@@ -270,7 +278,15 @@ def _start_standby(procedure: StartStandby, state: LoopState, task: CriticalTask
 
 
 def _recover_crash(_: RecoverCrash, state: LoopState, task: CriticalTask) -> bool:
-    state.parts.server.crash_recovery()
+    """Run crash recovery in single-user mode, unless the server has lost WAL that it had flushed.
+
+    That recovery writes WAL and switches to the next segment, which would hide the loss and make the server diverge."""
+    obs, server = state.last, state.parts.server
+    timeline, position = lost_wal.once_flushed(obs, obs.name) if obs is not None else (0, 0)
+    if position and server.wal_ends_before(timeline, position):
+        state.apply(election_memory.noted_lost_wal(state.memory.election.note, lost=True))
+    else:
+        server.crash_recovery()
     return True
 
 

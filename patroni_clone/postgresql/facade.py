@@ -51,6 +51,7 @@ from .monitor import Monitor
 from .provisioning import Provisioner
 from .server import address, controldata, postmaster, timelines
 from .server.connection import QueryError, run_once
+from .server.flushed_wal import wal_ends_before
 from .server.installed import InstalledVersion
 from .server.queries import LocalQueries
 from .server.runtime import ServerRuntime
@@ -439,6 +440,9 @@ class Postgresql:
         seen = self._last if self.runtime.postmaster() else ServerSnapshot()
         found = self._rewinder().local_position(seen, self.control_data(), self.runtime.replication_kwargs())
         return found and replace(found, history=self.timeline_history(found.timeline))
+
+    def wal_ends_before(self, timeline: int, position: int) -> bool:
+        return wal_ends_before(self.settings, timeline, position)
 
     def clean_end(self) -> ShutdownLsns | None:
         self.runtime.ask_disk()

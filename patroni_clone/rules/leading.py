@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ..domain.model import Role
 from . import protected_commits
 from .asking import asks
-from .failover import failsafe, history, leader_on_request, outdated_dcs, positions, quorum_barrier
+from .failover import failsafe, history, leader_on_request, lost_wal, outdated_dcs, positions, quorum_barrier
 from .failover.candidates import check_candidates, requested
 from .health import assessment
 from .memory import election_memory, promotion_memory, recovery_memory
@@ -89,6 +89,9 @@ def _paused_standby_with_lock(obs: Observation) -> Decision:
 def _act_as_leader(obs: Observation) -> Decision:
     if obs.pause and not obs.server.primary and not remote.configured(obs):
         return _paused_standby_with_lock(obs)
+    if obs.server.primary and not obs.pause and lost_wal.behind_here(obs) and (wait := lost_wal.wait_reason(obs)):
+        # This precedes the renewal, which would publish the lower position.
+        return done("demoting self because i am not the healthiest node", Demote(release=True), reasons=(wait,))
     if obs.answers.renewed is None:
         return ask(renewal(obs))
     if not obs.answers.renewed:
@@ -213,7 +216,9 @@ def _verify_found_lock(obs: Observation) -> Decision:
 
     A restarted server shows how much WAL it has only after replaying it. It gets `ttl` seconds for that and is then
     promoted, because it usually has the most."""
-    if doubt := outdated_dcs.wait_reason(obs):
+    if doubt := outdated_dcs.wait_reason(obs) or lost_wal.wait_reason(obs):
+        if doubt.test == Code.LOST_WAL and obs.server.replaying:
+            return _postpone(obs, done(REPLAYING, reasons=(doubt,)))
         text = "released leader key voluntarily because another member may have commits that this one lacks"
         return done(text, *sync.restore_previous(obs), sync.release_step(obs), reasons=(doubt,))
     ahead = positions.check_lock_holder(obs)

@@ -10,7 +10,9 @@ in `/status` since which timeline no loss has been accepted.
 
 from __future__ import annotations
 
-from ..domain.cluster import CleanStop
+from msgspec.structs import replace
+
+from ..domain.cluster import CleanStop, FlushedWal
 from ..domain.model import LocalPosition, RemotePosition
 from ..domain.syncnames import standby_name
 from .model import DivergenceFacts, Observation
@@ -37,8 +39,12 @@ def held(obs: Observation) -> tuple[int, int] | None:
     if not (obs.sync_active or obs.quorum_active) or sync.leader != obs.cluster.leader_name:
         return None
     if server.in_recovery:
-        only_voter = len(sync.voters) == 1 and sync.lists(obs.name)
-        return (server.timeline, server.replay_lsn) if only_voter else None
+        if len(sync.voters) == 1 and sync.lists(obs.name):
+            return server.timeline, server.replay_lsn
+        flushed = published_wal(obs)
+        if flushed is None or not flushed.protected or flushed.timeline != server.timeline:
+            return None
+        return server.timeline, min(server.replay_lsn, flushed.protected)
     position = _confirmed(obs)
     return (server.timeline, position) if position else known
 
@@ -49,11 +55,59 @@ def _confirmed(obs: Observation) -> int:
     if in_force(obs) != Required(canonical(obs, sync.voters), len(sync.voters) - sync.quorum):
         return 0  # The synchronous standbys are being changed.
     if not sync.voters:
-        # A flush that ends at a page boundary usually ends within a record.
-        return server.flush_lsn if server.flush_lsn % _WAL_PAGE else 0
+        return _record_end(server.flush_lsn)
     replayed = {row.application_name.lower(): row.replay_lsn or 0 for row in server.walsenders}
     positions = sorted(replayed.get(standby_name(name).lower(), 0) for name in sync.voters)
     return positions[sync.quorum]
+
+
+def published_wal(obs: Observation) -> FlushedWal | None:
+    """Return `Status.flushed` if it describes these data, and a synchronous mode is in effect."""
+    flushed = obs.cluster.status.flushed
+    if flushed is None or flushed.system_identifier != obs.server.system_identifier:
+        return None
+    return flushed if (obs.sync_active or obs.quorum_active) and not remote.configured(obs) else None
+
+
+def flushed_wal(obs: Observation) -> FlushedWal | None:
+    """Return the value of `Status.flushed` for the lock holder to publish, or None to keep the present one.
+
+    A standby's position never decreases while `/sync` lists it, although it reports a lower one when it reconnects."""
+    server, last = obs.server, obs.cluster.status.flushed
+    if obs.dynamic.synchronous_mode == "off" or remote.configured(obs):
+        return last and replace(last, positions={})
+    if server.in_recovery is not False or not server.timeline:
+        return None
+    if last is None or last.system_identifier != server.system_identifier:
+        last = FlushedWal(server.system_identifier, obs.name, server.timeline, server.timeline, {})
+    same_primary, promotions = last.primary == obs.name, server.timeline - last.timeline
+    continues = same_primary and not promotions and last.positions.get(obs.name, 0) <= server.flush_lsn
+    before = last.positions if continues else {}
+    if promotions == 1:  # A rewind may remove the WAL after the switchpoint.
+        before = {name: _record_end(min(lsn, server.timeline_begun)) for name, lsn in last.positions.items()}
+    voters = obs.cluster.sync.voters if obs.cluster.sync.leader == obs.name else ()
+    positions = {name: max(before.get(name, 0), _flushed_by(obs, name)) for name in voters}
+    positions[obs.name] = max(before.get(obs.name, 0), _record_end(server.flush_lsn), *positions.values())
+    first = last.first_timeline if same_primary and promotions in (0, 1) else server.timeline
+    protected = (_confirmed(obs) if voters else 0) or (last.protected if continues else 0)
+    return FlushedWal(server.system_identifier, obs.name, server.timeline, first, positions, protected)
+
+
+def _flushed_by(obs: Observation, name: str) -> int:
+    """Return the end of a record that the standby has flushed, or 0 if none is known."""
+    wanted = standby_name(name).lower()
+    rows = [row for row in obs.server.walsenders if row.application_name.lower() == wanted]
+    if len(rows) != 1:
+        return 0  # Another client may use the member's name.
+    flushed, replayed = rows[0].flush_lsn or 0, rows[0].replay_lsn or 0
+    ends = (_record_end(flushed), _record_end(replayed) if replayed <= flushed else 0)
+    # The rows are read a moment after the primary's own position.
+    return _record_end(min(max(ends), obs.server.flush_lsn))
+
+
+def _record_end(flushed: int) -> int:
+    """Return a flushed position, or 0 if it is a page boundary, where a flush usually ends within a record."""
+    return flushed if flushed % _WAL_PAGE else 0
 
 
 def held_after_shutdown(obs: Observation, stop: CleanStop) -> tuple[int, int] | None:
@@ -70,7 +124,8 @@ def lossless_since(obs: Observation) -> int:
         protects = covers_clean_stop(obs)
     else:
         # After a clean stop, a standby needs only the last commit, and not the other WAL that has been confirmed.
-        protects = status.clean_stop is None
+        stop = status.clean_stop
+        protects = stop is None or (stop.members[0], stop.timeline) == (obs.name, timeline)
     if not protects or obs.memory.replication.sync.unproven:
         return 0
     unbroken = status.lossless_since and (status.announced or 0) >= timeline
@@ -80,13 +135,29 @@ def lossless_since(obs: Observation) -> int:
 def lost(obs: Observation, facts: DivergenceFacts) -> bool:
     """Return True if the leader lacks protected WAL of this member, and no operator has accepted that loss."""
     note, status, local, leader = obs.memory.election.note, obs.cluster.status, facts.local, facts.remote
-    if note.protected is None or local is None or leader is None or local.damaged or remote.configured(obs):
+    if local is None or leader is None or local.damaged or remote.configured(obs):
         return False
-    timeline, position = note.protected
+    protected = protected_wal(obs, facts)
+    if protected is None:
+        return False
+    timeline, position = protected
     unaccepted = 0 < status.lossless_since <= timeline and (status.announced or 0) >= leader.timeline
     return (
         (note.broken or unaccepted) and timeline <= local.timeline and not _contains(leader, local, timeline, position)
     )
+
+
+def protected_wal(obs: Observation, facts: DivergenceFacts) -> tuple[int, int] | None:
+    """Return the timeline and position of the WAL that the leader must have before this member may be rewound.
+
+    That includes everything that this standby has replayed from the same leader. A primary that lacks its own WAL has
+    been reset, and any commit in that WAL may have been acknowledged."""
+    flushed, local, leader = published_wal(obs), facts.local, facts.remote
+    if flushed and local and leader and flushed.primary == obs.cluster.leader_name and not local.was_primary:
+        same_leader = flushed.first_timeline <= local.timeline < leader.timeline <= flushed.timeline + 1
+        if same_leader and _contains(leader, local, local.timeline, 0):
+            return local.timeline, local.lsn
+    return obs.memory.election.note.protected
 
 
 def _contains(leader: RemotePosition, local: LocalPosition, timeline: int, position: int) -> bool:

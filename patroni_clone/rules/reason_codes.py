@@ -30,6 +30,7 @@ class Code(StrEnum):
     LOG = "log"
     MEMBER = "member"
     NOFAILOVER = "nofailover"
+    LOST_WAL = "lost wal"
     OUTDATED_DCS = "outdated dcs"
     PAUSE = "pause"
     POOLERS = "poolers"

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ..domain.cluster import primary_role, valid_system_identifier
 from ..domain.model import Role
-from .failover import leader_on_request, outdated_dcs, quorum_barrier
+from .failover import leader_on_request, lost_wal, outdated_dcs, quorum_barrier
 from .health import assessment, crash_failover, step_down
 from .memory import (
     bootstrap_memory,
@@ -299,6 +299,7 @@ TASKS: tuple[Callable[[Observation], Steps], ...] = (
     _note_streaming,
     outdated_dcs.update_contact,
     outdated_dcs.update_note,
+    lost_wal.update_note,
     _forget_failsafe_position,
     _forget_promotion,
     _note_cluster_exists,

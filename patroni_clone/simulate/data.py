@@ -47,6 +47,8 @@ class Data:
     """The saved result of the divergence check."""
     election_note: str = ""
     """The saved `ElectionNote`."""
+    end_before_reset: int = 0
+    """The end of its WAL before it was reset to a snapshot."""
 
     @property
     def end(self) -> int:
@@ -89,6 +91,7 @@ class Data:
             before=None,
             verdict="",
             election_note="",
+            end_before_reset=0,
         )
 
     def is_mistaken_for(self, other: Data) -> bool:

@@ -135,6 +135,21 @@ class StoreOnMembers(Store):
         self._update()
         self._logs[name] = _Log(votes=votes)
 
+    def snapshot_disk(self, name: str) -> Callable[[], None]:
+        """Return a function that resets the disk of this server, once it is stopped, to its present content."""
+        self._update()
+        log = self._log(name)
+        saved = _Log(log.term, dict(self.keys if name in self._majority else log.keys), log.votes)
+        self._term += 1  # the later keys must outrank the saved ones
+        for running in self._majority:
+            self._log(running).term = self._term
+
+        def reset() -> None:
+            self._update()
+            self._logs[name] = saved
+
+        return reset
+
     def restore_backup(self, keys: dict[str, RawKey]) -> None:
         """Replace the logs of all servers, which must be stopped."""
         self._update()

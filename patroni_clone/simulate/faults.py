@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping
 
-from . import events, restores, sequences, sites, whole_cluster
+from . import events, restores, sequences, sites, snapshots, whole_cluster
 from .dcs_servers import StoreOnMembers
 from .machine import SimNode
 from .world import World
@@ -78,6 +78,7 @@ FAULTS: Mapping[str, Fault] = {
         events.remote_server_down,
         *sites.FAULTS,
         *whole_cluster.FAULTS,
+        snapshots.reset_to_snapshot,
     )
 }
 _DISK_FAULTS = (
@@ -106,6 +107,7 @@ _VARIANTS: Mapping[Fault, tuple[Fault, ...]] = {
 """Each variant replaces a share of its fault, so that adding one leaves most histories of earlier seeds unchanged."""
 _VARIANT_SHARE = 0.3
 _ON_REQUEST = (
+    snapshots.reset_to_snapshot,
     sequences.store_rolled_back,
     events.upgrade,
     restores.restore,

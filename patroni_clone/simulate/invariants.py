@@ -348,7 +348,7 @@ def slot_advanced(world: World, node: Node, name: str, position: int) -> None:
     member, told = world.nodes.get(name), node.loop.view.member(name) if node.loop is not None else None
     if member is None or member.server.data is None or told is None or not told.lsn:
         return
-    if position > member.server.end:
+    if position > max(member.server.end, member.server.data.end_before_reset):
         world.fail(f"{node.name} gives up WAL that {name} has not received")
 
 

@@ -257,6 +257,9 @@ class SimServer(SimProcess):
             return None
         return ShutdownLsns(data.checkpoint, data.checkpoint, data.timeline, data.commit_end)
 
+    def wal_ends_before(self, timeline: int, position: int) -> bool:
+        return self.data is not None and self.data.timeline <= timeline and self.end < position
+
     def local_position(self) -> LocalPosition | None:
         data = self.data
         if data is None:

@@ -13,6 +13,7 @@ _CONDITIONS = ((world, "_WATCHDOGS"), (world.World, "woken"))
 
 LIMIT = 150  # seeds within which a mutant must be found
 KNOWN = {
+    "a_reset_member_is_trusted": 2,
     "a_busy_checkpointer_is_awaited_forever": 20,
     "a_majority_with_an_empty_member_is_trusted": 2,
     "a_replaying_standby_is_awaited_forever": 9,

@@ -17,7 +17,15 @@ from tests.support.simulation.cluster import settled, until_led
 from tests.support.simulation.upgrades import leader, upgrade_all
 
 TIMERS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
-ADDED = {"detach", "request_votes", "await_commit", "logical_slots", "drop_logical_slots", *UPGRADER_METHODS.values()}
+ADDED = {
+    "wal_ends_before",
+    "detach",
+    "request_votes",
+    "await_commit",
+    "logical_slots",
+    "drop_logical_slots",
+    *UPGRADER_METHODS.values(),
+}
 
 
 def test_the_loop_calls_the_overrides_of_a_dcs(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -38,7 +38,7 @@ from .raw import (
     parse_json,
     unreadable,
 )
-from .status import CleanStop, Followed, Status, parse_status
+from .status import CleanStop, FlushedWal, Followed, Status, parse_status
 from .view import (
     STRICT_SYNC_PLACEHOLDER,
     Cluster,
@@ -72,6 +72,7 @@ __all__ = [
     "Cluster",
     "ClusterConfig",
     "Failover",
+    "FlushedWal",
     "Followed",
     "History",
     "Leader",

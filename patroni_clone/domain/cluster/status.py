@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, ValidationError, convert, to_builtins
 
 from ..demotion import Demotion, encode_demotion, parse_demotion
 from ..values import parse_int
@@ -49,6 +49,19 @@ class Followed(Struct, frozen=True):
     """Where the timeline began; 0 on the first timeline, or if unknown."""
 
 
+class FlushedWal(Struct, frozen=True):
+    """How far a primary and the standbys in `/sync` have flushed their WAL. Each position is the end of a record."""
+
+    system_identifier: str
+    primary: str
+    timeline: int
+    first_timeline: int
+    """The primary has written all timelines from this one up to `timeline`."""
+    positions: dict[str, int]
+    protected: int = 0
+    """A position that every possible successor has, or 0 if it is unknown."""
+
+
 class Status(Struct, frozen=True):
     """What the leader publishes about its WAL. If a field is None, its last known value remains in effect."""
 
@@ -77,9 +90,14 @@ class Status(Struct, frozen=True):
     planned_stops: tuple[tuple[int, int], ...] | None = None
     """The timeline and Unix time of each recent stop of a primary that an operator has caused. It is written only if
     `unable_primary.count_switchovers` is false. It is kept. Patroni does not write it."""
+    flushed: FlushedWal | None = None
+    """See `rules.failover.lost_wal`. It is kept until a value without positions is published. Patroni does not write
+    it."""
 
     def encode(self) -> str:
         content: dict[str, Any] = {"optime": self.optime}
+        if self.flushed and self.flushed.positions:
+            content["flushed"] = to_builtins(self.flushed)
         if self.announced_by:
             content["announced_by"] = self.announced_by
         if self.current_site:
@@ -125,6 +143,7 @@ class Status(Struct, frozen=True):
             last.current_site if self.current_site is None else self.current_site or None,
             last.lossless_since if self.announced is None else self.lossless_since,
             last.planned_stops if self.planned_stops is None else self.planned_stops,
+            last.flushed if self.flushed is None else self.flushed if self.flushed.positions else None,
         )
 
     def shared(self, timeline: int, position: int, begun: int) -> tuple[int, int, int]:
@@ -171,7 +190,18 @@ def parse_status(raw: RawKey) -> tuple[Status, str | None]:
     site = site if isinstance(site, str) and site else None
     lossless = parse_int(data.get("lossless_since") or 0) or 0
     planned = _parse_planned_stops(data.get("planned_stops"))
-    return Status(optime or 0, positions, names, known, stop, by, followed, demotion, site, lossless, planned), None
+    flushed = _parse_flushed(data.get("flushed"))
+    status = Status(
+        optime or 0, positions, names, known, stop, by, followed, demotion, site, lossless, planned, flushed
+    )
+    return status, None
+
+
+def _parse_flushed(data: object) -> FlushedWal | None:
+    try:
+        return None if data is None else convert(data, FlushedWal)
+    except ValidationError:
+        return None
 
 
 def _parse_planned_stops(data: object) -> tuple[tuple[int, int], ...] | None:

@@ -68,6 +68,23 @@ def commits_after(
     return True
 
 
+def ends_before(wal_dir: str, timeline: int, position: int, segment_size: int, page_size: int) -> bool:
+    """Return True if it is certain that the record which ends at `position` has not been written."""
+    wal = _Reader(wal_dir, timeline, segment_size, page_size)
+    try:
+        start = wal.first_record((position - 1) // page_size * page_size)
+        while start < position:
+            found = wal.record(start, None)
+            if found is None:
+                return True
+            start = wal.skip(start, found[0])
+    except (FileNotFoundError, _RecycledError):
+        return True
+    except (OSError, ValueError, struct.error):
+        pass
+    return False
+
+
 def _is_durable(info: int, manager: int) -> bool:
     return manager == _LOGICAL_MESSAGE or (manager == _TRANSACTION and info & _OPERATION not in _NOT_DURABLE)
 
@@ -95,12 +112,16 @@ class _Reader:
         """Return the position of the record after one that ends at `end`."""
         return end if end % self._page_size else end + self.header_size(end)
 
+    def first_record(self, page: int) -> int:
+        """Return the position after the page's header and any record that continues from the previous page."""
+        return self.skip(page + self.header_size(page), _PAGE.unpack_from(self._page(page))[1])
+
     def record_before(self, position: int) -> int:
         """Return the start of a record shortly before `position`."""
         page = (position - 1) // self._page_size * self._page_size
         while True:
             with suppress(_RecycledError):  # The pages after a segment switch are blank.
-                start = self.skip(page + self.header_size(page), _PAGE.unpack_from(self._page(page))[1])
+                start = self.first_record(page)
                 if start < min(position, page + self._page_size):
                     return start
             page -= self._page_size

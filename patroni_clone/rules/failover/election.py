@@ -12,7 +12,8 @@ docs/reference/waits.md describe the same rules for the operator.
   member, for at most `ttl` seconds.
 
 Two more vetoes prevent a split brain, and apply even after a yes: `still_writing` asks the last primary, and
-`unlisted_primary` asks the members that the DCS does not list.
+`unlisted_primary` asks the members that the DCS does not list. So does `lost_wal`, if a member of `/sync` has returned
+with less WAL than it had.
 
 The functions here may raise `AnswersNeeded`; see `asking`.
 """
@@ -32,6 +33,7 @@ from . import (
     election_on_request,
     failsafe,
     leader_race,
+    lost_wal,
     outdated_dcs,
     positions,
     running_primary,
@@ -43,6 +45,8 @@ from .candidates import Verdict, check_candidates, refuse, requested
 def evaluate(obs: Observation) -> Verdict:
     """Return whether this member may try to take the free leader lock, and why."""
     verdict = _apply_vetoes(positions.without_diverged_wal(obs))
+    if verdict.ok:
+        verdict = _check_witnesses(obs, verdict)
     if not verdict.ok or obs.server.primary:
         return verdict
     return _other_primary(obs) or verdict
@@ -54,6 +58,18 @@ def _apply_vetoes(obs: Observation) -> Verdict:
         if verdict is not None:
             return verdict
     return leader_race.run(obs, positions.known_members(obs))
+
+
+def _check_witnesses(obs: Observation, verdict: Verdict) -> Verdict:
+    """Withdraw a yes that relies on a member which has lost WAL, unless the operator accepts the loss."""
+    request = requested(obs.cluster)
+    named = request is not None and request.candidate == obs.name
+    if request is not None and named and not request.leader:
+        return replace(verdict, unproven=True) if lost_wal.missing_witnesses(obs) else verdict
+    if obs.server.primary and obs.pause:
+        return verdict
+    wait = lost_wal.wait_reason(obs)
+    return verdict if wait is None else Verdict(False, (wait,), clear_failover=named and not obs.server.replaying)
 
 
 def _other_primary(obs: Observation) -> Verdict | None:

@@ -53,6 +53,7 @@ def update_note(obs: Observation) -> tuple[Step, ...]:
             obs.cluster.status.optime,
             protected,
             before.broken and protected == before.protected,
+            lost_wal=before.lost_wal,
         )
     else:
         return (election_memory.DCS_BEHIND,) if not memory.dcs_behind and _behind_note(obs) else ()
@@ -108,11 +109,11 @@ def wait_reason(obs: Observation) -> Reason | None:
     if not _applies(obs):
         return None
     if _in_doubt(obs):
-        cause, members = "The keys in the DCS may be outdated", _others(obs)
+        cause, members = "The keys in the DCS may be outdated", possible_holders(obs)
         awaited = [] if _all_commits_seen(obs) or _restarts_as_primary(obs) else members
     elif _missed_end_of_primary(obs):
         cause = f"The last primary may have stopped cleanly while {obs.subject} or the DCS was down"
-        members = awaited = [m for m in _others(obs) if _last_leader(obs) in (m.name, "")]
+        members = awaited = [m for m in possible_holders(obs) if _last_leader(obs) in (m.name, "")]
         require_peers(obs, members)
     else:
         return None
@@ -136,7 +137,9 @@ def without_outdated_sync(obs: Observation) -> Observation | None:
     sync = obs.cluster.sync
     if not (_applies(obs) and sync.active and _in_doubt(obs)):
         return None
-    listed_answers = any(sync.lists(m.name, with_leader=True) and _complete_answer(obs, m.name) for m in _others(obs))
+    listed_answers = any(
+        sync.lists(m.name, with_leader=True) and _complete_answer(obs, m.name) for m in possible_holders(obs)
+    )
     outranked = listed_answers or _all_commits_seen(obs)
     return replace(obs, cluster=replace(obs.cluster, sync=SyncState())) if outranked else None
 
@@ -160,7 +163,7 @@ def _in_doubt(obs: Observation) -> bool:
     known = obs.dcs_outdated
     if not known and (obs.memory.election.in_touch or not _on_members(obs)):
         return False
-    others = _others(obs)
+    others = possible_holders(obs)
     require_peers(obs, others)
     return known or _majority_lost(obs, [obs.answers.peers.get(m.name) for m in others])
 
@@ -175,7 +178,7 @@ def _majority_lost(obs: Observation, answers: list[PeerAnswer | None]) -> bool:
     return len(missing) > 1 and 2 * len(missing) > len(answers)
 
 
-def _others(obs: Observation) -> list[Member]:
+def possible_holders(obs: Observation) -> list[Member]:
     """Return every other member that may have the cluster's data, whether or not the DCS lists it."""
     saved = [Member(name, {"api_url": url}) for name, url in obs.known_peers.items() if name != obs.name]
     known = {m.name: m for m in (*(founding_members(obs) or saved), *positions.other_members(obs))}
@@ -198,7 +201,7 @@ def _complete_answer(obs: Observation, name: str) -> PeerAnswer | None:
 
 
 def _missing(obs: Observation) -> set[str]:
-    return {m.name for m in _others(obs) if _complete_answer(obs, m.name) is None}
+    return {m.name for m in possible_holders(obs) if _complete_answer(obs, m.name) is None}
 
 
 def _all_commits_seen(obs: Observation) -> bool:

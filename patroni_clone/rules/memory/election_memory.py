@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from ...domain.cluster import Cluster
 from ...domain.election_note import ElectionNote
@@ -85,6 +86,10 @@ IN_TOUCH = _assign(in_touch=True)
 
 def noted(note: ElectionNote) -> UpdateMemory:
     return _assign(note=note, dcs_behind=False)
+
+
+def noted_lost_wal(note: ElectionNote, *, lost: bool) -> UpdateMemory:
+    return _assign(note=replace(note, lost_wal=lost))
 
 
 def dcs_regained(now: float) -> UpdateMemory:

@@ -62,6 +62,8 @@ def record(obs: Observation, identity: Identity) -> dict[str, Any]:
         data["leaving"] = True
     if divergence.has_left_history(obs):
         data["diverged"] = True
+    if obs.memory.election.note.lost_wal:
+        data["lost_wal"] = True
     if obs.memory.election.dcs_behind:
         data["dcs_outdated"] = True
     if server.collation_mismatch:

@@ -10,7 +10,7 @@ from datetime import datetime
 from msgspec import Struct
 
 from ...domain.values import format_lsn
-from ..failover import clean_stop, history
+from ..failover import clean_stop, history, lost_wal
 from ..model import Observation
 from . import local_commits
 
@@ -89,12 +89,16 @@ def loss(facts: Facts) -> tuple[str, bool]:
     stop, newest = clean_stop.last(won), history.newest(won.cluster)
     if clean_stop.has_commits(facts.promoted, stop):
         return f"no commit was lost, because {me} has every commit that {former} had flushed when it stopped", True
+    if affected := lost_wal.missing_witnesses(won):
+        return f"acknowledged commits may be lost, because {lost_wal.describe(affected)}", False
     known = _known_end(won)
     if facts.own_timeline == won.server.timeline >= max(newest, 1) and end >= known:
         return f"no commit was lost, because {me} was the last primary", True
     if (won.sync_active or won.quorum_active) and not facts.unproven:
         if before is not None and (unprotected := local_commits.names(before)):
             return f"the last commits of {unprotected} may be lost, because they did not wait for a standby", False
+        if won.cluster.sync.leader == me and not won.memory.election.in_touch:
+            return f"{me} was the last primary, so it has every commit unless its disk has lost the last writes", True
         return f"no commit that waited for synchronous replication was lost, because {me} has all of them", True
     if 0 < won.server.timeline < newest:
         return f"commits on timeline {newest} may be lost, because {me} had not reached that timeline", False

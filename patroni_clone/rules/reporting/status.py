@@ -10,6 +10,7 @@ from ...domain.cluster import CleanStop, Followed, Status
 from ...domain.model import Role
 from ...domain.values import slot_name
 from ..model import Observation
+from ..protected_commits import flushed_wal
 from ..remote_cluster import demotion, remote
 
 
@@ -74,7 +75,14 @@ def publishable(obs: Observation) -> Status | None:
     followed, demoted = _followed(obs), demotion.publishable(obs)
     site = obs.site or ("" if obs.cluster.status.current_site else None)  # A leader without a site removes the value.
     return Status(
-        _optime(obs), positions, retained, clean_stop=stop, followed=followed, demotion=demoted, current_site=site
+        _optime(obs),
+        positions,
+        retained,
+        clean_stop=stop,
+        followed=followed,
+        demotion=demoted,
+        current_site=site,
+        flushed=flushed_wal(obs),
     )
 
 

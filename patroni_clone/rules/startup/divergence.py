@@ -154,7 +154,7 @@ def resolve(obs: Observation) -> Decision | None:
         if found is Rewind.NEED and demotion.forbids_rewind(obs, facts.remote):
             return None  # The check is repeated in the next cycle.
         if found is Rewind.NEED and protected_commits.lost(obs, facts):
-            return _keep_protected_commits(obs, why)
+            return _keep_protected_commits(obs, facts, why)
         return _conclude(obs, found, why, _checkpoint_warning(facts))
     return _repair(obs, source)
 
@@ -268,9 +268,10 @@ def _conclude(obs: Observation, found: Rewind, why: str, warning: str = "") -> D
     return Decision(steps, reasons=(Reason(Code.DIVERGENCE, why),))
 
 
-def _keep_protected_commits(obs: Observation, why: str) -> Decision:
+def _keep_protected_commits(obs: Observation, facts: DivergenceFacts, why: str) -> Decision:
     """Leave the data as they are, because a rewind would destroy commits that no failover should have lost."""
-    noted = election_memory.noted(replace(obs.memory.election.note, broken=True))
+    protected = protected_commits.protected_wal(obs, facts)
+    noted = election_memory.noted(replace(obs.memory.election.note, protected=protected, broken=True))
     steps = (Log(f"Diverged from the leader: {why}", "warning"), Log(COMMITS_KEPT, "error"))
     return Decision((*steps, noted | rewind_memory.WAL_UNREPAIRABLE), reasons=(Reason(Code.DIVERGENCE, why),))
 
