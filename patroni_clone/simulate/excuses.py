@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from ..domain.cluster import CONFIG, INITIALIZE, STATUS, Cluster, parse_config, parse_status
 from ..domain.dynamic import Dynamic
+from ..domain.election_note import parse_election_note
 from ..domain.model import PeerAnswer
 from ..domain.upgrading import Phase
 from ..rules.memory.rewind_memory import Rewind
@@ -208,6 +209,13 @@ def no_quorum(world: World, node: Node) -> bool:
     others = [n for n in world.nodes.values() if n is not node and sync.lists(n.name, with_leader=True)]
     up = [n for n in others if not n.lost and n.server.data is not None and not n.server.replay_stuck]
     return sync.leader != node.name and len(up) < sync.quorum
+
+
+@_admitted("A member of `/sync` has [lost WAL]")
+def witness_was_reset(world: World) -> bool:
+    """A member of `/sync` has been reset to a snapshot, and has not caught up with a primary since."""
+    disks = (node.server.data for node in world.nodes.values() if not not_synchronous(world, node))
+    return any(data and data.end_before_reset and parse_election_note(data.election_note).lost_wal for data in disks)
 
 
 @_admitted("Failsafe mode is on and `/failsafe` does not list")
