@@ -566,3 +566,5 @@ class ServerOptions(Struct, frozen=True):
     """The names of members that will not return, so that their replication slots need not be kept."""
     remove_on_interrupted_rewind: bool = False
     """A data directory that pg_rewind has left unusable is replaced with a new clone."""
+    dcs_on_members: bool | None = None
+    """Whether the servers of the DCS run on the members' machines, or None if the configuration does not say."""

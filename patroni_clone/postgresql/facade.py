@@ -526,4 +526,5 @@ def _options(settings: PgSettings) -> ServerOptions:
         standby_bootstrap=isinstance(initial, Mapping) and bool(initial.get("standby_cluster")),
         founding_members={str(n): str(url) for n, url in founders.items()} if isinstance(founders, Mapping) else {},
         removed_members=settings.removed_members,
+        dcs_on_members=settings.dcs_on_members,
     )

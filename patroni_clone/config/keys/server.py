@@ -141,6 +141,8 @@ _BEHAVIOUR = (
     Key("postgresql.upgrade.archive", "text", None,
         "command that prepares the archive for the new version. WAL is not archived until it has succeeded",
         scope="both"),
+    Key("postgresql.dcs_on_members", "boolean", None,
+        "the DCS runs on the members' machines. By default, true if `bootstrap.founding_members` is set", scope="both"),
     Key("postgresql.removed_members", "names", [],
         "members that will not return. Their replication slots are not kept for member_slots_ttl", scope="both"),
     Key("postgresql.create_replica_methods", "names", ["basebackup"],

@@ -6,6 +6,7 @@ import json
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import yaml
 from msgspec import Struct
@@ -124,6 +125,7 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
     if plan.source is not None:
         config["backup"] = {"source_stanza": plan.source.stanza, "source_config": str(layout.source_file)}
     config.setdefault("bootstrap", {})["founding_members"] = {each.name: plan.api_url(each) for each in plan.members}
+    config["postgresql"]["dcs_on_members"] = _dcs_on_members(plan)
     if removed := sorted({former.name for former in plan.former_members if plan.member(former.name) is None}):
         config["postgresql"]["removed_members"] = removed
     if plan.recoveries:
@@ -131,6 +133,13 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
     if label := step_label(plan):
         config["tags"] = {STEP_TAG: label}
     return config
+
+
+def _dcs_on_members(plan: Plan) -> bool:
+    """Return False for an existing etcd whose addresses all differ from those of the members."""
+    own = {"localhost", "127.0.0.1", "::1"}
+    own.update(name.lower() for member in plan.members for name in (member.name, member.host, member.ip))
+    return plan.dcs != "etcd" or any(urlsplit(url).hostname in own for url in plan.etcd_urls)
 
 
 def step_label(plan: Plan) -> str:

@@ -275,6 +275,7 @@ class PgSettings:
     before_stop = _Setting[str | None]()
     pre_promote = _Setting[str | None]()
     recovery_conf = _Setting[Mapping[str, Any]]()
+    dcs_on_members = _Setting[bool | None]()
     use_pg_rewind = _Setting[bool]()
     remove_on_rewind_failure = _Setting[bool]("remove_data_directory_on_rewind_failure")
     remove_on_diverged_timelines = _Setting[bool]("remove_data_directory_on_diverged_timelines")

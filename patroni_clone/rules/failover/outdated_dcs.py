@@ -126,6 +126,8 @@ def wait_reason(obs: Observation) -> Reason | None:
         f"{cause}, and {' and '.join(holders)} may have commits that {obs.subject} lacks. Waiting{how_long}. To accept "
         f"their loss now, run patronictl failover --candidate {obs.name}"
     )
+    if _synchronous(obs) and obs.options.dcs_on_members is None and not (obs.quorum_store or obs.dcs_outdated):
+        text += ". If the DCS runs on other machines, set postgresql.dcs_on_members to false instead"
     return Reason(Code.OUTDATED_DCS, text, holders[0], warning=True)
 
 
@@ -154,8 +156,11 @@ def _applies(obs: Observation) -> bool:
 
 
 def _on_members(obs: Observation) -> bool:
-    """Return True if the DCS may have been lost with the members' disks."""
-    return obs.quorum_store or bool(obs.options.founding_members)
+    """Return True if the DCS may have been lost with the members' disks.
+
+    Release 1.2.0 of `patronictl setup` wrote only the founding members, wherever the DCS ran."""
+    stated = obs.options.dcs_on_members
+    return obs.quorum_store or (bool(obs.options.founding_members) if stated is None else stated)
 
 
 def _in_doubt(obs: Observation) -> bool:

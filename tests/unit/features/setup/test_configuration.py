@@ -7,7 +7,7 @@ import yaml
 
 from patroni_clone.configtool.content import findings
 from patroni_clone.domain.failover_time import CHOICES
-from patroni_clone.features.setup import configuration
+from patroni_clone.features.setup import configuration, founding
 from patroni_clone.features.setup.plan import Member, Plan, parse_member
 from tests.support.setup_directory import ADDED, LAYOUT, V4, generated
 
@@ -34,6 +34,21 @@ def test_the_network_needs_tls_and_scram_and_only_members_replicate() -> None:
     remote = [rule for rule in rules if rule[0] != "local"]
     assert {(rule[0], rule[-1]) for rule in remote} == {("hostssl", "scram-sha-256")}
     assert [rule[3] for rule in remote if rule[1] == "replication"] == [f"{member.ip}/32" for member in V4]
+
+
+@pytest.mark.parametrize(
+    ("plan", "expected"),
+    [
+        (Plan("b", NAMED), True),
+        (Plan("b", NAMED, "new-etcd", etcd_servers=NAMED), True),
+        (Plan("b", NAMED, "etcd", etcd_urls=("https://DB2.example.com:2379",)), True),
+        (Plan("b", NAMED, "etcd", etcd_urls=("https://etcd.example.com:2379",)), False),
+    ],
+)
+def test_new_and_updated_files_state_whether_the_dcs_runs_on_the_members(plan: Plan, expected: bool) -> None:
+    wanted, installed = generated(plan), generated(plan)
+    assert installed["postgresql"].pop("dcs_on_members") is expected
+    assert configuration.merge(installed, founding.as_installed(wanted, installed), wanted) == wanted
 
 
 def test_an_added_member_cannot_create_a_cluster() -> None:
