@@ -21,7 +21,7 @@ from patroni_clone.domain.health import (
     ProbeState,
     Vitals,
 )
-from patroni_clone.domain.model import DataDir, PeerAnswer, PgState
+from patroni_clone.domain.model import DataDir, LocalCommitter, PeerAnswer, PgState
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.rules import in_progress, leading
 from patroni_clone.rules.cycle import decide, prepare
@@ -211,6 +211,13 @@ def test_a_member_that_cannot_serve_still_votes() -> None:
     found = outlook(obs)
     assert found == Outlook(found.text, True)
     assert (mentions(found.text, "n2"), mentions(found.text, "n3")) == (False, True)
+
+
+def test_a_synchronous_standby_may_lag_only_if_all_commits_wait_for_it() -> None:
+    obs = leader(SILENT, dynamic={**ON, "synchronous_mode": True}, view=cluster(sync=SyncState("n1", ("n2",))))
+    subscriber = replace(obs.server, local_committers=(LocalCommitter("subscription", "feed", "shop"),))
+    assert way(obs).may_lag is True  # type: ignore[union-attr]
+    assert way(replace(obs, server=subscriber)).may_lag is False  # type: ignore[union-attr]
 
 
 def test_a_lagging_candidate_is_accepted_only_if_allowed_and_after_a_second_timeout() -> None:
