@@ -70,7 +70,9 @@ def pass_session(command: Callable[..., None]) -> Callable[..., None]:
         from .features.upgrade.cli import attachments as upgrade
 
         context = click.get_current_context()
-        session = Session(*context.obj, features=(upgrade.UPGRADE, poolers.POOLERS, citus.CITUS, backup.BACKUP))
+        session = Session(
+            *context.obj, features=(upgrade.UPGRADE, poolers.POOLERS, citus.CITUS, backup.BACKUP, backup.VERIFICATION)
+        )
         context.call_on_close(session.close)
         command(session, **arguments)
 

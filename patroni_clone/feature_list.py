@@ -11,6 +11,7 @@ from .config import Config
 from .features.backup import server as backup_server
 from .features.backup.attachments import Backups
 from .features.backup.restore.member import Restores
+from .features.backup.verify.attachments import Verifications
 from .features.poolers.attachments import Poolers
 from .features.upgrade.postgresql import remove_expired
 from .loop.feature import Feature
@@ -47,9 +48,11 @@ def member_features(config: Config, server: Postgresql) -> list[MemberFeature]:
         from .features.citus.attachments import CitusMember
 
         features.append(CitusMember(config, server.runtime))
+    restores = Restores(config, server)
     return [
         *features,
         Poolers(config, lambda: server.settings),
         Backups(config, server.runtime),
-        Restores(config, server),
+        restores,
+        Verifications(config, server.runtime, restores.report_damage),
     ]

@@ -21,6 +21,7 @@ from patroni_clone import ctl, replay
 from patroni_clone.config import schema
 from patroni_clone.features.backup import rest as backup_rest
 from patroni_clone.features.backup.restore import rest as restore_rest
+from patroni_clone.features.backup.verify import attachments as verify_rest
 from patroni_clone.features.poolers import rest as poolers_rest
 from patroni_clone.features.upgrade import rest as upgrade_rest
 from patroni_clone.rest import schemas
@@ -30,7 +31,13 @@ from patroni_clone.scripts import barman, raft_controller, wale_restore
 from patroni_clone.simulate import __main__ as simulate
 
 ENDPOINTS = endpoints(
-    (*upgrade_rest.ENDPOINTS, *poolers_rest.ENDPOINTS, *backup_rest.ENDPOINTS, *restore_rest.ENDPOINTS)
+    (
+        *upgrade_rest.ENDPOINTS,
+        *poolers_rest.ENDPOINTS,
+        *backup_rest.ENDPOINTS,
+        *restore_rest.ENDPOINTS,
+        *verify_rest.ENDPOINTS,
+    )
 )
 
 DIRECTORY = Path(__file__).resolve().parent.parent / "docs" / "reference"

@@ -163,7 +163,7 @@ groups:
 
       - alert: PatroniBackupFailed
         # The delay allows for the daemon's first retries.
-        expr: max by (scope) (patroni_backup_failed) == 1
+        expr: max by (scope) (patroni_backup_failed) == 1 or max by (scope) (patroni_backup_verify_failed) == 1
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -28,8 +28,12 @@ def test_a_dropped_table_is_restored_on_all_members() -> None:
             moment = cluster.value(leader, "SELECT now()").isoformat()
             cluster.sql(leader, "DROP TABLE orders")
             cluster.sql(leader, "CREATE TABLE later ()")
+            cluster.sql(leader, "CREATE UNLOGGED TABLE sessions ()")
+            for member in cluster.members:
+                cluster.sql(member, "ALTER SYSTEM SET work_mem = '77MB'")
+            assert "Verified the backup" in cluster.ctl("backup", "verify", timeout=240)
 
-            cluster.ctl("restore", "--to", moment, "--force")
+            assert "postgres.public.sessions" in cluster.ctl("restore", "--to", moment, "--force")
             key = restore_key(leader)
             restored = cluster[key["member"]]
             assert cluster.leader() is leader
@@ -46,6 +50,7 @@ def test_a_dropped_table_is_restored_on_all_members() -> None:
         newest = writer.number(writer.acknowledged)
         for member in cluster.members:
             assert cluster.sql(member, ROWS) == [(2000, 2001000)]
+            assert cluster.value(member, "SHOW work_mem") == "77MB"
             assert cluster.value(member, "SELECT to_regclass('later') IS NULL")
             cluster.until_value(member, f"SELECT count(*) FROM {writer.table} WHERE id = {newest}", 1)
             missing = writer.missing(member.pg_port)

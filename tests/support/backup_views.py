@@ -9,6 +9,7 @@ from msgspec import to_builtins
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Leader, Member, Status
 from patroni_clone.features.backup.metrics import metrics as backup_metrics
 from patroni_clone.features.backup.report import FIELD, Report
+from patroni_clone.features.backup.verify.attachments import metrics as verify_metrics
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
 
@@ -31,4 +32,4 @@ def with_report(report: Report, **standbys: dict[str, Any]) -> Cluster:
 def served_metrics(cluster: Cluster) -> str:
     """Return the response of a standby to GET /metrics."""
     status = node_status(cluster=cluster)
-    return metrics(Facts(status, status.published_at), features=[backup_metrics])
+    return metrics(Facts(status, status.published_at), features=[backup_metrics, verify_metrics])

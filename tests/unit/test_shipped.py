@@ -161,6 +161,7 @@ def served() -> dict[str, set[str]]:
                 assert f"# HELP {name} " in text
                 found[name] = set(sample.labels)
     text = served_metrics(with_report(Report(stanza="batman", known=True, archiving=Archiving(on=True))))
+    text += served_metrics(with_report(Report(stanza="batman"), db2={"verification": {"last": {"started": 1}}}))
     found |= {
         s.name: set(s.labels)
         for family in text_string_to_metric_families(text)

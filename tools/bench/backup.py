@@ -1,10 +1,12 @@
 """Measures backups and a restore on a cluster of three.
 
-    python -m tools.bench.backup [--megabytes 2048] [--rounds 2] [--compress gz] [--raft] [--sync]
+    python -m tools.bench.backup [--megabytes 2048] [--rounds 2] [--compress gz] [--raft] [--sync] [--verify]
 
 It compares the duration of `patronictl backup now --type full` with that of pgBackRest alone, and measures the write
 outage of `patronictl restore --commit` as a client sees it. The exit code is 1 if the ratio of the medians exceeds 1.1,
 if writes stop for more than 10 seconds, or if the restored rows are wrong.
+
+With `--verify`, it instead compares `backup verify` with the same restore by hand, and allows a ratio of 1.3.
 
 The files need about five times the database's size in TMPDIR.
 """
@@ -13,6 +15,8 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
+import shutil
 import statistics
 import subprocess
 import sys
@@ -25,6 +29,7 @@ from tests.support.backup import Backups, backed_up_cluster
 from tests.support.postgres import SUPERUSER
 
 ALLOWED_RATIO, ALLOWED_SECONDS = 1.1, 10.0
+ALLOWED_VERIFY_RATIO = 1.3
 _ROWS_PER_MEGABYTE = 896  # A page holds seven rows.
 _LONG = 1800
 
@@ -41,18 +46,55 @@ def load(backups: Backups, leader: Member, megabytes: int) -> None:
 def bare_backup(backups: Backups, leader: Member) -> None:
     user, password = SUPERUSER
     server = (f"--pg1-path={leader.config['postgresql']['data_dir']}", f"--pg1-port={leader.pg_port}")
-    argv = ["pgbackrest", f"--config={backups.file_of(leader)}", f"--stanza={backups.cluster.scope}", *server]
+    argv = [str(backups.program), f"--config={backups.file_of(leader)}", f"--stanza={backups.cluster.scope}", *server]
     argv += [f"--pg1-user={user}", "--type=full", "--start-fast", "backup"]
     environment = {**os.environ, "PGHOST": LOCALHOST, "PGPASSWORD": password}
     subprocess.run(argv, env=environment, stdout=subprocess.DEVNULL, check=True, timeout=_LONG)
 
 
 def compare_backups(backups: Backups, leader: Member, rounds: int) -> bool:
-    """Take full backups in both ways. The order alternates, so that neither profits from the other."""
     ways: dict[str, Callable[[], object]] = {
         "pgBackRest alone": lambda: bare_backup(backups, leader),
         "patronictl backup now": lambda: backups.cluster.ctl("backup", "now", "--type", "full", timeout=_LONG),
     }
+    return ratio_of(ways, rounds) <= ALLOWED_RATIO
+
+
+def bare_verification(backups: Backups, standby: Member) -> None:
+    """Restore the last backup, replay the archive, query each database, and remove the copy."""
+    copy, programs = backups.cluster.where / "by-hand", standby.config["postgresql"].get("bin_dir", "")
+
+    def run(*argv: str) -> None:
+        subprocess.run(argv, env=standby.environment, stdout=subprocess.DEVNULL, check=True, timeout=_LONG)
+
+    run(
+        str(backups.program), f"--stanza={backups.cluster.scope}", f"--pg1-path={copy}", "--archive-mode=off", "restore"
+    )
+    (copy / "pg_hba.conf").write_text("local all all trust\n")
+    options = ["-h", "", "-p", "5432", "-k", str(copy), f"--hba_file={copy}/pg_hba.conf", f"--data_directory={copy}"]
+    pg_ctl = (os.path.join(programs, "pg_ctl"), "-D", str(copy), "-t", str(_LONG))
+    try:
+        run(*pg_ctl, "-l", f"{copy}/server.log", "-o", shlex.join([*options, "--hot_standby=off"]), "start")
+        backups.cluster.wait(lambda: "\nready" in (copy / "postmaster.pid").read_text(), _LONG, "the end of recovery")
+        for database in ("postgres", "template1"):
+            conninfo = f"host={copy} port=5432 user={SUPERUSER[0]} dbname={database}"
+            run(os.path.join(programs, "psql"), "-X", conninfo, "-c", "SELECT count(*) FROM pg_class")
+    finally:
+        run(*pg_ctl, "-m", "immediate", "stop")
+        shutil.rmtree(copy)
+
+
+def compare_verifications(backups: Backups, rounds: int) -> bool:
+    cluster, standby = backups.cluster, backups.cluster.replicas()[0]
+    ways: dict[str, Callable[[], object]] = {
+        "by hand": lambda: bare_verification(backups, standby),
+        "patronictl backup verify": lambda: cluster.ctl("backup", "verify", "--member", standby.name, timeout=_LONG),
+    }
+    return ratio_of(ways, rounds) <= ALLOWED_VERIFY_RATIO
+
+
+def ratio_of(ways: dict[str, Callable[[], object]], rounds: int) -> float:
+    """Return how much longer the second way takes. The order alternates, so that neither profits from the other."""
     seconds: dict[str, list[float]] = {name: [] for name in ways}
     for number in range(rounds):
         for name in reversed(ways) if number % 2 else ways:
@@ -62,7 +104,7 @@ def compare_backups(backups: Backups, leader: Member, rounds: int) -> bool:
         print(", ".join(f"{name} {values[-1]:.1f} s" for name, values in seconds.items()), flush=True)
     bare, ours = map(statistics.median, seconds.values())
     print(f"the medians are {bare:.1f} s and {ours:.1f} s, a ratio of {ours / bare:.2f}", flush=True)
-    return ours / bare <= ALLOWED_RATIO
+    return ours / bare
 
 
 def measure_restore(backups: Backups, leader: Member, megabytes: int) -> bool:
@@ -101,6 +143,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--compress", default="gz", help="pgBackRest's compress-type (default gz, as in pgBackRest)")
     parser.add_argument("--raft", action="store_true", help="as the DCS, in place of etcd")
     parser.add_argument("--sync", action="store_true", help="in strict quorum mode, as in the manual")
+    parser.add_argument("--verify", action="store_true", help="measure only patronictl backup verify")
     options = parser.parse_args(arguments)
     if min(options.megabytes, options.rounds) < 1:
         parser.error("--megabytes and --rounds must be at least 1")
@@ -116,7 +159,13 @@ def main(arguments: Sequence[str]) -> int:
         leader = cluster.settle(_LONG)
         size = cluster.value(leader, "SELECT pg_size_pretty(pg_database_size(current_database()))")
         print(f"the database has {size}, and was set up in {time.monotonic() - began:.0f} s", flush=True)
-        good = [compare_backups(backups, leader, options.rounds), measure_restore(backups, leader, options.megabytes)]
+        if options.verify:
+            good = [compare_verifications(backups, options.rounds)]
+        else:
+            good = [
+                compare_backups(backups, leader, options.rounds),
+                measure_restore(backups, leader, options.megabytes),
+            ]
     print(f"the load was {os.getloadavg()[0]:.1f}")
     return 0 if all(good) else 1
 

@@ -80,6 +80,10 @@ _BACKUP = (
         privileged=False),
     Key("backup.fetch_timeout", "integer", "15s", "time that a standby waits for one WAL file from the repository. "
         "After that, it uses only streaming for a minute", "dynamic", minimum=1, maximum=3600, unit="s"),
+    Key("backup.verify_every", "integer", 0, "time between two runs of `patronictl backup verify`; 0: none", "dynamic",
+        minimum=0, maximum=366 * 86400, unit="s"),
+    Key("backup.verify_dir", "text", None, "directory for the copy of a verification. The default is the parent of the "
+        "data directory", "both", single_line=True),
     Key("backup.stanza", "text", None, "name of the cluster in the repository. The default is `scope`", "both",
         single_line=True),
     Key("backup.program", "text", "pgbackrest", "name or path of the pgBackRest program", "both", single_line=True),

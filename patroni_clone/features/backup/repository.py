@@ -112,7 +112,8 @@ class Repository(Struct, frozen=True, kw_only=True):
 def parse_info(stanza: str, output: str) -> Repository:
     """Parse the output of `info`. Raises BackupError if it reports an error, which `info` does with exit code 0."""
     try:
-        found = next((entry for entry in json.loads(output) if entry["name"] == stanza), None)
+        entries = json.loads(output, strict=False)  # After a wrong passphrase, the message quotes random bytes.
+        found = next((entry for entry in entries if entry["name"] == stanza), None)
         return Repository(stanza=stanza) if found is None else _repository(found)
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise BackupError(
@@ -125,7 +126,10 @@ def _repository(entry: Mapping[str, Any]) -> Repository:
     if first["status"]["code"] in _MISSING:
         return Repository(stanza=entry["name"])
     if first["status"]["code"] not in _READABLE:
-        raise BackupError(f"The repository cannot be read: {without_secrets(first['status']['message'])}")
+        message = first["status"]["message"]
+        if "unable to load info file" in message and re.search("(Crypto|Format)Error", message):
+            message = "its info file is damaged or cannot be decrypted. Check repo1-cipher-type and the passphrase"
+        raise BackupError(f"The repository cannot be read: {without_secrets(message)}")
 
     def in_first(name: str) -> list[Mapping[str, Any]]:
         return [item for item in entry[name] if item.get("database", item)["repo-key"] == first["key"]]

@@ -35,6 +35,9 @@ class Settings(Struct, frozen=True, kw_only=True):
     """The seconds that a standby waits for one file from the archive."""
     mistakes: tuple[str, ...] = ()
     """A message for each value that was replaced by its default."""
+    verify_every: int = 0
+    """The seconds between two verifications, or 0 if none is scheduled."""
+    verify_dir: str = ""
     scope: str = ""
     replaces: str = ""
     source_stanza: str = ""
@@ -78,6 +81,8 @@ def read_settings(scope: str, local: Mapping[str, Any], dynamic: Mapping[str, An
         program=value("program"),
         config=value("config") or "",
         fetch_timeout=value("fetch_timeout"),
+        verify_every=value("verify_every"),
+        verify_dir=value("verify_dir") or "",
         mistakes=(mistake,) if at is None else (),
         scope=scope,
         replaces=value("replaces") or "",

@@ -55,3 +55,14 @@ def checks(dcs: Store, cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterat
 
 
 BACKUP = CliFeature(notes=notes, down_on_purpose=down_on_purpose, checks=checks, overview=overview)
+
+
+def _verifications(cluster: Cluster, now: float) -> Contribution:
+    from ..verify.findings import contribution
+
+    return contribution(cluster, now)
+
+
+VERIFICATION = CliFeature(
+    checks=lambda dcs, cluster, facts: iter(_verifications(cluster, time.time()).problems), overview=_verifications
+)

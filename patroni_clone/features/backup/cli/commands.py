@@ -55,6 +55,17 @@ def commands(pass_session: PassSession, restart: RollingRestart) -> Mapping[str,
 
         show(session, cluster_name, output)
 
+    @click.command("verify", help="Prove that a backup can be restored, in a scratch directory on a standby.")
+    @argument_default_cluster
+    @text_option("--member", help="Use this standby.")
+    @text_option("--backup", metavar="LABEL", help="Verify this backup instead of the newest intact one.")
+    @click.option("--cancel", is_flag=True, help="Stop the running verification.")
+    @pass_session
+    def verify(session: Session, /, cluster_name: str | None, **options: Any) -> None:
+        from .verify import verify
+
+        verify(session, cluster_name, **options)
+
     @click.command("disable", help="Stop taking backups and archiving WAL. The repository keeps its content.")
     @argument_default_cluster
     @option_force
@@ -64,4 +75,4 @@ def commands(pass_session: PassSession, restart: RollingRestart) -> Mapping[str,
 
         disable(session, cluster_name, force=force)
 
-    return {"enable": enable, "now": now, "list": show, "disable": disable}
+    return {"enable": enable, "now": now, "list": show, "verify": verify, "disable": disable}

@@ -18,7 +18,20 @@ FIELD = "restore"
 IDLE, RESTORING, DISCARDED = "idle", "restoring", "discarded"
 NEEDED = "needed"
 """The member has no data, and creates no cluster because the repository may have backups."""
-KEYS = frozenset({"every", "full_every", "at", "fetch_timeout", "stanza", "program", "config", "replaces"})
+KEYS = frozenset(
+    {
+        "every",
+        "full_every",
+        "at",
+        "fetch_timeout",
+        "verify_every",
+        "verify_dir",
+        "stanza",
+        "program",
+        "config",
+        "replaces",
+    }
+)
 """The keys of the section `backup`. The rules cannot import the schema."""
 _TIMELINE_LABELS = ("Latest checkpoint's TimeLineID", "Min recovery ending loc's timeline")
 

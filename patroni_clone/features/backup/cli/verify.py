@@ -1,0 +1,66 @@
+"""`patronictl backup verify`."""
+
+from __future__ import annotations
+
+import time
+
+import click
+
+from ....cli.progress import Progress, notice_on_interrupt
+from ....cli.session import Session, Store, loop_seconds
+from ....cli.wrapping import escaped
+from ....domain.cluster import Member
+from ....domain.timing import Deadline
+from ..target import format_time
+from ..verify.state import State, choose_standby, running_member
+from .backup import POLL_SECONDS
+from .requests import ask, open_cluster
+from .restore import archive_current_wal, choose_member
+from .restore_texts import duration, say
+
+_PATH = "/verification"
+
+
+def verify(session: Session, name: str | None, *, member: str | None, backup: str | None, cancel: bool) -> None:
+    """Begin a verification or follow the running one. Raises ClickException unless it passes."""
+    dcs, cluster = open_cluster(session, name)
+    standby = choose_member(cluster, member) if member else running_member(cluster) or choose_standby(cluster)
+    if standby is None:
+        raise click.ClickException("A verification needs a streaming standby, and the cluster has none")
+    state = ask(dcs, standby, "GET", _PATH, State)
+    if cancel:
+        ask(dcs, standby, "POST", _PATH, State, {"cancel": True})
+        say(f"{standby.name} is stopping its verification." if state.running_since else "No verification is running.")
+        return
+    if backup or not state.running_since:
+        archive_current_wal(dcs, cluster)
+        state = ask(dcs, standby, "POST", _PATH, State, {"backup": backup or ""})
+    say(f"{standby.name} is restoring a backup into a scratch directory, and keeps streaming.")
+    with notice_on_interrupt("The verification continues. To stop it, run: patronictl backup verify --cancel"):
+        _report(standby, _follow(dcs, standby, state, loop_seconds(cluster)), state.running_since)
+
+
+def _follow(dcs: Store, standby: Member, state: State, timeout: float) -> State:
+    """Poll until the verification has ended. The standby may be unreachable for `timeout` seconds."""
+    deadline, progress, started = Deadline(timeout), Progress(), state.running_since
+    while started and state.running_since == started:
+        time.sleep(POLL_SECONDS)
+        try:
+            state, deadline = ask(dcs, standby, "GET", _PATH, State), Deadline(timeout)
+        except click.ClickException as error:
+            if deadline.passed:
+                raise click.ClickException(f"The result of the verification is unknown. {error.message}") from None
+        progress.show(escaped(state.progress))
+    return state
+
+
+def _report(standby: Member, state: State, started: float) -> None:
+    result = state.incomplete or state.last
+    if result is None or result.started < started:
+        raise click.ClickException(f"The result is unknown, because the daemon of {standby.name} has been restarted")
+    if result.error:
+        outcome = "No backup was verified" if state.incomplete else "The verification has failed"
+        raise click.ClickException(escaped(f"{outcome} on {standby.name}: {result.error}"))
+    commit = f" up to the commit of {format_time(result.last_commit)}" if result.last_commit else ""
+    say(f"Verified the backup {result.backup} and the archived WAL{commit}.")
+    say(f"All {result.databases} databases answered. The restore took {duration(result.seconds)}.")

@@ -1,0 +1,106 @@
+"""What the verification attaches to the daemon: its schedule, `/verification`, and its metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Annotated, Any
+
+from msgspec import Meta, Struct, ValidationError, convert, to_builtins
+from msgspec.structs import replace
+
+from ....config import Config
+from ....loop.feature import Feature
+from ....loop.hooks import Hooks
+from ....loop.state import LoopState
+from ....postgresql.server.runtime import ServerRuntime
+from ....rest.endpoint import STATUS, Answer, Body, Endpoint, text
+from ....rest.feature import RestFeature
+from ....rest.handlers import Handlers
+from ....rest.http import HttpRequest, Response, error_page, json_object, json_response, refuse
+from ....rest.metrics import Metric
+from ....rest.schemas import OBJECT, TEXT, described, object_of
+from ....rest.status import Facts
+from ....rules.model import Observation
+from ..context import Context
+from ..findings import shared_settings
+from .findings import contribution
+from .state import FIELD, last_result
+from .verifier import Verifier
+
+
+class _Request(Struct, frozen=True, forbid_unknown_fields=True):
+    backup: Annotated[str, Meta(max_length=64, pattern=r"^[\w-]*\Z")] = ""
+    cancel: bool = False
+
+
+_REQUEST = object_of(
+    {
+        "backup": described(TEXT, "the label of the backup"),
+        "cancel": described({"type": "boolean"}, "stop the running verification"),
+    }
+)
+
+
+def _unattached(handlers: Handlers, request: HttpRequest) -> Response:
+    return error_page(501)
+
+
+ENDPOINTS = (
+    Endpoint(
+        "POST", "/verification", _unattached, "Verify a backup on this standby", STATUS,
+        guarded=True, forwarded=True, body=Body(_REQUEST, required=False),
+        answers={202: Answer("the state", OBJECT), 400: text("the request is invalid"), 409: text("it cannot begin")},
+    ),
+    Endpoint(
+        "GET", "/verification", _unattached, "This member's verifications", STATUS,
+        guarded=True, answers={200: Answer("the state", OBJECT)},
+    ),
+)  # fmt: skip
+"""`Verifications` adds the handlers."""
+
+
+class Verifications:
+    """The feature on one member. The daemon passes on `hooks`, `loop` and `rest`."""
+
+    def __init__(self, config: Config, runtime: ServerRuntime, on_damage: Callable[[str], None]) -> None:
+        self._context = Context(config, runtime)
+        self._verifier = verifier = Verifier(self._context, on_damage)
+        self.hooks = Hooks(prepare=lambda plan: False)
+        self.loop = Feature(
+            start=self._start, after_cycle=lambda state, action: verifier.begin_if_due(), member_fields=self._fields
+        )
+        endpoints = (replace(ENDPOINTS[0], handler=self._post), replace(ENDPOINTS[1], handler=self._get))
+        self.rest = RestFeature(endpoints=endpoints, metrics=metrics, overview=contribution)
+
+    def _start(self, state: LoopState) -> None:
+        self._context.start(state)
+        self._verifier.load()
+
+    def _fields(self, obs: Observation) -> dict[str, Any]:
+        state = to_builtins(self._verifier.state)
+        return {FIELD: state} if state else {}
+
+    def _post(self, handlers: Handlers, request: HttpRequest) -> Response:
+        try:
+            body = convert(json_object(request, required=False), _Request)
+        except ValidationError as error:
+            refuse(400, f"The request is invalid: {error}")
+        if body.cancel:
+            self._verifier.cancel()
+        elif why := self._verifier.begin(body.backup):
+            refuse(409, why)
+        return json_response(202, to_builtins(self._verifier.status()))
+
+    def _get(self, handlers: Handlers, request: HttpRequest) -> Response:
+        return json_response(200, to_builtins(self._verifier.status()))
+
+
+def metrics(facts: Facts) -> Iterator[Metric]:
+    """Yield the cluster's last verification, if there was one."""
+    if facts.view is None or not (found := last_result(facts.view)) or not shared_settings(facts.view).enabled:
+        return
+    last = found[1]
+    yield "backup_verify_failed", "gauge", "1 if the last verification of a backup failed, else 0.", bool(last.error)
+    yield "backup_verify_completed", "gauge", "Unix time at which the last verification ended.", int(last.ended)
+    if not last.error:
+        yield "backup_verify_seconds", "gauge", "Duration of the last verified restore.", last.seconds

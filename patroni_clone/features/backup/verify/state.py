@@ -1,0 +1,86 @@
+"""What each member publishes about its verifications, and the schedule that follows from it. Times are Unix times."""
+
+from __future__ import annotations
+
+from msgspec import Struct, ValidationError, convert
+
+from ....domain.cluster import Cluster, Member
+from ..report import leader_report
+
+FIELD = "verification"
+"""The field of the member key."""
+_RETRY_SECONDS = 3600
+
+
+class Result(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The end of one verification. It has passed if `error` is empty."""
+
+    started: float
+    seconds: float = 0.0
+    """The time until every database had answered, or until the error."""
+    backup: str = ""
+    last_commit: float = 0.0
+    databases: int = 0
+    error: str = ""
+
+    @property
+    def ended(self) -> float:
+        return self.started + self.seconds
+
+
+class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The verifications of one member."""
+
+    running_since: float = 0.0
+    progress: str = ""
+    """The current step. Only the REST API reports it."""
+    last: Result | None = None
+    """The last verification that has passed or failed."""
+    incomplete: Result | None = None
+    """A later one that was refused or stopped, and therefore proves nothing about the backup."""
+
+
+def state_of(member: Member) -> State:
+    try:
+        return convert(member.data.get(FIELD, {}), State)
+    except ValidationError:
+        return State()
+
+
+def last_result(cluster: Cluster, *, incomplete: bool = False) -> tuple[str, Result] | None:
+    """Return the newest result of any member, with that member's name."""
+    states = ((member.name, state_of(member)) for member in cluster.members)
+    results = [(name, found) for name, state in states if (found := state.incomplete if incomplete else state.last)]
+    return max(results, key=lambda each: each[1].ended, default=None)
+
+
+def running_member(cluster: Cluster) -> Member | None:
+    return next((member for member in cluster.members if state_of(member).running_since), None)
+
+
+def choose_standby(cluster: Cluster) -> Member | None:
+    """Return the streaming standby on which the load matters least. Those that could not finish take turns."""
+
+    def cost(member: Member) -> tuple[float, bool, str]:
+        incomplete = state_of(member).incomplete
+        return incomplete.ended if incomplete else 0, cluster.sync.lists(member.name), member.name
+
+    standbys = (m for m in cluster.members if m.name != cluster.leader_name and m.replication_state == "streaming")
+    return min(standbys, key=cost, default=None)
+
+
+def is_due(cluster: Cluster, name: str, own: State, every: int, now: float) -> bool:
+    """Return True if this member should begin a scheduled verification. `own` is newer than its member key.
+
+    A failure is followed by another verification as soon as there is a newer backup."""
+    report, chosen = leader_report(cluster), choose_standby(cluster)
+    if report is None or report.last is None or report.running or running_member(cluster):
+        return False
+    if chosen is None or chosen.name != name:
+        return False
+    if own.incomplete and now < own.incomplete.ended + min(every, _RETRY_SECONDS):
+        return False
+    published = last_result(cluster)
+    results = [result for result in (own.last, published[1] if published else None) if result]
+    last = max(results, key=lambda result: result.ended, default=None)
+    return last is None or now >= last.ended + every or (bool(last.error) and report.last.stopped > last.started)
