@@ -241,7 +241,7 @@ class GucCheck:
             return ""
 
     def library_problem(self, data_dir: str, config_file: str) -> str:
-        """Return why the running server could not preload its libraries again, or '' if it could or that is unknown."""
+        """Return why the server could not preload its libraries, or '' if it could or that is unknown."""
         try:
             libraries = _listed(self._value_in_files(_LIBRARIES, data_dir, config_file))
             if not libraries:

@@ -392,6 +392,10 @@ class Configuration:
             return problem
         return next_start.fault(self.runtime.settings, self.written, dict(rows), self._check) or None
 
+    def library_problem(self) -> str:
+        """Return why a library cannot be preloaded, or ''. Before PostgreSQL 15, `postgres -C` does not show that."""
+        return self._check.library_problem(self.runtime.settings.data_dir, self.runtime.settings.postgresql_conf)
+
     def rewrite(self) -> bool:
         """Write postgresql.conf again and reload. Return False, and log why, if that fails."""
         if self.runtime.disk_silent():

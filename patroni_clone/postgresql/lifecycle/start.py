@@ -300,8 +300,8 @@ class Starter:
             done = controldata.run_tool([*argv, f"--config-file={settings.postgresql_conf}"])
             if not done.ok and "unrecognized configuration parameter" not in done.stderr:
                 reasons.append(done.tail())
-        if not reasons and (taken := self._port_taken()):
-            reasons.append(taken)
+        if not reasons and (cause := self._port_taken() or self.configuration.library_problem()):
+            reasons.append(cause)
         if not reasons and (self.configuration.recovery or {}).get("restore_command"):
             reasons.append(
                 "see its messages above. It was recovering from an archive, so check that the archive exists and is "
