@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from typing import Any
 
@@ -67,6 +68,8 @@ def test_the_primary_moves_in_each_replication_mode(version: str) -> None:
             successor = cluster.leader(other_than=leader)
             cluster.until_written(writer)
         assert writer.missing(successor.pg_port) == []
+        for member in cluster.members:
+            assert not re.findall(r'(?:column|function|relation "pg_).* does not exist', member.log_text())
 
 
 @pytest.mark.parametrize("version", chosen("10"))

@@ -49,7 +49,8 @@ _XLOG_NAMES = {
 
 
 def with_xlog_names(sql: str) -> str:
-    """Rewrite the schema-qualified calls of WAL functions for PostgreSQL 9.6, in which they have other names."""
+    """Rewrite a statement for PostgreSQL 9.6. Only schema-qualified calls of WAL functions are translated."""
+    sql = sql.replace("WHERE backend_type = 'client backend'", "WHERE client_port IS NOT NULL")
     if "pg_catalog.pg_control_checkpoint()" in sql:
         sql = sql.replace("redo_lsn", "redo_location")
     return re.sub(r"(?<=pg_catalog\.)\w+(?=\()", lambda name: _XLOG_NAMES.get(name[0], name[0]), sql)
