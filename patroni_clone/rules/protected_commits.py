@@ -165,4 +165,4 @@ def _contains(leader: RemotePosition, local: LocalPosition, timeline: int, posit
     ends = {line.timeline: line.lsn for line in leader.history}
     if any(ends.get(line.timeline) != line.lsn for line in local.history if line.timeline < timeline):
         return False
-    return timeline == leader.timeline or ends.get(timeline, 0) >= position
+    return timeline == leader.timeline or (leader.switchpoint(timeline) or 0) >= position

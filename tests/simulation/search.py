@@ -13,13 +13,14 @@ _CONDITIONS = ((world, "_WATCHDOGS"), (world.World, "woken"))
 
 LIMIT = 150  # seeds within which a mutant must be found
 KNOWN = {
-    "a_reset_member_is_trusted": 2,
     "a_busy_checkpointer_is_awaited_forever": 20,
     "a_majority_with_an_empty_member_is_trusted": 2,
     "a_replaying_standby_is_awaited_forever": 9,
+    "a_reset_member_is_trusted": 2,
     "a_stop_is_not_fenced": 168,
     "a_stopped_primary_is_awaited_forever": 527,
     "a_stopped_server_keeps_the_lock_in_pause": 1,
+    "an_asynchronous_standby_is_trusted": 4,
     "an_empty_dcs_means_a_new_cluster": 2,
     "an_unpublished_clean_stop_counts_as_a_crash": 19,
     "announced_timeline_ignored": 71,

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.cluster import CleanStop, Status, SyncState
+from patroni_clone.domain.cluster import CleanStop, FlushedWal, Status, SyncState
 from patroni_clone.domain.election_note import ElectionNote
 from patroni_clone.domain.model import HistoryLine, LocalPosition, RemotePosition, WalSender
 from patroni_clone.rules import protected_commits
@@ -82,3 +82,17 @@ def test_a_member_with_lost_commits_is_not_rewound(switchpoint, lossless_since, 
     decision = divergence.resolve(answered(observation(STANDBY, view, SYNC, memory=memory), divergence=facts))
     assert steps(decision, UpdateMemory)[-1].values["rewind"] is expected
     assert any(log.level == "error" for log in steps(decision, Log)) is (expected is Rewind.FAILED)
+
+
+def test_a_later_and_lower_switchpoint_also_loses_commits():
+    view = cluster("n2", status=Status(announced=3, lossless_since=1))
+    obs = observation(STANDBY, view, SYNC, memory=memory_with(note=ElectionNote(protected=(1, POSITION))))
+    leader = RemotePosition(3, False, (HistoryLine(1, POSITION), HistoryLine(2, POSITION - 8)))
+    assert protected_commits.lost(obs, DivergenceFacts(LocalPosition(1, POSITION), leader))
+
+
+@pytest.mark.parametrize(("confirmed", "expected"), [(POSITION - 8, POSITION - 8), (POSITION + 8, POSITION)])
+def test_a_quorum_standby_protects_its_share_of_the_confirmed_wal(confirmed, expected):
+    flushed = FlushedWal(STANDBY.system_identifier, "n2", 1, 1, {"n2": confirmed}, confirmed)
+    view = cluster("n2", sync=SyncState("n2", ("n1", "n3"), 1), status=Status(flushed=flushed))
+    assert protected_commits.held(observation(replace(STANDBY, receiving=True), view, QUORUM)) == (1, expected)
