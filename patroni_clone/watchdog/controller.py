@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ..domain.timing import Timing
+from ..system import pidfd
 from ..system.log_once import LogOnce
 from .devices import DRIVERS, Device, nowayout
 from .guardian_client import Guard
@@ -64,6 +65,19 @@ class Watchdog:
     def resets_machine(self) -> bool:
         """True if a device is armed."""
         return self._device_acts_at is not None
+
+    def fencing_failure(self) -> str:
+        """Return why the guardian cannot replace a missing device, or an empty string. This takes no lock."""
+        settings = self._wanted
+        if self._guard is None or not self._guardian_allowed or self.acts_at is not None:
+            return ""
+        if settings.slack < 0:
+            return "ttl minus watchdog.safety_margin is shorter than loop_wait"
+        return "" if self._device_expected else self._guard.failure or pidfd.failure()
+
+    @property
+    def _device_expected(self) -> bool:
+        return self._wanted.driver != GUARDIAN and not self._unusable and os.access(self._wanted.device, os.W_OK)
 
     @property
     def _guardian_armed(self) -> bool:
@@ -147,8 +161,7 @@ class Watchdog:
         """Start the guardian's process ahead of `activate` if no device will be used, or stop an unneeded process."""
         with self._lock:
             if self._guard is not None:
-                settings = self._wanted
-                device = settings.driver != GUARDIAN and not self._unusable and os.access(settings.device, os.W_OK)
+                settings, device = self._wanted, self._device_expected
                 usable = self._guardian_allowed and settings.slack >= 0 and self._device is None and not device
                 self._guard.prepare(wanted and usable)
 

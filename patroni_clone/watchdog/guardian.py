@@ -2,7 +2,7 @@
 
 The daemon starts this file as a program before a promotion: `python -I -S guardian.py DATA_DIRECTORY SERVER_PROGRAM`.
 From then on, the guardian is independent of the daemon. It sleeps until a deadline that the daemon keeps moving
-forward. It imports as little as possible, and only from the standard library.
+forward. It imports as little as possible, and of this package only `system/pidfd.py`.
 
 Starting Python takes most of the time, so the daemon may start the process in advance. The process does nothing until
 it has read one byte from standard input, and it exits if standard input is closed first.
@@ -40,6 +40,13 @@ import struct
 import sys
 import time
 
+if __name__ != "__main__":
+    from ..system import pidfd
+else:
+    sys.path.append(os.path.join(os.path.dirname(sys.argv[0]), os.pardir, "system"))
+    pidfd = __import__("pidfd")
+    pidfd.failure()  # This loads what a kill needs while the disk still responds.
+
 FILE = "patroni.guardian"
 MAGIC = b"guardian"
 HEAD = struct.Struct("8sqq")
@@ -58,7 +65,7 @@ class Server:
     def __init__(self, pid: int) -> None:
         """Raises OSError."""
         self.pid = pid
-        self.fd = os.pidfd_open(pid)
+        self.fd = pidfd.open_process(pid)
 
     def __del__(self) -> None:
         if hasattr(self, "fd"):
@@ -66,7 +73,7 @@ class Server:
 
     def signal(self, number: int) -> bool:
         try:
-            signal.pidfd_send_signal(self.fd, number)
+            pidfd.send_signal(self.fd, number)
         except OSError:
             return False
         return True

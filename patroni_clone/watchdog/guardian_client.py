@@ -14,7 +14,7 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from ..system import helper, journal
+from ..system import helper, journal, pidfd
 from ..system.files import memory_file
 from ..system.log_once import LogOnce
 from . import guardian
@@ -52,6 +52,8 @@ class Guard:
         self._unreaped: list[subprocess.Popen[bytes]] = []
         self._retry_at = 0.0
         self._executing = False
+        self.failure = ""
+        """Why the last attempt to start a guardian has failed, until one is armed or none is needed."""
         self.deadline: float | None = None
         """The time at which the guardian fires, or None if no guardian is armed."""
 
@@ -87,7 +89,7 @@ class Guard:
             return False
         try:
             return self._adopt(descriptor)
-        except (OSError, ValueError, AttributeError) as error:
+        except (OSError, ValueError) as error:
             logger.warning("The running guardian of %s cannot be adopted: %s", self._data_dir, error)
             return False
         finally:
@@ -116,8 +118,8 @@ class Guard:
             return False
         try:
             self._start(deadline)
-        except (OSError, ValueError, AttributeError, subprocess.SubprocessError) as error:
-            self._retry_at = now + RETRY_SECONDS
+        except (OSError, ValueError, subprocess.SubprocessError) as error:
+            self._retry_at, self.failure = now + RETRY_SECONDS, str(error)
             self._forget()
             logger.warning(
                 "No guardian can be started for %s: %s. If this daemon dies, its server keeps accepting writes until "
@@ -125,7 +127,7 @@ class Guard:
                 *(self._data_dir, error, RETRY_SECONDS),
             )
             return False
-        self.deadline = deadline
+        self.deadline, self.failure = deadline, ""
         logger.info("Guardian (pid %d) is watching %s", self._read(guardian.PID), self._data_dir)
         return True
 
@@ -197,6 +199,7 @@ class Guard:
     def disarm(self) -> None:
         """Make the guardian exit without killing the server."""
         self._drop_spare()
+        self.failure = ""
         executed, self._executing = self._executing, False
         if self._memory is None:
             return
@@ -219,7 +222,7 @@ class Guard:
         (pid,) = guardian.PID[1].unpack_from(head, guardian.PID[0])
         self._memory = mmap.mmap(descriptor, guardian.SIZE)
         try:
-            self._pidfd = os.pidfd_open(pid)
+            self._pidfd = pidfd.open_process(pid)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self._map_shared_memory(pid, self._read(guardian.MEMORY))
@@ -243,7 +246,8 @@ class Guard:
                 os.close(descriptor)
 
     def _start(self, deadline: float) -> None:
-        os.close(os.pidfd_open(os.getpid()))  # Fail early without pidfds, because the guardian could kill nothing.
+        if failure := pidfd.failure():  # The guardian could kill nothing.
+            raise OSError(failure)
         fresh = f"{self._path}.new"
         with contextlib.suppress(FileNotFoundError):
             os.unlink(fresh)
@@ -277,7 +281,7 @@ class Guard:
             process.kill()
             process.wait(START_SECONDS)
             raise OSError(f"it did not become ready within {START_SECONDS:g} seconds (see the daemon's log)")
-        self._pidfd = os.pidfd_open(process.pid)
+        self._pidfd = pidfd.open_process(process.pid)
 
     def _spawn(self) -> subprocess.Popen[bytes]:
         descriptor = memory_file("guardian")
@@ -340,4 +344,4 @@ class Guard:
     def _send(self, number: signal.Signals) -> None:
         if self._pidfd is not None:
             with contextlib.suppress(OSError):
-                signal.pidfd_send_signal(self._pidfd, number)
+                pidfd.send_signal(self._pidfd, number)

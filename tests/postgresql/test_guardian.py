@@ -555,8 +555,31 @@ def test_a_system_without_pidfds_starts_no_guardian(
 ) -> None:
     """Such a guardian could kill nothing, and the daemon could neither move its deadline nor disarm it."""
     monkeypatch.delattr(os, "pidfd_open")
+    monkeypatch.setitem(sys.modules, "ctypes", None)
     before = set(psutil.Process().children())
     assert not guard.arm(time.monotonic() + TIMEOUT)
     assert "No guardian can be started" in caplog.text
     assert set(psutil.Process().children()) <= before
     assert not Path(unharmed.settings.data_dir, guardian.FILE).exists()
+    assert "pidfds cannot be used" in Watchdog({"driver": "guardian"}, Timing(), guard).fencing_failure()
+
+
+def test_guardian_kills_with_a_python_that_was_built_without_pidfds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(os, "pidfd_open")
+    monkeypatch.delattr("_signal.pidfd_send_signal")
+    removal = "import os, _signal; del os.pidfd_open, _signal.pidfd_send_signal"
+    python = tmp_path / "python"
+    python.write_text(f'#!/bin/sh\ncode=$5; shift 5; exec {sys.executable} -ISBc "{removal}$code" "$@"\n')
+    python.chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(python))
+    guard = Guard(str(tmp_path), "sleep")
+    with subprocess.Popen(["sleep", "120"], cwd=tmp_path) as server:
+        try:
+            assert guard.arm(time.monotonic() + 600)
+            guard.move(time.monotonic())
+            assert server.wait(60) == -signal.SIGKILL
+        finally:
+            guard.disarm()
+            server.kill()

@@ -26,6 +26,7 @@ import psutil
 from msgspec import Struct
 
 from ...domain.model import ServerSnapshot
+from ...system import pidfd
 from ...system.threads import start_thread
 from ..configuration.conninfo import parse_conninfo
 from ..server.connection import Connection, QueryError, run_once
@@ -132,8 +133,8 @@ class ReplicationMonitor:
         if self._receiver is not None and self._receiver[0] == pid:
             return
         self._unwatch()
-        with contextlib.suppress(OSError, AttributeError):  # The kernel or Python may lack pidfds.
-            self._receiver = pid, os.pidfd_open(pid)
+        with contextlib.suppress(OSError):  # The kernel may lack pidfds.
+            self._receiver = pid, pidfd.open_process(pid)
         self._received_since, self._accepted = time.monotonic(), False
 
     def _unwatch(self) -> None:

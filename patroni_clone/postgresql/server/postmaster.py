@@ -18,6 +18,7 @@ import psutil
 from msgspec import Struct
 
 from ...domain.timing import milliseconds
+from ...system import pidfd
 from ...system.threads import start_thread
 from .. import spawn as _spawn_program
 from .commands import kill_all, kill_tree, missing_program, run_short
@@ -94,10 +95,10 @@ class Postmaster:
         except psutil.Error as error:
             raise ProcessLookupError(str(error)) from None
         try:
-            self.fd = os.pidfd_open(pid)
+            self.fd = pidfd.open_process(pid)
         except ProcessLookupError:
             raise
-        except (OSError, AttributeError):
+        except OSError:
             logger.info("Process %d has no pidfd, so the daemon polls for its exit", pid)
 
     def __del__(self) -> None:
@@ -129,7 +130,7 @@ class Postmaster:
         if self.fd is None:
             return False
         try:
-            signal.pidfd_send_signal(self.fd, 0)
+            pidfd.send_signal(self.fd, 0)
         except ProcessLookupError:
             return True
         except OSError:
@@ -139,7 +140,7 @@ class Postmaster:
     def signal(self, number: signal.Signals) -> None:
         """Send a signal. Raises ProcessLookupError or PermissionError."""
         if self.fd is not None:
-            signal.pidfd_send_signal(self.fd, number)
+            pidfd.send_signal(self.fd, number)
         elif self._has_exited():
             raise ProcessLookupError(self.pid)
         else:
