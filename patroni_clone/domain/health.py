@@ -147,6 +147,8 @@ class Health(Struct, frozen=True):
     error: str = ""
     healing: bool = False
     """The server works again, but the probe has not yet succeeded often enough."""
+    wal_holders: tuple[str, ...] = ()
+    """The slots and settings that have retained WAL while the disk was full."""
 
     @property
     def why(self) -> str:

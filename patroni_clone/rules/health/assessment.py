@@ -35,6 +35,7 @@ from ...domain.health import (
     segment_fits,
 )
 from ...domain.model import PeerAnswer
+from ...domain.values import lookup
 from ..model import Observation
 from ..remote_cluster import remote
 from . import leader_changes
@@ -44,6 +45,7 @@ STAND_BACK_SECONDS = 600.0  # For this long after stepping down, a member is pro
 # The successor of a primary with a full disk needs this much free space on each disk.
 _AMPLE_SEGMENTS, _AMPLE_SHARE = 8, 0.02
 _RESERVE_SEGMENTS = 2
+_RETENTION = ("max_slot_wal_keep_size", "max_wal_size", "wal_keep_segments", "wal_keep_size")
 _FIRST_LOOK_SECONDS = 5.0
 
 
@@ -108,7 +110,8 @@ def health(obs: Observation) -> Health:
     before = obs.memory.faults.health
     explained = before.no_room and worst.trouble is Fault.CRASHES
     if before.unable and (explained or not worst.unable) and not _proved_again(obs, before):
-        return replace(before, healing=not before.no_room)
+        holders = {*before.wal_holders, *_wal_holders(obs)} if before.no_room else ()
+        return replace(before, healing=not before.no_room, wal_holders=tuple(sorted(holders)))
     return worst
 
 
@@ -154,16 +157,32 @@ def _proved_again(obs: Observation, before: Health) -> bool:
     tried = obs.vitals.tried.get(before.proof) if before.proof else None
     if tried is None or before.proof is None or not _applies(obs, before.proof):
         return True  # A standby commits nothing.
-    if before.no_room and not _has_disk_space(obs.vitals, before.proof):
+    if before.no_room and not _has_disk_space(obs, before):
         return False
     since = tried.row_since
     return tried.row >= _ROW and since is not None and obs.now - since >= _ROW_SECONDS
 
 
-def _has_disk_space(vitals: Vitals, probe: Probe) -> bool:
-    """Return True if the free space exceeds what deleting the ballast file has freed by more than one segment."""
-    disk_space = vitals.rooms.get("data" if probe is Probe.DATA else "wal")
-    return disk_space is None or disk_space.free > (_RESERVE_SEGMENTS + 1) * vitals.wal_segment
+def _has_disk_space(obs: Observation, before: Health) -> bool:
+    """Return True if the free space exceeds what deleting the ballast file has freed by more than one segment.
+
+    Only a primary's checkpoint removes WAL that is no longer retained. After the operator has released such WAL, the
+    space for a promotion is therefore enough."""
+    vitals = obs.vitals
+    disk_space = vitals.rooms.get("data" if before.proof is Probe.DATA else "wal")
+    if disk_space is None or disk_space.free > (_RESERVE_SEGMENTS + 1) * vitals.wal_segment:
+        return True
+    holders = _wal_holders(obs)
+    return bool(holders) and not holders.issuperset(before.wal_holders) and promotable(vitals)
+
+
+def _wal_holders(obs: Observation) -> set[str]:
+    """Return the slots and settings that retain WAL on a read-only leader, or nothing for any other server."""
+    if not (obs.owner and obs.memory.faults.read_only and obs.server.in_recovery):
+        return set()
+    old = obs.server.position - _RESERVE_SEGMENTS * obs.vitals.wal_segment
+    slots = {name for name, slot in obs.server.slots.items() if 0 < (slot.restart_lsn or 0) < old}
+    return slots | {f"{name}={lookup(obs.dynamic.data, f'postgresql.parameters.{name}')}" for name in _RETENTION}
 
 
 def full(vitals: Vitals) -> bool:
