@@ -18,7 +18,19 @@ from .domain.node import Node
 from .domain.parameter import Catalogue
 from .rest import manual
 from .rest.access import Access
-from .rest.endpoint import ACCESS, ALL_EVENTS, EVENTS, FORWARD, OPERATION, OVERVIEW, STATUS, STORE, Endpoint, Handler
+from .rest.endpoint import (
+    ACCESS,
+    ALL_EVENTS,
+    EVENTS,
+    FORWARD,
+    INSPECTION,
+    OPERATION,
+    OVERVIEW,
+    STATUS,
+    STORE,
+    Endpoint,
+    Handler,
+)
 from .rest.events import NO_EVENTS, EventSource, asks_all
 from .rest.feature import RestFeature
 from .rest.forward import Forwarder
@@ -102,6 +114,7 @@ class RestApi:
             EVENTS: WorkerPool("api-events", 1, limit=16, rare=True),
             ALL_EVENTS: WorkerPool("api-all-events", 2, limit=8, rare=True),
             OVERVIEW: self._handlers.reporter.pool,
+            INSPECTION: WorkerPool("api-inspection", 8, limit=16, rare=True),
             ACCESS: WorkerPool("api-access", 1, limit=32, rare=True),
         }
         self._server: HttpServer | None = None

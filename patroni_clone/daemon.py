@@ -333,6 +333,9 @@ class _Daemon:
         )
 
     def _make_rest(self) -> None:
+        from .inspector.collector import Inspector
+
+        inspect = Inspector(self._loop, self._config, self._dcs, self._server.runtime, self._watchdog).inspect
         effective = self._config.effective
         self._survey = Survey(effective, str(effective["scope"]))
 
@@ -350,7 +353,7 @@ class _Daemon:
             self._server.runtime.heartbeat.is_lost,
             features=features,
             events=EventSource(self._recorder.events, lambda: self._known_peers.addresses, self._recorder.incidents),
-            reporter=Reporter(self._loop, self._survey.ask, addresses, self._dcs.settings.group, contributors),
+            reporter=Reporter(self._loop, self._survey.ask, addresses, self._dcs.settings.group, contributors, inspect),
         )
 
     def _follow_data_directory(self) -> None:

@@ -41,7 +41,7 @@ from .rules.memory.rewind_memory import Rewind
 from .rules.model import Observation
 from .rules.reason_codes import Code
 from .rules.replication import readers, slots
-from .rules.reporting import incident_reports, status, story, vetoes
+from .rules.reporting import incident_reports, status, story, timers, vetoes
 from .rules.reporting.member_key import record
 from .rules.steps import Decision, Demote, Reason, done
 
@@ -478,7 +478,7 @@ class HaLoop:
         snapshot, action = obs.server if obs else ServerSnapshot(), self._action.current
         pg_state, role = self._parts.server.current()
         with self._changed:
-            self._published = replace(
+            status = replace(
                 self._published,
                 serial=self._published.serial + 1,
                 published_at=self._parts.runtime.monotonic(),
@@ -507,6 +507,7 @@ class HaLoop:
                 vetoes=self._vetoes,
                 diverged=obs is not None and readers.shows_lost_commits(replace(obs, memory=state.memory)),
             )
+            self._published = replace(status, timers=timers.advance(status))
             if self._awaiting_change:
                 self._changed.notify_all()
 

@@ -25,7 +25,17 @@ from patroni_clone.features.backup.verify import attachments as verify_rest
 from patroni_clone.features.poolers import rest as poolers_rest
 from patroni_clone.features.upgrade import rest as upgrade_rest
 from patroni_clone.rest import schemas
-from patroni_clone.rest.endpoint import ACCESS, EVENTS, FORWARD, OPERATION, OVERVIEW, STATUS, STORE, Endpoint
+from patroni_clone.rest.endpoint import (
+    ACCESS,
+    EVENTS,
+    FORWARD,
+    INSPECTION,
+    OPERATION,
+    OVERVIEW,
+    STATUS,
+    STORE,
+    Endpoint,
+)
 from patroni_clone.rest.routes import endpoints
 from patroni_clone.scripts import barman, raft_controller, wale_restore
 from patroni_clone.simulate import __main__ as simulate
@@ -122,6 +132,7 @@ def environment() -> Iterator[str]:
 LANES = {
     ACCESS: "responds from the daemon's memory",
     None: "responds from the daemon's memory",
+    INSPECTION: "queries the local server and the DCS servers",
     OVERVIEW: "queries the other members",
     EVENTS: "reads the decision log",
     STATUS: "may query the local server",

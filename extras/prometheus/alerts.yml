@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The daemon on {{ $labels.instance }} does not respond"
-          description: "PostgreSQL on that machine is not supervised. Check `systemctl status patroni` and its log."
+          description: "PostgreSQL on that machine is not supervised. Check its service or pod, and read its log."
 
       - alert: PatroniNoLeader
         # This also fires if no daemon responds, for any cluster that existed within the last day.
@@ -30,6 +30,46 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} is degraded"
           description: "It has a primary, but may not survive a failure. `patronictl status {{ $labels.scope }}` shows the cause and the remedy."
+
+      - alert: PatroniCommitsWait
+        expr: patroni_commit_wait_seconds > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Commits on {{ $labels.name }} ({{ $labels.scope }}) do not return"
+          description: "`patronictl status {{ $labels.scope }}` names the synchronous standby that is late or missing."
+
+      - alert: PatroniDcsServerDown
+        expr: min by (scope) (patroni_dcs_server_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A DCS server of {{ $labels.scope }} is unavailable"
+          description: "The next failure may stop the cluster. `patronictl status {{ $labels.scope }}` names the server."
+
+      - alert: PatroniDcsQuota
+        expr: max by (scope) (patroni_dcs_quota_ratio) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The etcd of {{ $labels.scope }} is nearly full"
+          description: "Compact and defragment it, because a full etcd refuses writes."
+
+      - alert: PatroniCertificateExpires
+        expr: min by (scope) (patroni_certificate_expiry) < time() + 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.scope }} expires within 14 days"
+          description: "`patronictl status {{ $labels.scope }}` names it. In a cluster from setup, use `patronictl setup renew`."
+
+      - alert: PatroniCheckFails
+        expr: patroni_failed_checks + patroni_unfenced > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) is not ready for a failover"
+          description: "`patronictl status {{ $labels.scope }}` shows the cause and the remedy."
 
       - alert: PatroniTwoPrimaries
         expr: sum by (scope) (patroni_primary) > 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
@@ -47,11 +48,17 @@ _FIRST_TRY = Timing(retry_timeout=3)
 
 def run(session: Session, name: str | None, group: int | None, output: str) -> int:
     """Print the overall state, and return the exit status."""
+    dcs_log = logging.getLogger("patroni_clone.dcs")
+    level = dcs_log.level
+    if not dcs_log.isEnabledFor(logging.INFO):
+        dcs_log.setLevel(logging.ERROR)  # The report names the servers that have failed.
     try:
         result = _overview(session, name, group)
     except click.ClickException as error:
         error.show()
         return UNKNOWN
+    finally:
+        dcs_log.setLevel(level)
     if output == "pretty":
         click.echo(as_text(result))
     else:
@@ -81,7 +88,9 @@ def _try(session: Session, name: str | None, group: int | None, *, final: bool) 
         findings = tuple(configuration(cluster, citus=number is not None)) if cluster.initialized else ()
         wall = datetime.now(UTC)
         added = [feature.overview(cluster, wall.timestamp()) for feature in session.features]
-        return Evidence(scope, _OBSERVER, cluster, wall, (), "", addresses, findings, number, added)
+        return Evidence(
+            scope, _OBSERVER, cluster, wall, (), "", addresses, findings, number, added, "kubernetes" in session.config
+        )
 
     default = session.citus_group if group is None else group
     members = _MembersWithoutDcs(session, evidence(default, Cluster()))

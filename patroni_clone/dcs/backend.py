@@ -13,6 +13,7 @@ from msgspec import Struct, field
 
 from ..config.section import default_of
 from ..domain.cluster import Leader, RawKey, only_moved
+from ..domain.inspection import DcsServer
 from ..domain.timing import Timing
 from .errors import DcsConfigError
 
@@ -107,6 +108,10 @@ class Backend(ABC):
     @abstractmethod
     def close(self) -> None:
         """Stop watching, and free connections and threads. The lease is left to expire, so its keys stay until then."""
+
+    def probe_servers(self, seconds: float) -> Sequence[DcsServer]:
+        """Test each server of the DCS on a new connection. Return none if an agent or an API server hides them."""
+        return ()
 
     def set_timing(self, timing: Timing) -> None:
         """Apply a new ttl, loop_wait and retry_timeout. A new ttl takes effect with a new lease, and no key is lost."""

@@ -8,8 +8,10 @@ from enum import IntEnum
 from typing import Any, Literal
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from .cluster import Cluster
+from .inspection import Inspection
 from .member import Member
 from .member_status import MemberStatus, read_status
 
@@ -54,6 +56,8 @@ class CheckResult(Struct, frozen=True):
     """This warning makes the cluster degraded, as every error does."""
     login_effect: bool = False
     """A refused login has this effect, so the result adds nothing if that cause is reported."""
+    transient: bool = False
+    """Every switchover or rejoin causes this for a moment, so it is an error only if it lasts."""
 
     def remedy_for(self, cluster: str) -> str:
         """Return the remedy with `cluster` in place of the word CLUSTER, which may also be part of a member's name."""
@@ -79,6 +83,11 @@ def degrading(check: str, text: str, remedy: str, member: str | None = None) -> 
 
 def error(check: str, text: str, remedy: str, member: str | None = None, *, login_effect: bool = False) -> CheckResult:
     return CheckResult(Severity.ERROR, check, text, remedy, member, login_effect=login_effect)
+
+
+def transient(result: CheckResult) -> CheckResult:
+    """Mark an error as one that is expected while members change their roles."""
+    return replace(result, transient=True)
 
 
 class Contribution(Struct, frozen=True):
@@ -139,6 +148,7 @@ class MemberFacts(Struct, frozen=True):
     """The daemon responds, but has not reached the DCS since it started, so it has no status."""
     password_refused: bool = False
     """The REST API rejects the password that the client is configured with."""
+    inspection: Inspection = Inspection()
 
     @property
     def name(self) -> str:

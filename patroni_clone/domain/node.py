@@ -12,6 +12,7 @@ from msgspec import Struct, field
 from .cluster import Cluster, Member
 from .dynamic import Dynamic
 from .health import Health, Outlook, Vitals
+from .inspection import Timers
 from .model import Consent, FailsafePing, PeerAnswer, ServerSnapshot
 from .parameter import Catalogue
 from .tags import Tags
@@ -75,6 +76,7 @@ class NodeStatus(Struct, frozen=True):
     """Why this member did not acquire the free leader lock in the last cycle, as messages by reason code."""
     failover_from: str = ""
     """The former primary, if this daemon has promoted its server in an automatic failover."""
+    timers: Timers = Timers()
 
     def is_leader(self, now: float) -> bool:
         """Return True while this member's lease on the leader lock has not expired."""

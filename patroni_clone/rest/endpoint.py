@@ -24,6 +24,8 @@ EVENTS, ALL_EVENTS = "events", "all events"
 two members that ask each other do not wait for each other."""
 OVERVIEW = "overview"
 """The pool with the one thread that computes the overall state."""
+INSPECTION = "inspection"
+"""The pool that waits for this member's checks. The overall state calls it, so they cannot share a thread."""
 ACCESS = "access"
 """The pool that only checks access. That may resolve names, and must work while PostgreSQL or the DCS hangs."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 
 from msgspec.structs import replace
@@ -12,6 +12,7 @@ from ..dcs import DcsError
 from ..domain.cluster import Cluster, Failover
 from ..domain.dynamic import Dynamic
 from ..domain.health import PLACES
+from ..domain.inspection import Inspection
 from ..domain.model import PeerAnswer
 from ..domain.node import Node, NodeStatus
 from ..domain.python310 import UTC
@@ -41,7 +42,13 @@ def _request(query: Mapping[str, str]) -> Failover | None:
     return Failover(leader if action == "switchover" else None, candidate, site=site)
 
 
-def explain(query: Mapping[str, str], node: Node, *, features: Iterable[AwaitedLines]) -> Explanation:
+def explain(
+    query: Mapping[str, str],
+    node: Node,
+    *,
+    features: Iterable[AwaitedLines],
+    inspect: Callable[[], Inspection] = Inspection,
+) -> Explanation:
     """Explain the cluster as this member sees it, even while the DCS is unreachable.
 
     Raises a Reply with status 503 if the member has never been able to read the cluster state.
@@ -56,7 +63,9 @@ def explain(query: Mapping[str, str], node: Node, *, features: Iterable[AwaitedL
             cluster, age, silent = node.fresh_cluster(), 0.0, False
         except DcsError as error:
             refuse(503, f"{status.name} has not read the cluster state yet, because the DCS is unreachable: {error}")
-    return explain_view(node, cluster, status.dynamic, request, age=age, silent=silent, features=features)
+    return explain_view(
+        node, cluster, status.dynamic, request, age=age, silent=silent, features=features, inspect=inspect
+    )
 
 
 def describe_crashes(status: NodeStatus) -> tuple[str, ...]:
@@ -90,6 +99,7 @@ def explain_view(
     age: float = 0.0,
     silent: bool = False,
     features: Iterable[AwaitedLines],
+    inspect: Callable[[], Inspection] = Inspection,
 ) -> Explanation:
     """Query the other members once, and explain this view of the cluster, which was read `age` seconds ago."""
     status, now = node.status(), time.monotonic()
@@ -118,5 +128,6 @@ def explain_view(
         decided=status.message,
         published_age=None if since is None else now - since,
         trouble=(*describe_faults(status, now), *describe_crashes(status), *connection_limit),
+        inspection=Inspection() if request or silent else inspect(),
     )
     return replace(explained(facts, features=features), sites=site_loss.outcomes(facts))

@@ -131,7 +131,8 @@ class Handlers:
         if facts.silent:
             return text(503, "the HA loop has stopped publishing its status")
         sources = [feature.metrics for feature in self._features]
-        return Response(200, metrics(facts, features=sources, state=self._overall_state()).encode(), "text/plain")
+        body = metrics(facts, features=sources, state=self._overall_state(), inspection=self.reporter.last_inspection())
+        return Response(200, body.encode(), "text/plain")
 
     def failsafe_members(self, request: HttpRequest) -> Response:
         view = self.node.status().cluster  # Even an old view is used, because this key matters when the DCS is down.
@@ -175,7 +176,11 @@ class Handlers:
 
     def explain(self, request: HttpRequest) -> Response:
         awaited = [feature.awaited for feature in self._features]
-        return json_response(200, explain(request.query, self.node, features=awaited).document())
+        found = explain(request.query, self.node, features=awaited, inspect=self.reporter.inspect)
+        return json_response(200, found.document())
+
+    def inspection(self, request: HttpRequest) -> Response:
+        return json_response(200, to_builtins(self.reporter.inspect()))
 
     def events(self, request: HttpRequest) -> Response:
         return events.answer(request, self.node, self._event_source, self._client_for)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 
 from .. import RELEASE, __version__
+from ..domain.inspection import Inspection
 from ..domain.model import PgState, Role
 from ..rules.reporting.overview import State
 from .status import Facts
@@ -19,7 +20,9 @@ Labelled = tuple[str, str, str, str, Mapping[str, float]]
 MetricSource = Callable[[Facts], Iterable[Metric]]
 
 
-def metrics(facts: Facts, *, features: Iterable[MetricSource], state: State | None = None) -> str:
+def metrics(
+    facts: Facts, *, features: Iterable[MetricSource], state: State | None = None, inspection: Inspection | None = None
+) -> str:
     """Return all samples of this member, followed by a line feed. `state` is the overall state, if it is known."""
     status = facts.status
     labels = f'{{scope="{_escaped(status.scope)}",name="{_escaped(status.name)}"}}'
@@ -31,7 +34,7 @@ def metrics(facts: Facts, *, features: Iterable[MetricSource], state: State | No
             lines.append(f"# Values: {_STATES}")
         lines.append(f"# TYPE patroni_{name} {kind}")
         lines.append(f"patroni_{name}{labels} {int(value) if isinstance(value, bool) else value}")
-    for name, kind, help_text, label, values in (*_overall(state), *_health(facts)):
+    for name, kind, help_text, label, values in (*_overall(state), *_health(facts), *_inspected(inspection)):
         lines += [f"# HELP patroni_{name} {help_text}", f"# TYPE patroni_{name} {kind}"]
         for key, number in values.items():
             more = f',{label}="{_escaped(key)}"}}' if label else "}"
@@ -114,6 +117,27 @@ def _overall(state: State | None) -> Iterator[Labelled]:
         # A label value has no space, because simple programs split a sample at spaces.
         samples = {each.name.lower(): int(each is state) for each in State}
         yield "cluster_state", "gauge", "1 for the cluster's current state, 0 for the other states.", "state", samples
+
+
+def _inspected(found: Inspection | None) -> Iterator[Labelled]:
+    if found is None:
+        return
+    wait = {"": found.commit_wait.seconds if found.commit_wait else 0}
+    yield "commit_wait_seconds", "gauge", "Time for which commits have been waiting for a standby, or 0.", "", wait
+    yield (
+        "unfenced",
+        "gauge",
+        "1 if the guardian is needed but cannot run, else 0.",
+        "",
+        {"": int(bool(found.unfenced))},
+    )
+    yield "failed_checks", "gauge", "Checks of patronictl doctor that this server fails.", "", {"": len(found.findings)}
+    if ends := {what.replace(" ", "_"): end for what, end in found.certificates.items()}:
+        yield "certificate_expiry", "gauge", "Unix time at which each certificate expires.", "certificate", ends
+    if up := {server.address: int(not server.error) for server in found.dcs_servers}:
+        yield "dcs_server_up", "gauge", "1 if this member can use the DCS server, else 0.", "server", up
+    if used := {server.address: round(server.size / server.quota, 3) for server in found.dcs_servers if server.quota}:
+        yield "dcs_quota_ratio", "gauge", "Fraction of its quota that each etcd server uses.", "server", used
 
 
 def _health(facts: Facts) -> Iterator[Labelled]:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from ..config.diagnosis import configuration
 from ..domain.cluster import Cluster, Member
 from ..domain.diagnosis import Contributor, MemberFacts
+from ..domain.inspection import Inspection
 from ..domain.node import Node
 from ..domain.python310 import UTC
 from ..rules.reporting.overview import Evidence, Overview, State, members_to_ask, overview
@@ -24,13 +25,15 @@ SHARED_SECONDS = 1.0
 """A result is reused for this long, so that any number of clients cause at most one round of requests a second."""
 METRIC_SECONDS = 120.0
 """The metric does not show an older result."""
+_INSPECTION_SECONDS = 600.0  # This exceeds any useful scrape interval.
 
 
 class Reporter:
     """Computes the overall state as this member sees it. The members are asked only when a client wants to know.
 
     `addresses` returns the `api_url` of the members that this daemon remembers. Without `ask`, the members are judged
-    by their keys. `group` is the Citus group, and `contributors` are those of the features.
+    by their keys. `group` is the Citus group, and `contributors` are those of the features. `inspect` runs
+    this member's own checks, and may take two seconds.
     """
 
     def __init__(
@@ -40,7 +43,9 @@ class Reporter:
         addresses: Callable[[], Mapping[str, str]] = dict,
         group: int | None = None,
         contributors: Sequence[Contributor] = (),
+        inspect: Callable[[], Inspection] = Inspection,
     ) -> None:
+        self._inspect, self._inspected = inspect, (float("-inf"), Inspection())
         self._contributors = contributors
         self._node, self._ask, self._addresses, self._group = node, ask, addresses, group
         self.pool = WorkerPool("api-overview", 1, limit=2, rare=True)
@@ -48,6 +53,17 @@ class Reporter:
         self._last: tuple[float, Overview] | None = None
         self._basis: object = None
         self._refreshing = False
+
+    def inspect(self) -> Inspection:
+        """Run this member's own checks. Any worker thread may call this."""
+        found = self._inspect()
+        self._inspected = time.monotonic(), found
+        return found
+
+    def last_inspection(self) -> Inspection | None:
+        """Return a recent result of `inspect` without waiting. Each call of `state` causes a new one."""
+        at, found = self._inspected
+        return found if time.monotonic() < at + _INSPECTION_SECONDS else None
 
     def current(self) -> Overview:
         """Ask the members, unless that has just been done, and return the result."""
@@ -106,7 +122,7 @@ class Reporter:
         status = self._node.status()
         if facts.name != status.name or facts.status is not None:
             return facts
-        return MemberFacts(facts.member, Facts(status, time.monotonic()).document())
+        return MemberFacts(facts.member, Facts(status, time.monotonic()).document(), inspection=self.inspect())
 
 
 def _basis(evidence: Evidence) -> object:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 
 from . import schemas as s
-from .endpoint import ACCESS, EVENTS, OPERATION, OVERVIEW, STATUS, STORE, Answer, Body, Endpoint, text
+from .endpoint import ACCESS, EVENTS, INSPECTION, OPERATION, OVERVIEW, STATUS, STORE, Answer, Body, Endpoint, text
 from .handlers import Handlers
 from .http import Response, json_response
 from .manual import REMARKS
@@ -69,6 +69,10 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     Endpoint(
         "GET", "/overview", Handlers.overview, "The overall state of the cluster, with its problems and their remedies",
         OVERVIEW, shared=True, answers={200: Answer("the state, even while the DCS is unreachable", s.OVERVIEW)},
+    ),
+    Endpoint(
+        "GET", "/inspection", Handlers.inspection, "The evidence that this member adds to the overall state",
+        INSPECTION, answers={200: Answer("the results of its checks", s.OBJECT)},
     ),
     Endpoint(
         "GET", "/access", Handlers.access, "Test the client's password and address without changing anything",

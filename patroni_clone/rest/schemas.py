@@ -131,7 +131,8 @@ _OVERVIEW = {
     "problems": {"type": "array", "items": object_of(_PROBLEM, *_PROBLEM)},
     "members": {"type": "array", "items": object_of(_MEMBER_STATE, *_MEMBER_STATE)},
 }
-OVERVIEW = object_of({**_OVERVIEW, "notes": {"type": "array", "items": TEXT}, "advice": TEXT}, *_OVERVIEW)
+_OUTAGE = {"resume_seconds": {"type": "integer"}, "commits_wait": {"type": "boolean"}}
+OVERVIEW = object_of({**_OVERVIEW, **_OUTAGE, "notes": {"type": "array", "items": TEXT}, "advice": TEXT}, *_OVERVIEW)
 HISTORY: Schema = {"type": "array", "items": {"type": "array", "minItems": 3, "maxItems": 5}}
 
 TEXTS: Schema = {"type": "array", "items": {"type": "string"}}

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from ..domain.cluster import Member
 from ..domain.diagnosis import MemberFacts, wrong_member_message
+from ..domain.inspection import Inspection, read_inspection
 from ..domain.member_status import MemberStatus
 from ..domain.timing import Deadline
 from .httpclient import WRONG_PASSWORD, ApiClient, ApiUnreachable, Response, endpoint_url
@@ -25,6 +26,7 @@ REQUEST_SECONDS = 2.0
 ROUND_SECONDS = 3.0
 """The limit for all requests together. It also covers a name server that does not respond."""
 _THREADS = 32
+_UNINSPECTED = Inspection(unchecked=("commits", "certificates", "DCS servers"))
 
 
 class Survey:
@@ -92,7 +94,12 @@ class Survey:
             yield (facts := replace(facts, status=status or facts.status))
             if status and status.state != "unknown":
                 remarks = get("remarks").json()  # Patroni returns its status for a path that it does not know.
-                yield replace(facts, remarks=[str(text) for text in remarks] if isinstance(remarks, list) else ())
+                facts = replace(facts, remarks=[str(text) for text in remarks] if isinstance(remarks, list) else ())
+            if facts.reported.release:
+                yield replace(facts, inspection=_UNINSPECTED)
+                document = get("inspection").json()
+                facts = replace(facts, inspection=read_inspection(document) if document is not None else _UNINSPECTED)
+            yield facts
 
     def _read(self, member: Member, answer: Response) -> MemberFacts:
         status = MemberStatus(answer.json())

@@ -11,6 +11,7 @@ import click
 from msgspec.structs import replace
 
 from ...rules.replication import slot_copies
+from ...rules.reporting import threats
 from ..check import server_catalogue
 from ..members import dynamic
 from ..session import Session, with_group
@@ -66,6 +67,8 @@ def examine(session: Session, name: str | None, group: int | None) -> Iterator[C
     facts = collect(session, cluster, known, dcs.name)
     delays = {f.name: f.delay for f in facts}
     yield from cluster_checks.replication(with_current_status(cluster, facts), delays, features=session.features)
+    yield from threats.commits(cluster, facts)
+    yield from threats.dcs_servers(facts)
     yield from members.examine(facts, settings)
     yield from members.disk_space(facts, cluster.leader_name)
     yield from members.clocks({f.name: f.clock for f in facts if f.clock})

@@ -14,13 +14,14 @@ from typing import Any
 from ...config.keys.stores import WITH_CERTIFICATE
 from ...config.schema import lookup
 from ...domain.python310 import UTC
+from ...rules.reporting.threats import RENEW
 from . import tls
 from .results import CheckResult, error, hint, ok, warning
 
 _FREE_WARNING, _FREE_ERROR = 0.10, 0.05
 _DAYS_WARNING, _DAYS_ERROR = 30, 7
 _TLS_REMEDY = "Unless the network is trusted, configure certificates. The manual describes this under Security"
-_CERTIFICATES = (
+CERTIFICATES = (
     *("restapi.certfile", "ctl.certfile", *(f"{dcs}.cert" for dcs in WITH_CERTIFICATE)),
     *(f"postgresql.authentication.{who}.sslcert" for who in ("superuser", "replication", "rewind")),
 )
@@ -38,7 +39,7 @@ def examine(config: Mapping[str, Any]) -> Iterator[CheckResult]:
             "was not checked, because no member runs here",
             "Run doctor on each member, with the daemon's file",
         )
-    for path in _CERTIFICATES:
+    for path in CERTIFICATES:
         file = lookup(config, path)
         if isinstance(file, str) and file:
             found = certificate(f"{path} {file}", partial(tls.file_expiry_time, file))
@@ -79,7 +80,7 @@ def _watchdog(config: Mapping[str, Any]) -> Iterator[CheckResult]:
         yield hint("watchdog", "it is off, so a primary keeps accepting writes if its daemon hangs", remedy)
         return
     if str(lookup(config, "watchdog.driver") or "default").lower() == "guardian":
-        yield ok("watchdog", "the guardian process is used as the watchdog")
+        yield ok("watchdog", "the guardian process is configured as the watchdog")
         return
     device = str(lookup(config, "watchdog.device") or "/dev/watchdog")
     if os.access(device, os.W_OK):
@@ -92,7 +93,7 @@ def _watchdog(config: Mapping[str, Any]) -> Iterator[CheckResult]:
     if mode.startswith("require"):
         yield error("watchdog", f"{device} {why}. The watchdog is required, so this member cannot be promoted", remedy)
     else:
-        text = f"{device} {why}, so the guardian process is used. It cannot stop a primary if the whole machine hangs"
+        text = f"{device} {why}, so the guardian must replace it. It cannot stop a primary if the whole machine hangs"
         yield hint("watchdog", text, remedy)
 
 
@@ -114,7 +115,7 @@ def certificate(what: str, end_of: Callable[[], datetime | None], member: str | 
         return hint("TLS", f"{what} does not use TLS, so its traffic is not encrypted", _TLS_REMEDY, member)
     left = end - datetime.now(UTC)
     text = f"{what}: the certificate {'expired' if left < timedelta(0) else 'expires'} on {end:%Y-%m-%d %H:%M} UTC"
-    remedy = "Renew the certificate, and run: patronictl reload CLUSTER"
+    remedy = RENEW
     if left < timedelta(0):
         return error("TLS", text, remedy, member)
     if left < timedelta(days=_DAYS_WARNING):

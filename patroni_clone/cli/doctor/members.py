@@ -10,6 +10,7 @@ from ... import RELEASE
 from ...domain.dynamic import Dynamic
 from ...domain.member_status import MemberStatus
 from ...domain.values import format_major, format_version
+from ...rules.reporting import threats
 from ...rules.reporting.checks import CLOCK_SECONDS, daemon_state, disk_space, remarks
 from ...system.worker_pool import map_in_parallel
 from . import tls
@@ -49,6 +50,8 @@ def _member(facts: MemberFacts, settings: Dynamic) -> Iterator[CheckResult]:
     else:
         yield ok("REST API", "responds, and refuses changes without a password", name)
     yield from daemon_state(facts, settings)
+    yield from threats.fencing(facts)
+    yield from threats.certificates(facts, facts.asked_at)
 
 
 def _certificates(facts: MemberFacts) -> list[CheckResult]:

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 from typing import Any
 
 from ...config.schema import lookup
+from ...domain.diagnosis import MemberFacts, ServerFacts
 from ...domain.dynamic import Dynamic
 from ...domain.values import is_true, slot_name, sockets_inside
 from ...postgresql.server.settings import Credentials, local_host
 from . import extensions, refusals
-from .facts import MemberFacts, ServerFacts
 from .hba import REPLICATION, Client, Rule, is_admitted, resolve
 from .results import CheckResult, error, hint, ok, warning
 

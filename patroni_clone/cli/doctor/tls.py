@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
@@ -56,12 +58,21 @@ def file_expiry_time(path: str) -> datetime:
     return expiry_time(ssl.PEM_cert_to_DER_cert(text[begin:end] + "-----END CERTIFICATE-----"))
 
 
+def ca_expiry_time(path: str) -> datetime:
+    """Return when the last certificate in a PEM file expires, because a bundle may keep CAs that are no longer used.
+
+    Raises OSError or ValueError."""
+    text = Path(path).read_text(encoding="ascii", errors="replace")
+    blocks = re.findall("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----", text)
+    return max(expiry_time(ssl.PEM_cert_to_DER_cert(block)) for block in blocks)
+
+
 def server_expiry_time(host: str, port: int, *, postgresql: bool = False) -> datetime | None:
     """Return the expiry time of a server's certificate, without verifying it, or None if PostgreSQL offers no TLS.
 
     Raises ValueError, or OSError, which includes a failed handshake.
     """
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     with socket.create_connection((host, port), SECONDS) as plain:
@@ -71,6 +82,8 @@ def server_expiry_time(host: str, port: int, *, postgresql: bool = False) -> dat
                 return None
         with context.wrap_socket(plain, server_hostname=host) as wrapped:
             certificate = wrapped.getpeercert(binary_form=True)
+            with suppress(OSError):
+                wrapped.unwrap()  # PostgreSQL would log an abrupt end.
     if certificate is None:
         raise ValueError("the server presented no certificate")
     if postgresql and b"citus-auto-ssl" in certificate:

@@ -10,12 +10,14 @@ from contextlib import AbstractContextManager, closing, contextmanager, nullcont
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 from ...domain import cluster as keys
+from ...domain.inspection import DcsServer
 from ...domain.timing import Timing
 from ...system.remarks import log_failure
 from ..backend import Backend, DcsSettings, OnChange
 from ..budget import Budget
 from ..errors import DcsConfigError, DcsError
 from ..reload_probe import ReloadProbe
+from . import probe
 from .endpoints import Endpoint, EtcdSettings
 from .servers import Servers
 from .watch_cache import WatchCache
@@ -105,6 +107,9 @@ class EtcdBackendBase(Backend, Generic[C, W]):
         self._client.close()
         if self._cache is not None:
             self._cache.close()
+
+    def probe_servers(self, seconds: float) -> Sequence[DcsServer]:
+        return probe.probe_servers(self._client.servers, seconds)
 
     def set_timing(self, timing: Timing) -> None:
         changed = timing.ttl != self.timing.ttl

@@ -121,6 +121,11 @@ class Servers:
         """The ID of the cluster in use. It is empty until a server has answered."""
         return self._cluster_id
 
+    @property
+    def advertised(self) -> frozenset[Endpoint]:
+        """The addresses in etcd's last list of its servers."""
+        return self._listed
+
     def known(self, seconds: float = _SRV_SECONDS) -> tuple[Endpoint, ...]:
         """Return all servers, with the preferred one first. If none is known, wait up to `seconds` for DNS."""
         if not self._known:

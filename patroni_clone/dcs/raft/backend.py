@@ -15,7 +15,9 @@ from typing import Any
 
 from ...domain import cluster as keys
 from ...domain.cluster import Cluster, Leader, RawKey
+from ...domain.inspection import DcsServer
 from ...domain.timing import Deadline, Timing
+from ...domain.values import split_host_port
 from ..backend import Backend, DcsSettings, Grant, OnChange, kind_of
 from ..errors import DcsError, Vacant
 from ..groups import KeysByGroup, split_by_group
@@ -94,6 +96,11 @@ class RaftBackend(Backend):
         self._node.settings = replace(self._node.settings, partner_addrs=wanted.partner_addrs)
         self._node.use_passwords(wanted)
         return ()
+
+    def probe_servers(self, seconds: float) -> Sequence[DcsServer]:
+        found = self.ask_voters(seconds)
+        errors = {address: "" if status.has_leader else "it has no leader" for address, status in found.answers.items()}
+        return [DcsServer(at, errors.get(at, "no answer"), (split_host_port(at)[0],)) for at in sorted(found.voters)]
 
     def ask_voters(self, seconds: float) -> Survey:
         """Return the status of all voters that answer within `seconds`."""

@@ -12,7 +12,7 @@ from datetime import datetime
 from msgspec.structs import replace
 
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, hint, ok, warning
+from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, hint, ok, transient, warning
 from ...domain.dynamic import Dynamic
 from ...domain.health import DISKS
 from ...domain.member import shortened
@@ -23,6 +23,8 @@ CLOCK_SECONDS = 2.0
 """A larger clock difference is reported, because scheduled operations follow the leader's clock."""
 OWN_CONFIGURATION, NOT_APPLIED = "own configuration", "not applied"
 """The checks whose texts are the members' own remarks, which are whole sentences."""
+COMMITS = "commits"
+"""The check whose results mean that no commit returns."""
 DCS_REMEDY = (
     "Start the DCS or restore its majority. If it is running, check the network, and the addresses, password and "
     "certificates in the DCS section of the configuration file"
@@ -31,6 +33,12 @@ DCS_REMEDY = (
 NOT_STREAMING, NO_RESPONSE = "does not stream", "gets no response from its PostgreSQL server"
 
 NEEDS_SYNCHRONOUS_STANDBY = "Wait for a standby that is rejoining, or start one that does not have the tag nosync"
+STRICT_WITHOUT_STANDBY = transient(
+    error(
+        "cluster", "commits wait, because strict synchronous mode has no synchronous standby", NEEDS_SYNCHRONOUS_STANDBY
+    )
+)
+_IN_PROGRESS = ("creating replica", "restarting", "starting", "stopping")
 _RESUME = "When the maintenance is finished, run: patronictl resume CLUSTER"
 _LOW_SPACE = 0.1  # The fraction of a disk below which free space is reported.
 _CURRENT = ("state", "timeline", "replication_state", "pending_restart", "pending_restart_reason")
@@ -83,7 +91,7 @@ def leadership(cluster: Cluster) -> Iterator[CheckResult]:
         remedy = "To see what keeps each standby from being promoted, run: patronictl explain CLUSTER"
         if settings.pause:
             remedy = f"No primary is elected while the cluster is paused. {_RESUME}"
-        yield error("cluster", "no member holds the leader lock", remedy)
+        yield transient(error("cluster", "no member holds the leader lock", remedy))
         return
     yield ok("cluster", f"{leader.name} holds the leader lock")
     yield from local_commits.findings(cluster)
@@ -91,11 +99,10 @@ def leadership(cluster: Cluster) -> Iterator[CheckResult]:
         remedy = "Read the log of its daemon, which does not publish its state"
         yield error("cluster", "holds the leader lock but has no member key", remedy, leader.name)
     if settings.synchronous_mode_strict and settings.synchronous_mode != "off" and not cluster.sync.voters:
-        text = "commits wait, because strict synchronous mode has no synchronous standby"
-        yield error("cluster", text, NEEDS_SYNCHRONOUS_STANDBY)
+        yield STRICT_WITHOUT_STANDBY
     if not any(m.name != leader.name and not m.tags.nofailover and m.running for m in cluster.members):
         remedy = "Add or start a standby that does not have the tag nofailover"
-        yield error("cluster", "no running standby could be promoted", remedy)
+        yield transient(error("cluster", "no running standby could be promoted", remedy))
 
 
 def server_state(cluster: Cluster, member: Member, delay: int = 0) -> Iterator[CheckResult]:
@@ -103,15 +110,16 @@ def server_state(cluster: Cluster, member: Member, delay: int = 0) -> Iterator[C
     name, leader = member.name, cluster.leader_member
     if member.state == "unknown":
         remedy = "Read the log of its daemon. All connections may be in use, or the superuser's password may be wrong"
-        yield error("members", NO_RESPONSE, remedy, name, login_effect=True)
+        yield transient(error("members", NO_RESPONSE, remedy, name, login_effect=True))
     elif not member.running:
         remedy = "Read the logs of its daemon and of PostgreSQL"
         if settings_of(cluster).pause and member.state in ("stopped", "crashed"):
             remedy = f"Its daemon does not start PostgreSQL while the cluster is paused. {_RESUME}"
-        elif leader is not None and leader.running and member.state != "creating replica":
+        elif leader is not None and leader.running and member.state not in _IN_PROGRESS:
             # Without a running leader, this member may have the only copy of the latest commits.
             remedy += f". As a last resort, run: patronictl reinit CLUSTER {name}"
-        yield error("members", f"is not running PostgreSQL (state: {member.state})", remedy, name)
+        result = error("members", f"is not running PostgreSQL (state: {member.state})", remedy, name)
+        yield transient(result) if member.state in (*_IN_PROGRESS, "stopped", "crashed") else result
     elif leader is not None and name != leader.name:
         yield from _standby(cluster, leader, member, delay)
     if member.data.get("pending_restart"):
@@ -141,14 +149,14 @@ def _standby(cluster: Cluster, leader: Member, member: Member, delay: int) -> It
             "replication line in the primary's pg_hba, and WAL that the primary has removed"
         )
         text = f"{NOT_STREAMING} ({member.replication_state or 'no WAL receiver'})"
-        yield error("members", text, remedy, name, login_effect=True)
+        yield transient(error("members", text, remedy, name, login_effect=True))
     if leader.timeline and member.timeline and member.timeline != leader.timeline:
         remedy = (
             "A delayed replica needs no action. Any other standby may have diverged, so read its log. As a last "
             f"resort, run: patronictl reinit CLUSTER {name}"
         )
         text = f"is on timeline {member.timeline}, but the leader is on timeline {leader.timeline}"
-        yield error("members", text, remedy, name)
+        yield transient(error("members", text, remedy, name))
     if lag := excessive_lag(cluster, member):
         remedy = "It cannot be promoted until it has caught up. Check its disk, its CPU load and the network"
         yield degrading("members", f"lags by {format_size(lag)}, more than maximum_lag_on_failover", remedy, name)

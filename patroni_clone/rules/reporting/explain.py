@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Cluster, Failover
 from ...domain.values import format_lsn, format_time
-from . import candidacy, risks
+from . import candidacy, risks, threats
 from .explanation import AwaitedLines, Candidacy, Explanation, Facts, Guarantees, text
 from .risks import POLL_SECONDS
 
@@ -131,6 +131,8 @@ def _awaited(facts: Facts, features: Iterable[AwaitedLines]) -> tuple[str, ...]:
         found += _awaited_leader(facts)
     if _commits_wait(facts):
         found.append("a synchronous standby. Until then commits wait, because synchronous_mode_strict is on")
+    elif wait := facts.inspection.commit_wait:
+        found.append(f"a synchronous standby. Until then {threats.describe_wait(cluster, wait)}")
     found += [line for lines in features for line in lines(facts)]
     request = cluster.failover
     if request is not None:

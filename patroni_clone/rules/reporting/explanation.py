@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from ...domain.cluster import Cluster, Failover
 from ...domain.dynamic import Dynamic
+from ...domain.inspection import Inspection
 from ...domain.model import PeerAnswer
 from ...domain.values import format_lsn, format_size
 from ..reason_codes import Code
@@ -44,6 +45,8 @@ class Facts(Struct, frozen=True):
     published_age: float | None = None
     trouble: tuple[str, ...] = ()
     """Why the server of `told_by` cannot serve, and what follows."""
+    inspection: Inspection = Inspection()
+    """The inspection of `told_by`."""
 
     def answer_of(self, name: str) -> PeerAnswer:
         """Return a member's answer, or an error if it was not asked."""
@@ -85,7 +88,7 @@ class Guarantees(Struct, frozen=True):
 
     * `loss_bytes`: the WAL that would be lost if the leader failed now, or through the request. It is 0 if no
       acknowledged commit would be lost, and None if the amount is unknown or no member could be promoted.
-    * `takeover_seconds`: the time until a failed leader has a successor, or None if it would have none.
+    * `takeover_seconds`: the time until a failed leader has a successor, or None if writes would not resume.
     * `outages`: how long each kind of failure would stop writes. It is empty if there would be no successor.
     """
 

@@ -10,12 +10,22 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ...domain.cluster import Cluster, Member
-from ...domain.diagnosis import CheckResult, Contribution, MemberFacts, Severity
+from ...domain.diagnosis import CheckResult, Contribution, MemberFacts, Severity, degrading
 from ...domain.model import PeerAnswer
 from ...domain.python310 import StrEnum
-from . import checks, explain, logins
+from . import checks, explain, logins, prognosis
 from .missing import missing_members
-from .problems import MISSING, UNREACHABLE, WAITING, Situation, find_problems, listed, replay_lag
+from .problems import (
+    MISSING,
+    UNREACHABLE,
+    WAITING,
+    Situation,
+    find_problems,
+    find_threats,
+    listed,
+    replay_lag,
+    waiting_commits,
+)
 
 
 class State(StrEnum):
@@ -38,6 +48,7 @@ class Evidence(Struct, frozen=True):
     * `findings`: the results of the checks of the dynamic configuration, which the rules cannot import.
     * `group`: the Citus group, which the commands in the remedies must name.
     * `contributions`: what the features add. They are ignored if the DCS is unreachable.
+    * `pods`: the observer knows that the members run in Kubernetes.
     """
 
     scope: str
@@ -50,6 +61,7 @@ class Evidence(Struct, frozen=True):
     findings: Sequence[CheckResult] = ()
     group: int | None = None
     contributions: Sequence[Contribution] = ()
+    pods: bool = False
 
 
 class Problem(Struct, frozen=True):
@@ -89,6 +101,10 @@ class Overview(Struct, frozen=True, omit_defaults=True):
     """Further sentences that are not problems, such as the age of the last backup."""
     advice: str = ""
     """Whether writes are down, and whether the operator must act. It is empty if there is nothing to add."""
+    resume_seconds: int | None = None
+    """Within this time the outage should end by itself. It is set only if `advice` says that no action is needed."""
+    commits_wait: bool = False
+    """The primary is running, but its commits do not return."""
 
 
 def members_to_ask(cluster: Cluster, addresses: Mapping[str, str]) -> list[Member]:
@@ -100,30 +116,33 @@ def overview(evidence: Evidence) -> Overview:
     """Return the overall state, its reason, the problems with the most serious first, and the members by name."""
     added = () if evidence.dcs_error else evidence.contributions
     now = _situation(evidence, {name: state for each in added for name, state in each.states.items()})
-    found = (*find_problems(now), *evidence.findings, *(problem for each in added for problem in each.problems))
-    results = [result for result in found if result.severity >= Severity.WARNING]
-    results.sort(key=lambda result: (-result.severity, not result.degrades))
+    state, reason, advice, seconds = _assess(now, evidence.wall, next((e.outage for e in added if e.outage), None))
+    results, waiting = _results(now, evidence, state), waiting_commits(now)
     arguments = shlex.quote(evidence.scope) + ("" if evidence.group is None else f" --group {evidence.group}")
-    problems = tuple(_problem(result, arguments) for result in results)
-    cause = _cause(results, problems)
-    state, reason = _without_dcs(now) if now.dcs_error else _with_dcs(now, cause, evidence.wall)
-    advice, outage = _advice(now, state), next((each.outage for each in added if each.outage), None)
-    if state in (State.FAILING_OVER, State.NO_PRIMARY) and outage:
-        state, reason, advice = State.FAILING_OVER, outage, _WRITES_DOWN
+    problems, waits = tuple(_problem(result, arguments) for result in results), bool(waiting)
+    if state in (State.HEALTHY, State.PAUSED) and not now.dcs_error:
+        cause = waiting[0].text if waiting and len(now.primaries) < 2 else _cause(results, problems)
+        state, reason = _with_dcs(now, cause, evidence.wall)
     group = evidence.group
     degraded = {problem.member for problem in problems if problem.degrades}
     degraded |= {m.name for m in now.cluster.members if _shown_state(now, m) == _NOT_STREAMING and not m.tags.nostream}
+    degraded |= set(now.primaries) if waits else set()
     members = tuple(
         MemberState(m.name, _role(now, m), _shown_state(now, m), m.name not in degraded, _lag(now, m), group)
         for m in sorted((*now.cluster.members, *now.missing), key=lambda m: m.name)
     )
     notes = tuple(note for each in added for note in each.notes)
-    return Overview(evidence.scope, state, _sentence(reason), problems, members, group, notes, advice)
+    notes += tuple(
+        f"{name} has not finished checking its {listed(facts.inspection.unchecked)}."
+        for name, facts in now.facts.items()
+        if facts.inspection.unchecked
+    )
+    return Overview(evidence.scope, state, _sentence(reason), problems, members, group, notes, advice, seconds, waits)
 
 
 def combined(groups: Sequence[Overview]) -> Overview:
     """Return the state of a whole Citus cluster, which is that of its worst group."""
-    worst = max(groups, key=lambda each: list(State).index(each.state))
+    worst = max(groups, key=lambda each: (list(State).index(each.state), each.commits_wait, not each.resume_seconds))
     if len(groups) == 1:
         return worst
     problems = [
@@ -135,7 +154,7 @@ def combined(groups: Sequence[Overview]) -> Overview:
     healthy = worst.state is State.HEALTHY
     reason = f"All {len(groups)} groups are healthy." if healthy else f"Group {worst.group}: {worst.reason}"
     members = tuple(member for each in groups for member in each.members)
-    return Overview(worst.scope, worst.state, reason, tuple(problems), members, advice=worst.advice)
+    return replace(worst, reason=reason, problems=tuple(problems), members=members, group=None, notes=())
 
 
 def _situation(evidence: Evidence, states: Mapping[str, str]) -> Situation:
@@ -156,10 +175,47 @@ def _situation(evidence: Evidence, states: Mapping[str, str]) -> Situation:
     known = {member.name for member in (*members, *missing)}
     view = Cluster(members=members) if evidence.dcs_error else replace(cluster, members=members)
     responses = {name: found for name, found in facts.items() if name in known}
-    return Situation(view, missing, responses, evidence.observer, evidence.dcs_error.rstrip("."), frozenset(states))
+    pods = evidence.pods or any(found.inspection.pod for found in evidence.facts)
+    error = evidence.dcs_error.rstrip(".")
+    return Situation(view, missing, responses, evidence.observer, error, frozenset(states), pods)
 
 
 # ---------------------------------------------------------------- the state
+
+
+def _assess(now: Situation, wall: datetime, outage: str | None) -> tuple[State, str, str, int | None]:
+    """Return the state apart from any problems, its reason, the advice, and the seconds until writes resume.
+
+    `outage` is the reason for which a feature has stopped the primary."""
+    state, reason = _without_dcs(now) if now.dcs_error else _with_dcs(now, None, wall)
+    if state in (State.FAILING_OVER, State.NO_PRIMARY) and outage:
+        return State.FAILING_OVER, outage, _WRITES_DOWN, None
+    if state is not State.FAILING_OVER:
+        return state, reason, _advice(now, state), None
+    leader = now.leader
+    expected = prognosis.of_failover(now, (leader.name,) if leader and leader.running else _successors(now, wall))
+    seconds, obstacle = expected.seconds, expected.obstacle.rstrip(".")
+    if not seconds:
+        action = f"Action is needed. Follow {_RUNBOOK}"
+        return State.NO_PRIMARY, _capitalized(obstacle, now), _advice(now, state, action), None
+    if obstacle:
+        return state, reason, _advice(now, state, f"Action may be needed, because {obstacle}."), None
+    action = f"No action is needed. The outage should end within {seconds} s."
+    return state, reason, _advice(now, state, action), seconds
+
+
+def _results(now: Situation, evidence: Evidence, state: State) -> list[CheckResult]:
+    """Return the warnings and errors, with the most serious first."""
+    added = () if now.dcs_error else (problem for each in evidence.contributions for problem in each.problems)
+    found = (*find_problems(now), *evidence.findings, *added, *find_threats(now, evidence.wall))
+    results = [result for result in found if result.severity >= Severity.WARNING]
+    sound = state is State.HEALTHY and not any(r.degrades or r.severity is Severity.ERROR for r in results)
+    if sound and now.facts and not _successors(now, evidence.wall):
+        remedy = "To see what keeps each standby from being promoted, run: patronictl explain CLUSTER"
+        results.append(degrading("cluster", "no running standby could be promoted", remedy))
+    if state is State.FAILING_OVER or now.leader_serves:
+        results = prognosis.excuse_transients(now, results, failing_over=state is State.FAILING_OVER)
+    return sorted(results, key=lambda result: (-result.severity, not result.degrades))
 
 
 def _cause(results: Sequence[CheckResult], problems: Sequence[Problem]) -> str | None:
@@ -271,20 +327,20 @@ def _without_dcs(now: Situation) -> tuple[State, str]:
 # ---------------------------------------------------------------- words
 
 _STANDBY, _NOT_STREAMING, _WRITES_DOWN = "standby_leader", "not streaming", "Writes are down."
+_RUNBOOK = 'the runbook "No standby is promoted" on the page "Incidents" of the manual.'
 
 
-def _advice(now: Situation, state: State) -> str:
+def _advice(now: Situation, state: State, action: str = "") -> str:
     """Return whether writes are down, and what the operator should do."""
     down = state in (State.FAILING_OVER, State.NO_PRIMARY) and not now.standby_cluster
     unseen = now.leader is not None and now.leader.state in (UNREACHABLE, MISSING, WAITING)
     writes = ("Writes are probably down." if unseen else _WRITES_DOWN) if down else ""
-    action = ""
+    if not down and waiting_commits(now):
+        writes = "Writes are blocked."
     if now.dcs_error:
         action = 'Follow the runbook "The DCS is down" on the page "Incidents" of the manual.'
-    elif state is State.FAILING_OVER:
-        action = "No action is needed."
     elif state is State.NO_PRIMARY and now.cluster.initialized:
-        action = 'If this lasts, follow the runbook "No standby is promoted" on the page "Incidents" of the manual.'
+        action = f"If this lasts, follow {_RUNBOOK}"
     return f"{writes} {action}".strip()
 
 

@@ -18,7 +18,7 @@ from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, warn
 from ...domain.member_status import MemberStatus
 from ...domain.values import format_size, format_time, slot_name
 from ..replication import slot_copies
-from . import checks, logins
+from . import checks, logins, threats
 
 UNREACHABLE, MISSING, WAITING = "unreachable", "missing", "waiting for DCS"
 """The states of a member whose server's state is unknown."""
@@ -26,6 +26,7 @@ UNREACHABLE, MISSING, WAITING = "unreachable", "missing", "waiting for DCS"
 _REPLAY_BYTES = 16 << 20  # A standby of a busy primary is often less than one WAL segment behind.
 _RETAINED_BYTES = 1 << 30
 _DAEMON_REMEDY = "Check its machine and its daemon (systemctl status patroni), start what is down, and read its log"
+_POD_REMEDY = "Check its pod and its node (kubectl describe pod), and read its log (kubectl logs)"
 _RECOVERY = (
     ". If the DCS of a cluster from patronictl setup is lost together with most members, run on the survivor: "
     "patronictl setup recover"
@@ -41,6 +42,7 @@ class Situation(Struct, frozen=True):
     * `observer`: the member that has collected the facts, or `patronictl`.
     * `dcs_error`: why the observer cannot read the DCS, or an empty string if it can.
     * `out_of_service`: the members whose server a feature controls, and reports on.
+    * `pods`: the members run in Kubernetes, so that the remedies differ.
     """
 
     cluster: Cluster
@@ -49,6 +51,7 @@ class Situation(Struct, frozen=True):
     observer: str
     dcs_error: str
     out_of_service: frozenset[str] = frozenset()
+    pods: bool = False
 
     def status(self, name: str) -> MemberStatus:
         """Return a member's status, which is empty if it has not responded."""
@@ -105,21 +108,40 @@ def find_problems(now: Situation) -> Iterator[CheckResult]:
     """Yield the results of all checks. Causes come before their effects."""
     yield from _dcs(now)
     yield from _primaries(now)
+    yield from waiting_commits(now)
     yield from checks.disk_space(list(now.facts.values()), now.cluster.leader_name)
     members = (*now.cluster.members, *now.missing)
     for member in sorted(members, key=lambda m: (m.name != now.cluster.leader_name, m.name)):
         yield from _member(now, member)
     if not now.dcs_error:
-        yield from checks.leadership(now.cluster)
         yield from slot_copies.problems(now.cluster, checks.settings_of(now.cluster))
+        yield from (result for result in checks.leadership(now.cluster) if result != checks.STRICT_WITHOUT_STANDBY)
         yield from _synchronous_standbys(now)
         yield from _slots(now)
+
+
+def waiting_commits(now: Situation) -> list[CheckResult]:
+    """Return why the commits on a running primary do not return, if that is so."""
+    if now.leader_serves and checks.STRICT_WITHOUT_STANDBY in checks.leadership(now.cluster):
+        return [checks.STRICT_WITHOUT_STANDBY]
+    return list(threats.commits(now.cluster, list(now.facts.values())))
+
+
+def find_threats(now: Situation, wall: datetime) -> Iterator[CheckResult]:
+    """Yield what the members' inspections show about the next failure."""
+    yield from threats.dcs_servers(list(now.facts.values()))
+    for facts in now.facts.values():
+        yield from threats.certificates(facts, wall.timestamp())
+        yield from threats.fencing(facts)
+        if facts.name not in now.out_of_service and not logins.reported(facts):
+            yield from threats.server_findings(facts)
 
 
 def _dcs(now: Situation) -> Iterator[CheckResult]:
     if now.dcs_error:
         silent = [name for name, facts in now.facts.items() if facts.status is None and not facts.waiting]
-        remedy = checks.DCS_REMEDY + (_RECOVERY if silent and 2 * len(silent) >= len(now.facts) else "")
+        lost = silent and 2 * len(silent) >= len(now.facts) and not now.pods
+        remedy = checks.DCS_REMEDY + (_RECOVERY if lost else "")
         yield error("store", f"{now.dcs_outage}: {now.dcs_error}", remedy)
 
 
@@ -155,7 +177,7 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
     if facts.password_refused:
         remedy = (
             "Use the same restapi.authentication on all members, and in ctl.authentication if that is set. Then reload "
-            "the changed members (systemctl reload patroni)"
+            f"the changed members ({'delete their pods, one at a time' if now.pods else 'systemctl reload patroni'})"
         )
         yield degrading("REST API", f"rejects the REST API password of {now.observer}", remedy, name)
     about_logins = [login.remark for login in logins.reported(facts)]
@@ -172,22 +194,26 @@ def _server(now: Situation, member: Member) -> Iterator[CheckResult]:
 
 def _absence(now: Situation, member: Member, facts: MemberFacts) -> CheckResult:
     """Report a member whose state is unknown."""
-    name = member.name
+    name, check = member.name, _POD_REMEDY if now.pods else _DAEMON_REMEDY
     if facts.waiting:
         text = "has not reached the DCS since its daemon started"
         return error("store", text, f"The log of its daemon has the reason. {checks.DCS_REMEDY}", name)
     if member.state == UNREACHABLE:
-        remedy = f"{_DAEMON_REMEDY}. If they are running, check restapi.connect_address, the firewall and TLS settings"
+        remedy = f"{check}. If they are running, check restapi.connect_address, the firewall and TLS settings"
         return error("REST API", f"is unreachable ({facts.problem})", remedy, name)
     if facts.status is not None:
         remedy = "Read the log of its daemon, and compare its DCS section, `namespace` and `scope` with the others'"
         return error("members", "is missing from the DCS, although its daemon responds", remedy, name)
     seconds = checks.settings_of(now.cluster).member_slots_ttl
     expired = "its member key in the DCS has expired or was removed"
+    if not now.pods:
+        check += (
+            ". If the machine is lost and the cluster is from patronictl setup, run: patronictl setup "
+            f"replace-member {name}=NEW_ADDRESS"
+        )
     remedy = (
-        f"{_DAEMON_REMEDY}. If the machine is lost and the cluster is from patronictl setup, run: patronictl setup "
-        f"replace-member {name}=NEW_ADDRESS. If you removed it on purpose, it is forgotten after member_slots_ttl "
-        f"({seconds} s), or when postgresql.removed_members lists it"
+        f"{check}. If you removed it on purpose, it is forgotten after member_slots_ttl ({seconds} s), or when "
+        "postgresql.removed_members lists it"
     )
     return error("members", f"is missing: {_replacement(now, name) or expired}", remedy, name)
 
@@ -261,7 +287,9 @@ def _synchronous_standbys(now: Situation) -> Iterator[CheckResult]:
 def _slots(now: Situation) -> Iterator[CheckResult]:
     """Report the slots of the leader that retain much WAL. The lag of a running member is reported by itself."""
     status, running = now.cluster.status, {slot_name(m.name) for m in now.cluster.members if m.running}
+    free = now.status(now.cluster.leader_name or "").free.get("wal", _RETAINED_BYTES)
+    limit = min(_RETAINED_BYTES, max(free, _REPLAY_BYTES))  # A small disk is full before the usual limit is reached.
     for slot, position in sorted((status.slots or {}).items()):
-        if slot not in running and position and (retained := status.optime - position) > _RETAINED_BYTES:
+        if slot not in running and position and (retained := status.optime - position) > limit:
             remedy = "Start its consumer, or drop the slot before the disk is full. See also max_slot_wal_keep_size"
             yield warning("slots", f"replication slot {slot} retains {format_size(retained)} of WAL", remedy)

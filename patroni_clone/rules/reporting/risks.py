@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from ...domain.cluster import Cluster, Member
 from ...domain.demotion import SWAP_ID_KEY, YIELDS_KEY, YIELDS_TO_KEY
 from ...domain.dynamic import Dynamic
 from ...domain.values import format_size, is_true
-from . import local_commits, outages
+from ..replication import cross_site
+from . import local_commits, outages, threats
 from .explanation import Candidacy, Facts, Guarantees
 
 POLL_SECONDS = 2  # A candidate waits this long for members that do not answer.
@@ -44,7 +52,63 @@ def _role_change(facts: Facts) -> tuple[str, ...]:
 
 
 def of_failure(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
-    """Return what follows if the leader fails now."""
+    """Return what follows if the leader's machine fails now, together with any DCS server on it."""
+    found, leader = _of_election(facts, field), facts.cluster.leader_name
+    if found.takeover_seconds is None:
+        return found
+    servers, obstacles = facts.inspection.dcs_servers, []
+    if threats.spare_servers(servers) < (lost := _dcs_servers_of_leader(facts)) and lost:
+        obstacles.append("the DCS would have no majority")
+    left = [m for m in facts.cluster.members if m.name != leader and _could_confirm(facts, m)]
+    if lacks_standby(facts.cluster, facts.dynamic, [c.name for c in field if c.able], left):
+        obstacles.append("no standby would be left to confirm commits (synchronous_mode_strict)")
+    if obstacles:
+        event = f"if the machine of {leader} fails, all writes stop" if leader else "writes will not resume"
+        text = f"{event} until another machine returns, because {' and '.join(obstacles)}"
+        timing = (*_failover_time(facts.dynamic)[1], _WORST_CASE)
+        return Guarantees(found.loss_bytes, None, (text, *(other for other in found.texts if other not in timing)))
+    if threats.spare_servers(servers) < 1 and any(server.error for server in servers):
+        text = "the DCS cannot lose another server, so the following holds only if none fails with the leader"
+        return replace(found, texts=(text, *found.texts))
+    return found
+
+
+def _could_confirm(facts: Facts, member: Member) -> bool:
+    answer = facts.answer_of(member.name)
+    return not answer.error and answer.able is not False
+
+
+def lacks_standby(cluster: Cluster, dynamic: Dynamic, successors: Sequence[str], left: Sequence[Member]) -> bool:
+    """Return True if strict mode would block a successor's commits, because no member in `left` could confirm them."""
+    if dynamic.synchronous_mode == "off" or not dynamic.synchronous_mode_strict or dynamic.standby_cluster is not None:
+        return False
+    standbys = [m for m in left if not (m.tags.nosync or m.tags.nostream or m.diverged)]
+
+    def has_standby(primary: Member) -> bool:
+        sites = (m.site for m in standbys if m.name != primary.name)
+        return any(cross_site.permits(dynamic.synchronous_cross_site, primary.site, site) for site in sites)
+
+    return not all(has_standby(member) for member in cluster.members if member.name in successors)
+
+
+def _dcs_servers_of_leader(facts: Facts) -> int:
+    """Count the working DCS servers that have the leader's host. A host that members share identifies no machine."""
+    leader = facts.cluster.leader_member
+    if leader is None:
+        return 0
+    own = hosts_of(leader).difference(*(hosts_of(m) for m in facts.cluster.members if m.name != leader.name))
+    return sum(not server.error and not own.isdisjoint(server.hosts) for server in facts.inspection.dcs_servers)
+
+
+def hosts_of(member: Member) -> set[str]:
+    """Return the hosts in the addresses that a member has published."""
+    with suppress(ValueError):
+        return {host for url in (member.api_url, member.conn_url) if (host := urlsplit(url or "").hostname)}
+    return set()
+
+
+def _of_election(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
+    """Return what follows if the leader fails now, provided that the DCS survives."""
     dynamic = facts.dynamic
     if facts.silent:
         text = "other members may still reach the DCS, and may have elected a new leader"
@@ -108,6 +172,11 @@ def of_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | None:
 
 def amount_of_wal(size: int | None) -> str:
     return "an unknown amount of WAL" if size is None else f"{format_size(size)} of WAL"
+
+
+def failover_seconds(dynamic: Dynamic) -> int:
+    """Return within how many seconds a failed leader has a successor."""
+    return _failover_time(dynamic)[0]
 
 
 def _failover_time(dynamic: Dynamic) -> tuple[int, tuple[str, ...]]:

@@ -1,0 +1,110 @@
+"""Applies the checks of `patronictl doctor` to this member's certificates, DCS servers and PostgreSQL server."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from typing import Any
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from ..cli.doctor import machine, queries, refusals, servers, tls
+from ..config.keys.stores import WITH_CERTIFICATE
+from ..dcs import Dcs, section_of
+from ..domain.cluster import Member
+from ..domain.diagnosis import MemberFacts, Severity
+from ..domain.inspection import DcsServer, Finding
+from ..domain.node import NodeStatus
+from ..domain.values import lookup, split_host_port
+from ..postgresql.server.runtime import ServerRuntime
+from ..rules.reporting.risks import hosts_of
+from ..system.addresses import Names
+from ..system.worker_pool import map_in_parallel
+
+_DCS_SECONDS = 1.3
+_CA_FILES = (
+    *("restapi.cafile", "ctl.cacert", *(f"{dcs}.cacert" for dcs in WITH_CERTIFICATE)),
+    *("postgresql.authentication.replication.sslrootcert", "postgresql.parameters.ssl_ca_file"),
+)
+_FAILOVER_CHECKS = ("passwords", "pg_hba")
+"""After an error in these checks, the standbys could not follow a new primary."""
+_names = Names(60.0, wait_seconds=0.1)
+
+
+def certificates(config: Mapping[str, Any], member: Member | None) -> dict[str, int]:
+    """Return when each certificate expires. The servers are asked too, because they may not have loaded a new file."""
+    readers: dict[str, Callable[[], datetime | None]] = {}
+    for keys, read in ((machine.CERTIFICATES, tls.file_expiry_time), (_CA_FILES, tls.ca_expiry_time)):
+        readers |= {key: partial(read, str(path)) for key in keys if (path := lookup(config, key))}
+    if member is not None:
+        with suppress(ValueError):
+            api, server = urlsplit(member.api_url or ""), urlsplit(member.conn_url or "")
+            if api.scheme == "https":
+                readers["REST API"] = partial(tls.server_expiry_time, api.hostname or "", api.port or 443)
+            if server.hostname and server.port and member.running:
+                readers["PostgreSQL"] = partial(tls.server_expiry_time, server.hostname, server.port, postgresql=True)
+    found = {}
+    for what, reader in readers.items():
+        with suppress(OSError, ValueError):
+            if end := reader():
+                found[what] = int(end.timestamp())
+    return found
+
+
+def dcs_servers(dcs: Dcs, config: Mapping[str, Any], leader: Member | None) -> tuple[DcsServer, ...]:
+    """Test the DCS servers. One that shares an address with the leader also gets the leader's name for that host."""
+    if section_of(config) == "zookeeper":
+        from ..dcs.zookeeper.settings import ZooKeeperSettings
+
+        found = map_in_parallel(_connect, ZooKeeperSettings.parse(config["zookeeper"]).servers.split(","))
+    else:
+        found = list(dcs.backend.probe_servers(_DCS_SECONDS))
+
+    def with_aliases(server: DcsServer) -> DcsServer:
+        addresses = {address for host in server.hosts for address in _addresses(host)}
+        aliases = (host for host in (hosts_of(leader) if leader else ()) if addresses.intersection(_addresses(host)))
+        return replace(server, hosts=tuple(sorted({*server.hosts, *aliases})))
+
+    return tuple(map(with_aliases, found))
+
+
+def _addresses(host: str) -> tuple[str, ...]:
+    with suppress(OSError):
+        return _names.lookup(host, 0.1)
+    return ()
+
+
+def _connect(address: str) -> DcsServer:
+    host, port = split_host_port(address)
+    try:
+        socket.create_connection((host, port), _DCS_SECONDS).close()
+    except OSError as error:
+        return DcsServer(address, error.strerror or str(error), (host,))
+    return DcsServer(address, "", (host,))
+
+
+def server(runtime: ServerRuntime, config: Mapping[str, Any], status: NodeStatus) -> tuple[Finding, ...]:
+    """Return the errors that `patronictl doctor` would find on this member's server, and its missing extensions."""
+    cluster, settings = status.cluster, runtime.settings
+    member = cluster.member(status.name) if cluster else None
+    if cluster is None or member is None or status.action or not status.server.running:
+        return ()
+    logins = {"replication": settings.replication, "rewind": settings.rewind}
+    known = {"superuser": settings.superuser} | {who: login for who, login in logins.items() if login.username}
+    found = queries.query_server(member, known, runtime.conn_kwargs())
+    if found.problem:
+        return ()  # The overall state has its own check of the daemon's login.
+    # A machine may be unable to reach its own published address, so only a refusal by the server counts.
+    found = replace(found, refused={who: why for who, why in found.refused.items() if refusals.remedy(why, who)})
+    facts = [MemberFacts(each, server=found if each is member else None) for each in cluster.members]
+    candidate = not (status.server.primary or status.tags.nofailover)
+    degrading = (*_FAILOVER_CHECKS, "extensions") if candidate else _FAILOVER_CHECKS
+    return tuple(
+        Finding(result.check, result.text, result.remedy, result.check in degrading)
+        for result in servers.examine(facts, cluster.leader_name, known, config, status.dynamic)
+        if result.severity is Severity.ERROR or result.check == "extensions"
+    )

@@ -1,0 +1,80 @@
+"""Judge whether an outage or a rejoin will end by itself, on behalf of the overall state."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import ceil
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ...domain.diagnosis import CheckResult, Severity
+from . import checks, risks
+from .problems import MISSING, UNREACHABLE, WAITING, Situation
+
+_JOIN_SECONDS = 30
+_WAIT = "Wait, because this is normal during a switchover, restart or rejoin. It becomes an error if it lasts"
+
+
+class Prognosis(Struct, frozen=True):
+    """Writes resume within `seconds`, unless there is an `obstacle`. With 0 seconds, the operator must act now."""
+
+    seconds: int
+    obstacle: str = ""
+
+
+def of_failover(now: Situation, successors: Sequence[str]) -> Prognosis:
+    """Return the prospects of a running failover or switchover. `successors` are the possible new leaders."""
+    settings, leader = checks.settings_of(now.cluster), now.leader
+    lasted = outage_seconds(now)
+    limit = risks.failover_seconds(settings)  # After the lock is free, a candidate may wait `ttl` for another one.
+    if leader is not None and leader.state in (UNREACHABLE, MISSING, WAITING):
+        limit += settings.timing.ttl
+    seconds = max(0, ceil(limit - lasted))
+    faults = {name: fault for name in successors if (fault := now.status(name).fault) and fault.unable}
+    if faults and len(faults) == len(successors):
+        return Prognosis(0, "; ".join(f"{name} cannot write ({fault.why})" for name, fault in faults.items()))
+    vetoes = [_vetoes(now, name) for name in successors]
+    if not seconds:
+        names = [leader.name] if leader and now.status(leader.name) else successors
+        reports = "".join(f"; {name} reports: {text}" for name in names if (text := _reason(now, name)))
+        return Prognosis(0, f"there has been no leader in service for {lasted:.0f} s{reports}")
+    if vetoes and all(vetoes):
+        return Prognosis(seconds, f"{successors[0]} reports: {vetoes[0]}")
+    present = [m for m in now.cluster.members if m.state not in (UNREACHABLE, WAITING) and not m.trouble]
+    if risks.lacks_standby(now.cluster, settings, successors, present):
+        return Prognosis(seconds, "strict synchronous mode needs a second member to confirm the commits")
+    return Prognosis(seconds)
+
+
+def outage_seconds(now: Situation) -> float:
+    """Return the longest time for which a member has seen no working leader."""
+    current = (facts.inspection for facts in now.facts.values() if not facts.reported.stale)
+    return max((inspection.outage_seconds or 0.0 for inspection in current), default=0.0)
+
+
+def _vetoes(now: Situation, name: str) -> str:
+    return "; ".join(now.status(name).vetoes.values()) if now.cluster.unlocked else ""
+
+
+def _reason(now: Situation, name: str) -> str:
+    return _vetoes(now, name) or (now.facts[name].inspection.decision if name in now.facts else "")
+
+
+def excuse_transients(now: Situation, results: Sequence[CheckResult], *, failing_over: bool) -> list[CheckResult]:
+    """Turn the errors into warnings that a failover or a rejoin explains, as long as it is within its time."""
+    limit = max(_JOIN_SECONDS, 3 * checks.settings_of(now.cluster).timing.loop_wait)
+    seconds = {name: facts.inspection.joining_seconds for name, facts in now.facts.items()}
+    joining = {name for name, lasted in seconds.items() if lasted is not None and lasted < limit}
+    joining -= {m.name for m in now.cluster.members if m.diverged or (now.paused and not m.running)}
+    joining -= {now.cluster.leader_name, *now.out_of_service}
+
+    def expected(result: CheckResult) -> bool:
+        return failing_over or (result.member in joining if result.member else bool(joining))
+
+    return [
+        replace(result, severity=Severity.WARNING, degrades=True, remedy=_WAIT)
+        if result.transient and expected(result)
+        else result
+        for result in results
+    ]

@@ -1,0 +1,93 @@
+"""The checks of the members' inspections, which `patronictl doctor`, the overall state and `explain` share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+
+from ...domain.cluster import Cluster
+from ...domain.diagnosis import CheckResult, MemberFacts, degrading, error, transient, warning
+from ...domain.inspection import CommitWait, DcsServer
+from ...domain.python310 import UTC
+from ...domain.values import format_size, format_time
+from .checks import COMMITS, NEEDS_SYNCHRONOUS_STANDBY
+
+_CERTIFICATE_SECONDS = 14 * 86400
+_QUOTA_SHARE = 0.8
+_RELOAD = "and run: patronictl reload CLUSTER"
+RENEW = f"In a cluster from patronictl setup, use patronictl setup renew. Otherwise replace the file, {_RELOAD}"
+
+
+def describe_wait(cluster: Cluster, wait: CommitWait) -> str:
+    """Return for which standby commits wait."""
+    if wait.standbys:
+        return f"commits wait, because {' or '.join(wait.standbys)} has yet to confirm them after {wait.seconds:.0f} s"
+    expected = f" (expected: {', '.join(cluster.sync.voters)})" if cluster.sync.voters else ""
+    return f"commits wait, because the primary lacks a synchronous standby{expected}"
+
+
+def commits(cluster: Cluster, facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
+    """Check that the commits on the primary return."""
+    for each in facts:
+        wait = each.inspection.commit_wait
+        if wait is None or cluster.leader_name not in (None, each.name):
+            continue
+        if wait.standbys:
+            remedy = (
+                "Check the disk and the network of that standby. With synchronous_commit = remote_apply, cancel the "
+                "queries that block its replay (pg_stat_activity). To use another standby, give it the tag nosync"
+            )
+            yield error(COMMITS, describe_wait(cluster, wait), remedy)
+        else:
+            yield transient(error(COMMITS, describe_wait(cluster, wait), NEEDS_SYNCHRONOUS_STANDBY))
+
+
+def spare_servers(servers: Sequence[DcsServer]) -> int:
+    """Return how many more servers the DCS can lose."""
+    return sum(not server.error for server in servers) - len(servers) // 2 - 1
+
+
+def dcs_servers(facts: Sequence[MemberFacts]) -> Iterator[CheckResult]:
+    """Check that every member can use every DCS server, and that none is about to exceed its quota."""
+    views: dict[str, list[tuple[MemberFacts, DcsServer]]] = {}
+    for each in facts:
+        for server in each.inspection.dcs_servers:
+            views.setdefault(server.address, []).append((each, server))
+    for address, seen in sorted(views.items()):
+        if failed := [(each, server) for each, server in seen if server.error]:
+            (first, server), everywhere = failed[0], len(failed) == len(seen)
+            to = "" if everywhere else f" to {', '.join(each.name for each, _ in failed)}"
+            last = everywhere and server.hosts and spare_servers(first.inspection.dcs_servers) == 0
+            text = f"the DCS server {address} is unavailable{to} ({server.error})"
+            remedy = "Start it, or check the network. If it is retired, remove it from the DCS and the members' files"
+            yield degrading("store", text + (", so the DCS stops if another one fails" if last else ""), remedy)
+        size, quota = max((server.size, server.quota) for _, server in seen)
+        if quota and size >= _QUOTA_SHARE * quota:
+            text = f"the DCS server {address} uses {size * 100 // quota}% of its quota of {format_size(quota)}"
+            remedy = "Compact and defragment etcd, and set its auto-compaction-retention. A full etcd refuses writes"
+            yield degrading("store", text, remedy)
+
+
+def fencing(facts: MemberFacts) -> Iterator[CheckResult]:
+    """Check that a watchdog device or the guardian could stop this member's server."""
+    if why := facts.inspection.unfenced:
+        remedy = "Remove that cause, or provide a watchdog device. Otherwise a primary whose daemon dies keeps running"
+        yield warning("watchdog", f"has no fencing, because the guardian cannot run: {why}", remedy, facts.name)
+
+
+def certificates(facts: MemberFacts, now: float) -> Iterator[CheckResult]:
+    """Report the certificates that expire within 14 days of the Unix time `now`."""
+    due = {what: end for what, end in facts.inspection.certificates.items() if 0 < end < now + _CERTIFICATE_SECONDS}
+    if due:
+        end = min(due.values())
+        when = f"{'expired' if end < now else 'expires'} on {format_time(datetime.fromtimestamp(end, UTC))}"
+        remedy = f"Renew the certificate in its Secret, {_RELOAD}" if facts.inspection.pod else RENEW
+        report = error if end < now else degrading
+        yield report("TLS", f"uses a certificate that {when} ({', '.join(sorted(due))})", remedy, facts.name)
+
+
+def server_findings(facts: MemberFacts) -> Iterator[CheckResult]:
+    """Report what the daemon has found with the checks of `patronictl doctor`."""
+    for found in facts.inspection.findings:
+        report = degrading if found.degrades else warning
+        yield report(found.check, f"fails the check of {found.check}: {found.text}", found.remedy, facts.name)

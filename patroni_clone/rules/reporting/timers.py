@@ -1,0 +1,66 @@
+"""Measure how long an outage, a rejoin or a commit has lasted. Only the reports use these times."""
+
+from __future__ import annotations
+
+from ...domain.inspection import CommitWait, Inspection, Timers
+from ...domain.model import PgState, ServerSnapshot
+from ...domain.node import NodeStatus
+from ...domain.syncnames import parse_standby_names
+
+COMMIT_SECONDS = 5.0
+"""A commit that waits longer than this for a connected standby is reported."""
+SYNCHRONOUS = ("sync", "quorum")
+
+
+def advance(status: NodeStatus) -> Timers:
+    """Return the timers for a new status, which still has those of the previous one."""
+    before, server, now = status.timers, status.server, status.published_at
+    leader = status.cluster.leader_member if status.cluster else None
+    if leader is not None and not (leader.running and leader.role in ("primary", "standby_leader")):
+        leader = None
+    outage, joining, flushed = before.outage_since, before.joining_since, before.flushed
+    if leader is not None or status.dcs_error or status.dynamic.pause:
+        outage = None
+    elif outage is None:
+        outage = now
+
+    if leader is None or leader.name != before.leader or server.progress or server.state is PgState.CREATING_REPLICA:
+        joining = now
+    elif not server.running:
+        joining = now if joining is None else joining
+    elif leader.name == status.name or (server.receiving and server.timeline == leader.timeline and _counted(status)):
+        joining = None
+
+    if not server.primary:
+        flushed = None
+    elif flushed is None or _awaited(server, server, flushed[0]) is None:
+        flushed = server.flush_lsn, now
+    return Timers(leader.name if leader else None, outage, joining, flushed)
+
+
+def _counted(status: NodeStatus) -> bool:
+    """Return False while the primary has yet to choose its first synchronous standby."""
+    return status.dynamic.synchronous_mode == "off" or bool(status.cluster and status.cluster.sync.voters)
+
+
+def _awaited(settings: ServerSnapshot, server: ServerSnapshot, position: int) -> tuple[str, ...] | None:
+    """Return the connected standbys for which a commit at this position waits, or None if it does not wait."""
+    required = parse_standby_names(settings.synchronous_standby_names or "")
+    if required is None or not required.count or settings.synchronous_commit in ("off", "local"):
+        return None
+    standbys = [sender for sender in server.walsenders if sender.sync_state in SYNCHRONOUS]
+    written = settings.synchronous_commit == "remote_write"
+    late = [s.application_name for s in standbys if ((s.write_lsn if written else s.flush_lsn) or 0) < position]
+    return None if len(standbys) - len(late) >= required.count else tuple(sorted(late))
+
+
+def inspection(status: NodeStatus, live: ServerSnapshot, now: float) -> Inspection:
+    """Return what the timers show. `live` is the server's current state, because the status may be a cycle old."""
+    timers, wait = status.timers, None
+    if timers.flushed is not None and live.primary:
+        position, since = timers.flushed
+        late = _awaited(status.server, live, position)
+        if late is not None and (not late or now - since >= COMMIT_SECONDS):
+            wait = CommitWait(round(now - since, 1), late)
+    outage, joining = (None if at is None else round(now - at, 1) for at in (timers.outage_since, timers.joining_since))
+    return Inspection(wait, outage, joining, "" if outage is None else status.message)
