@@ -434,7 +434,7 @@ def test_a_client_that_is_not_on_the_allowlist_is_warned_before_the_action(drive
 
 def test_a_failover_needs_consent_and_the_configuration_an_object(shown: Shown) -> None:
     shown.show(view())
-    shown.press("#failover.danger")
+    shown.press("#failover")
     shown.has("are lost", "dialog.danger #risk")
     shown.confirm("Fail over")
     shown.cancel("Fail over")  # It is still open, because the box is not ticked.

@@ -24,6 +24,7 @@ from patroni_clone.config.schema import STORES
 from patroni_clone.config.sources import Source
 from patroni_clone.configtool.check import findings
 from patroni_clone.domain.health import DiskSpace, Probe, ProbeState, Vitals
+from patroni_clone.domain.inspection import DcsServer, Inspection
 from patroni_clone.domain.model import Role
 from patroni_clone.features.backup.report import Archiving, Report
 from patroni_clone.rest.metrics import metrics
@@ -154,7 +155,8 @@ def served() -> dict[str, set[str]]:
         status = node_status(role, lock=role is Role.PRIMARY)
         tried, disk_spaces = {Probe.DATA: ProbeState(status.published_at)}, {"data": DiskSpace(1, 2)}
         status = replace(status, vitals=Vitals(tried, disk_spaces), gave_way={"data disk full": 1})
-        text = metrics(Facts(status, status.published_at), state=State.HEALTHY)
+        inspection = Inspection(dcs_servers=(DcsServer("a:2379", quota=1),), certificates={"REST API": 1})
+        text = metrics(Facts(status, status.published_at), state=State.HEALTHY, inspection=inspection)
         for family in text_string_to_metric_families(text):
             for sample in family.samples:  # the library adds _total to counters; Prometheus itself does not
                 name = sample.name if f"# HELP {sample.name} " in text else sample.name.removesuffix("_total")
@@ -296,6 +298,22 @@ def test_alerts_fire(tmp_path: Path, alert: str, series: list[dict[str, str]], f
 )
 def test_backup_alerts_fire(tmp_path: Path, alert: str, series: list[dict[str, str]], fires: bool) -> None:
     check_alert(tmp_path, alert, series, fires, "3h")
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+@pytest.mark.parametrize(
+    ("alert", "metric", "good", "bad"),
+    [
+        ("PatroniCommitsWait", "commit_wait_seconds", 0, 9),
+        ("PatroniDcsServerDown", "dcs_server_up", 1, 0),
+        ("PatroniDcsQuota", "dcs_quota_ratio", 0.5, 0.9),
+        ("PatroniCertificateExpires", "certificate_expiry", 15 * 86400, 13 * 86400),
+        ("PatroniCheckFails", "failed_checks", 0, 1),
+    ],
+)
+def test_inspection_alerts_fire(tmp_path: Path, alert: str, metric: str, good: float, bad: float) -> None:
+    for value in (good, bad):
+        check_alert(tmp_path, alert, samples(unfenced="0x40", **{metric: f"{value}x40"}), value == bad, "10m")
 
 
 def check_alert(tmp_path: Path, alert: str, series: list[dict[str, str]], fires: bool, after: str) -> None:

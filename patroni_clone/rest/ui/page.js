@@ -160,7 +160,7 @@ function drawMembers({ members, paused }) {
   show("actions",
     button("Switch over", (now) => operations.switchover(now), { id: "switchover", enabled: canSwitchOver }),
     button(paused ? "Resume" : "Pause", paused ? operations.resume : operations.pause, { id: "pause", enabled: writable }),
-    button("Fail over", operations.failover, { id: "failover", dangerous: true, enabled: writable && hasStandby }));
+    button("Fail over", operations.failover, { id: "failover", dangerous: view.isOutage(overview.value), enabled: writable && hasStandby }));
   show("configuration-actions", button("Edit", operations.editConfiguration, { id: "edit", enabled: writable }));
   const buttonsOf = (member) => (member.registered ? operations.memberActions(member, canSwitchOver) : [])
     .map(({ label, act, dangerous }) => button(label,

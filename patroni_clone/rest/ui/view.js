@@ -22,9 +22,10 @@ const STATES = new Map([
 export const LOADING = { tone: "busy", mark: "…", title: "Loading", reason: "Waiting for the state of the cluster." };
 
 // Return the headline for a response of GET /overview.
-export function stateHeadline({ state, reason, problems, advice, notes }) {
+export function stateHeadline({ state, reason, problems, advice, notes, commits_wait: blocked }) {
   const link = problems.length ? el("a", { href: "#findings", "data-key": "to findings" }, count(problems.length, "finding")) : null;
-  return { ...(STATES.get(state) ?? { tone: "warning", mark: "?", title: plain(state) }), state, reason, advice, notes, extra: link };
+  const style = STATES.get(state) ?? { tone: "warning", mark: "?", title: plain(state) };
+  return { ...style, ...(blocked && { tone: "bad", mark: "✖" }), state, reason, advice, notes, extra: link };
 }
 
 // Return true if a response of GET /overview shows that no primary is running.

@@ -15,6 +15,7 @@ from patroni_clone.domain.cluster import CleanStop, Cluster, Failover, History, 
 from patroni_clone.domain.demotion import Demotion
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.health import DiskSpace
+from patroni_clone.domain.inspection import DcsServer, Inspection
 from patroni_clone.domain.model import HistoryLine, PeerAnswer, Role
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.rules.reporting.candidacy import timeline_ends
@@ -471,3 +472,29 @@ def test_a_switchover_does_not_wait_until_failsafe_lists_a_new_candidate(candida
     cluster, dynamic = view(failsafe={"n0": "http://n0/patroni"}), {"failsafe_mode": True}
     assert "n1" in explained(cluster, Failover("n0", candidate), dynamic=dynamic).able
     assert explained(cluster, dynamic=dynamic).able == ()
+
+
+@pytest.mark.parametrize(
+    ("down", "hosts", "obstacles"),
+    [
+        ("", "n0 n1 n2", []),
+        ("n2", "n0 n1 n2", ["no majority", "no standby"]),
+        ("n2", "e0 e1 e2", ["no standby"]),
+        ("e2", "n0 n1 e2", ["no majority"]),
+        ("e2", "e0 e1 e2", []),
+        ("", "n0", ["no majority"]),
+    ],
+)
+def test_forecast_counts_the_dcs_servers_and_the_confirming_standby(
+    down: str, hosts: str, obstacles: list[str]
+) -> None:
+    members = tuple(replace(m, data={**m.data, "api_url": f"http://{m.name}:8008"}) for m in view().members)
+    cluster = replace(view(), members=members, sync=SyncState("n0", ("n1",)))
+    strict = Dynamic({"synchronous_mode": True, "synchronous_mode_strict": True})
+    positions = answers(**{m.name: None if m.name == down else 100 * MB for m in members})
+    servers = tuple(DcsServer(host, "refused" if host == down else "", (host,)) for host in hosts.split())
+    found = explain(
+        Facts("batman", cluster, strict, positions, datetime.now(UTC), inspection=Inspection(dcs_servers=servers))
+    )
+    assert re.findall("no majority|no standby", text(found)) == obstacles
+    assert ("all writes stop" in text(found), "is elected within" in text(found)) == (bool(obstacles), not obstacles)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from patroni_clone.cli.status import as_text
 from patroni_clone.domain.cluster import Cluster, ClusterConfig, Failover, History, Leader, Member, Status, SyncState
 from patroni_clone.domain.diagnosis import MemberFacts, RefusedLogin
+from patroni_clone.domain.inspection import CommitWait, DcsServer, Finding, Inspection
 from patroni_clone.rules.reporting.missing import missing_members
 from patroni_clone.rules.reporting.overview import Evidence, Overview, combined, members_to_ask, overview
 from patroni_clone.system.remarks import for_member_key
@@ -75,6 +76,18 @@ def remarking(status: dict[str, Any], remark: str) -> MemberFacts:
     return MemberFacts(Member(""), status, remarks=[remark])
 
 
+def inspected(status: dict[str, Any], **found: Any) -> MemberFacts:
+    return MemberFacts(Member(""), status, inspection=Inspection(**found))
+
+
+def found_on_primary(cluster: Cluster | None = None, **found: Any) -> Overview:
+    return seen(cluster, db1=inspected(primary(), **found))
+
+
+TODAY = int(datetime(2030, 1, 1, tzinfo=UTC).timestamp())
+STRICT = view(config=SYNC | {"synchronous_mode_strict": True}, sync=SyncState("db1", ("db3",)))
+ETCD = tuple(DcsServer(f"{host}:2379", "refused" if host == "c" else "", (host,)) for host in "abc")
+TAGGED = tuple(replace(m, data={**m.data, "tags": {"nofailover": m.name == "db3"}}) for m in view().members)
 FULL = {"why": "data disk full", "room": True}
 CASES: list[tuple[Overview, str, str]] = [
     (seen(), "healthy", "db1 is the primary, and 2 standbys follow it."),
@@ -129,6 +142,15 @@ CASES: list[tuple[Overview, str, str]] = [
     (seen(view(config=REMOTE), db1=standby(role="standby_leader")), "healthy", "db1 is the standby leader"),
     (seen(view(config=REMOTE), db1=DETACHED), "degraded", "db1 does not stream from the primary cluster at far."),
     (seen(view(config=REMOTE), db1=DEAD), "failing over", "The standby leader db1 is unreachable"),
+    (found_on_primary(STRICT, commit_wait=CommitWait(40, ("db3",))), "degraded", "Commits wait, because db3 has"),
+    (found_on_primary(dcs_servers=ETCD), "degraded", "c:2379 is unavailable (refused), so the DCS stops if"),
+    (found_on_primary(dcs_servers=(DcsServer("a", size=85, quota=100),)), "degraded", "uses 85% of its quota"),
+    (found_on_primary(certificates={"REST API": TODAY + 13 * 86400}), "degraded", "expires on 2030-01-14"),
+    (found_on_primary(certificates={"REST API": TODAY + 15 * 86400}), "healthy", "db1 is the primary"),
+    (found_on_primary(findings=(Finding("pg_hba", "line 3", "Fix it", True),)), "degraded", "the check of pg_hba"),
+    (found_on_primary(unfenced="no pidfds"), "healthy", "db1 is the primary"),
+    (seen(replace(STRICT, members=TAGGED)), "degraded", "No running standby could be promoted."),
+    (seen(db1=standby(unable=FULL)), "no primary", "db1 cannot write (data disk full)."),
 ]
 
 
@@ -331,3 +353,47 @@ def test_refused_login_is_recognized_if_the_member_key_has_shortened_its_remark(
     cluster = view(members=(*others, replace(last, data=last.data | published)))
     (problem,) = seen(cluster, db3=standby(state="unknown")).problems
     assert "db3 is not monitored" in problem.message
+
+
+def test_waiting_commits_are_reported_before_the_standby_that_is_down() -> None:
+    result = seen(STRICT, db1=inspected(primary(), commit_wait=CommitWait(30)), db3=DEAD)
+    assert result.reason == "Commits wait, because the primary lacks a synchronous standby (expected: db3)."
+    assert (result.advice, result.commits_wait, result.members[0].ok) == ("Writes are blocked.", True, False)
+
+
+def test_action_is_requested_when_the_stated_time_has_passed() -> None:
+    early, late = (seen(NO_LEADER, db2=inspected(DETACHED, outage_seconds=s, decision="stuck")) for s in (40, 42))
+    assert (early.state, early.resume_seconds, late.state, late.resume_seconds) == (
+        "failing over",
+        2,
+        "no primary",
+        None,
+    )
+    assert "Action is needed" in late.advice
+    assert late.reason.endswith("db2 reports: stuck.")
+
+
+def test_no_recovery_is_promised_against_a_known_obstacle() -> None:
+    refusing = standby(election_vetoes={"store": "db1 may have more"})
+    assert "db2 reports: db1 may have more" in seen(NO_LEADER, db2=refusing, db3=refusing).advice
+    assert "needs a second member" in seen(STRICT, db1=DEAD, db2=DEAD).advice
+    assert seen(STRICT, db1=DEAD).resume_seconds
+
+
+@pytest.mark.parametrize("status", [DETACHED | {"timeline": 7}, {"state": "stopped"}], ids=["detached", "stopped"])
+@pytest.mark.parametrize(("seconds", "severity"), [(3, "warning"), (31, "error")])
+def test_a_rejoin_is_an_error_only_if_it_lasts(status: dict[str, Any], seconds: int, severity: str) -> None:
+    result = seen(db3=inspected(status, joining_seconds=seconds))
+    assert (result.state, {problem.severity for problem in result.problems}) == ("degraded", {severity})
+    assert ("reinit" in as_text(result)) == (severity == "error")
+
+
+def test_a_pod_gets_no_advice_for_systemd_or_setup() -> None:
+    pod = inspected(primary(), pod=True, certificates={"REST API": TODAY})
+    shown = as_text(seen(view(NAMES[:2]), db1=pod, db2=DEAD, db3=DEAD))
+    assert set(re.findall("kubectl|systemctl|setup", shown)) == {"kubectl"}
+
+
+def test_a_slot_is_reported_before_it_fills_a_small_disk() -> None:
+    result = seen(view(status=Status(END, {"cdc": END - (200 << 20)})), db1=primary(free={"wal": 150 << 20}))
+    assert [problem.message for problem in result.problems] == ["replication slot cdc retains 200 MB of WAL"]

@@ -21,7 +21,7 @@ from patroni_clone.domain.health import (
     ProbeState,
     Vitals,
 )
-from patroni_clone.domain.model import DataDir, LocalCommitter, PeerAnswer, PgState
+from patroni_clone.domain.model import DataDir, LocalCommitter, PeerAnswer, PgState, SlotInfo
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.rules import in_progress, leading
 from patroni_clone.rules.cycle import decide, prepare
@@ -362,6 +362,21 @@ def test_with_full_disks_everywhere_the_leader_keeps_the_lock_and_serves_reads()
     assert isinstance(steps(decided(again), Begin)[0].procedure, StartStandby)
     reading = leader(young, server=STANDBY, memory=kept, answers=full)
     assert decided(reading).message == leading.NO_ROOM
+
+
+def test_a_read_only_leader_recovers_when_the_slot_that_filled_its_disk_is_dropped() -> None:
+    def assessed(before: Health, free: int, **server: Any) -> Health:
+        probes = {Probe.DATA: ProbeState(999.0, row=9, row_since=900.0)}
+        vitals = Vitals(probes, dict.fromkeys(("data", "wal"), DiskSpace(free << 20, 1 << 30)))
+        obs = observation(replace(STANDBY, receive_lsn=1 << 30, **server), dynamic=ON)
+        return assessment.health(replace(obs, vitals=vitals, memory=memory_with(read_only=True, health=before)))
+
+    slots = {"cdc": SlotInfo("cdc", "physical", restart_lsn=1)}
+    full = assessed(Health(Ability.UNABLE, Probe.DATA, Fault.NO_ROOM, 1.0, 1.0), 32, slots=slots)
+    assert assessed(full, 32, slots=slots).unable
+    assert assessed(full, 32, in_recovery=None).unable, "a server that does not answer shows no slots"
+    assert assessed(full, 8).unable, "the promotion would fail"
+    assert assessed(full, 32) == Health()
 
 
 def test_a_leader_that_was_never_promoted_yields_to_the_one_before() -> None:

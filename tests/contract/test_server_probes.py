@@ -1,0 +1,35 @@
+"""A member's tests of its DCS servers and certificates."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+from patroni_clone.dcs.budget import Budget
+from patroni_clone.dcs.etcd_common.endpoints import EtcdSettings
+from patroni_clone.dcs.etcd_common.probe import probe_servers
+from patroni_clone.dcs.etcd_common.servers import Servers
+from patroni_clone.inspector.checks import certificates
+from tests.support.certificates import CertificateAuthority
+from tests.support.etcd import EtcdCluster, wait_until
+
+
+def test_advertised_servers_report_their_quota_and_the_loss_of_their_leader(tmp_path: Path) -> None:
+    with EtcdCluster(tmp_path, 2, ["--quota-backend-bytes=50000000"]) as etcd:
+        servers = Servers(EtcdSettings.parse({"hosts": etcd.hosts[:1]}), 60)
+        servers.refresh(servers.configured[0], lambda until: etcd.hosts, Budget(60))
+        assert [(s.error, s.size > 0, s.quota) for s in probe_servers(servers, 60)] == [("", True, 50000000)] * 2
+        etcd.servers[1].kill()
+        wait_until(lambda: "it has no leader" in [server.error for server in probe_servers(servers, 60)])
+
+
+def test_expiry_is_read_from_etcd_and_from_the_files(tmp_path: Path) -> None:
+    ca = CertificateAuthority(tmp_path)
+    cert, key = ca.issue("member")
+    flags = [f"--cert-file={cert}", f"--key-file={key}", f"--trusted-ca-file={ca.cafile}", "--client-cert-auth"]
+    with EtcdCluster(tmp_path / "etcd", 1, flags) as etcd:
+        section = {"hosts": etcd.hosts, "protocol": "https", "cacert": ca.cafile, "cert": cert, "key": key}
+        [server] = probe_servers(Servers(EtcdSettings.parse(section), 60), 60)
+    ends = certificates({"etcd3": section, "restapi": {"cafile": key, "certfile": "/missing"}}, None)
+    assert (server.error, server.quota > 0, set(ends)) == ("", True, {"etcd3.cert", "etcd3.cacert"})
+    assert server.certificate_expires == ends["etcd3.cert"] > time.time()
