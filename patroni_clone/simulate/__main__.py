@@ -56,6 +56,7 @@ def argument_parser() -> argparse.ArgumentParser:
         metavar="X",
         help="clock drift, as a fraction of the elapsed time (default 0.001)",
     )
+    parser.add_argument("--reports", action="store_true", help="compare the reports with what the clients see")
     dcs = parser.add_mutually_exclusive_group()
     dcs.add_argument("--kubernetes", action="store_true", help="simulate Kubernetes as the DCS")
     dcs.add_argument(
@@ -94,7 +95,7 @@ def _plan(options: argparse.Namespace) -> Plan:
     timers = {name: getattr(options, name) for name in TIMERS if getattr(options, name) is not None}
     plan = Plan(options.nodes, options.mode, options.minutes, options.trace, timers, options.drift, options.focus)
     plan = replace(plan, kubernetes=options.kubernetes, dcs_on_members=options.dcs_on_members)
-    return replace(plan, digests=options.digests, sites=options.sites)
+    return replace(plan, digests=options.digests, sites=options.sites, reports=options.reports)
 
 
 def _replay_command(plan: Plan, seed: int) -> str:
@@ -105,6 +106,7 @@ def _replay_command(plan: Plan, seed: int) -> str:
     words += ["--dcs-on-members"] if plan.dcs_on_members else []
     words += [f"--drift {plan.drift:g}"] if plan.drift != Plan().drift else []
     words += [f"--focus {plan.focus}"] if plan.focus else []
+    words += ["--reports"] if plan.reports else []
     words += ["--sites"] if plan.sites else []
     return f"python -m patroni_clone.simulate {' '.join(words)} --trace"
 

@@ -78,6 +78,8 @@ class Plan(Struct, frozen=True):
     """Use the real back end for Kubernetes on a simulated API server, instead of a DCS with leases."""
     dcs_on_members: bool = False
     """Run a DCS server on each member, so that the DCS fails with the members."""
+    reports: bool = False
+    """Compare the reports with what the clients see."""
 
     @property
     def dynamic(self) -> dict[str, Any]:
@@ -113,6 +115,7 @@ def _history(plan: Plan, seed: int) -> Run:
     from .digest import Digest
     from .history import simulate
     from .invariants import Violation
+    from .reports import Auditor
 
     digests: list[Digest] = []
     try:
@@ -127,6 +130,7 @@ def _history(plan: Plan, seed: int) -> Run:
             drift=plan.drift,
             focus=plan.focus or ("crash_busy_primary" if plan.mode == "crash" else None),
             sites=plan.sites,
+            audit=Auditor if plan.reports else None,
             on_created=lambda world: digests.append(Digest(world)) if plan.digests else None,
         )
     except Violation as violation:

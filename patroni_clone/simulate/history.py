@@ -17,6 +17,7 @@ from .archive import Archive
 from .invariants import Violation
 from .permanent_loss import lose_member, lose_site
 from .process import NoSpace
+from .reports import Auditor
 from .world import World
 
 _PACES = (
@@ -56,16 +57,20 @@ def simulate(
     sites: bool = False,
     kubernetes: bool = False,
     dcs_on_members: bool = False,
+    audit: Callable[[World], Auditor] | None = None,
 ) -> World:
     """Run one history, and raise Violation if an invariant is violated. The fault `focus` is chosen half of the
-    time. With `sites`, the members are spread over several sites."""
+    time. With `sites`, the members are spread over several sites. `audit` creates the check of the reports."""
     world = World(seed, nodes, dynamic=dynamic, drift=drift, kubernetes=kubernetes, dcs_on_members=dcs_on_members)
     if sites:
         site_layout.assign(world)
     on_created(world)
+    auditor = audit(world) if audit else None
     with _log_to_timeline(world, trace), world.store.running():
         try:
             _run_phases(world, minutes, focus)
+            if auditor is not None:
+                auditor.check_forecast()
         except Violation as violation:
             world.note(f"VIOLATION (seed {seed}): {violation}")
             violation.args = (f"seed {seed}: {violation}", world)

@@ -15,7 +15,9 @@ from tests.support.browser import browser
 from tests.support.cluster import REPLICATION, SUPERUSER, TestCluster, running_cluster
 from tests.support.etcd import EtcdCluster
 from tests.support.overview import status, until_state
-from tests.support.page import TALL, Page
+from tests.support.page import Page
+
+TALL = (1366, 1100)
 
 
 @pytest.fixture(scope="module")

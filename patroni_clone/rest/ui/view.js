@@ -10,7 +10,7 @@ const STATUSES = new Map([
   ["cancelled", ["warning", "▲", "cancelled"]],
   ["failed", ["bad", "✖", "failed"]],
 ]);
-const SAME_EVENT_SECONDS = 15, PROMOTION_SECONDS = 60;
+const SAME_EVENT_SECONDS = 15, PROMOTION_SECONDS = 60, NEWEST_INCIDENTS = 6;
 const STATES = new Map([
   ["healthy", { tone: "good", mark: "✓", title: "Healthy" }],
   ["degraded", { tone: "warning", mark: "▲", title: "Degraded" }],
@@ -110,7 +110,10 @@ function incidentList(recorded, overview) {
   if (isOutage(overview) && !all.some((one) => one.status === "in progress" && (one.of_primary || one.outage))) {
     all.unshift({ kind: "outage", key: "now", status: "in progress", of_primary: true, what: overview.reason });
   }
-  return all.length ? el("ol", {}, ...all.map(incidentItem)) : el("p", {}, "No incidents have been recorded.");
+  if (!all.length) return el("p", {}, "No incidents have been recorded.");
+  const list = (incidents) => el("ol", {}, ...incidents.map(incidentItem)), older = all.slice(NEWEST_INCIDENTS);
+  return el("div", {}, list(all.slice(0, NEWEST_INCIDENTS)),
+    older.length ? el("details", {}, el("summary", {}, count(older.length, "older incident")), list(older)) : null);
 }
 
 // Return the incidents of a response of GET /events, or the daemons' messages instead.

@@ -67,10 +67,19 @@ def of_failure(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees:
         text = f"{event} until another machine returns, because {' and '.join(obstacles)}"
         timing = (*_failover_time(facts.dynamic)[1], _WORST_CASE)
         return Guarantees(found.loss_bytes, None, (text, *(other for other in found.texts if other not in timing)))
+    if all(_is_last_choice(m) for m in facts.cluster.members if any(c.able and c.name == m.name for c in field)):
+        ttl = facts.dynamic.timing.ttl
+        text = f"every candidate has had a fault, so a failover may take {ttl} s longer than stated here"
+        found = replace(found, takeover_seconds=found.takeover_seconds + ttl, texts=(text, *found.texts))
     if threats.spare_servers(servers) < 1 and any(server.error for server in servers):
         text = "the DCS cannot lose another server, so the following holds only if none fails with the leader"
         return replace(found, texts=(text, *found.texts))
     return found
+
+
+def _is_last_choice(member: Member) -> bool:
+    """Return True if this candidate would first wait for healthier members, even for those that do not answer."""
+    return "gave_way" in member.data or "unable" in member.data or member.collation_mismatch
 
 
 def _could_confirm(facts: Facts, member: Member) -> bool:

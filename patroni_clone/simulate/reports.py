@@ -1,0 +1,174 @@
+"""Compares the reports with what the simulated clients see. docs/monitoring.md states what the reports promise."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from datetime import timedelta
+from math import inf
+
+from msgspec.structs import replace
+
+from ..domain.diagnosis import MemberFacts
+from ..domain.health import MAX_LEADER_INTERVAL
+from ..domain.inspection import DcsServer
+from ..domain.member_status import read_status
+from ..domain.syncnames import parse_standby_names
+from ..rest import status as rest_status
+from ..rules.model import Observation
+from ..rules.reporting import explain, outcome, overview, story, timers
+from ..rules.steps import Acquire, Decision
+from ..system.peers import parse_answer
+from . import excuses
+from .data import Commit
+from .dcs_servers import StoreOnMembers
+from .events import leader_of
+from .kernel import EPOCH
+from .machine import SimNode
+from .ports import Node
+from .world import World
+
+_INTERVAL = 3.0
+
+
+class Auditor:
+    """Reads the reports of a world regularly, and fails the history if one is false. `compared` counts them."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.compared: Counter[str] = Counter()
+        self._wrong_since: float | None = None
+        self._promised_by: float | None = None
+        self._witnesses: object = None
+        self._stories: dict[object, story.Story] = {}
+        self._owed: dict[str, set[int]] = {}
+        self._on_decided, world.on_decided = world.on_decided, self._check_loss
+        world.kernel.after(_INTERVAL, self._check_state)
+
+    @property
+    def _lag(self) -> float:
+        return max(15.0, 2.0 * excuses.settings(self._world).timing.loop_wait)
+
+    # ------------------------------------------------------------------------------ the truth
+
+    def _commits_return(self) -> bool:
+        """Return True if a client's commit would return. A standby cluster only needs a running leader."""
+        if excuses.settings(self._world).standby_cluster is not None:
+            leader = leader_of(self._world)
+            return leader is not None and leader.server.accepting
+        return any(node.server.writable and _is_confirmed(node) for node in self._world.nodes.values())
+
+    def _probe_delay(self) -> float:
+        """Return how long the health probes may need to notice a fault of the primary's disk, if it has one."""
+        leader = leader_of(self._world)
+        if leader is None or leader.disk.writes:
+            return 0.0
+        return inf if excuses.settings(self._world).unable_mode == "off" else MAX_LEADER_INTERVAL
+
+    def _dcs_servers(self) -> tuple[DcsServer, ...]:
+        dcs = self._world.store
+        if not isinstance(dcs, StoreOnMembers):
+            return ()
+        nodes = self._world.nodes.values()
+        up = {
+            n.name: n.daemon_running and not n.host.frozen if dcs.embedded else n.powered and not n.asleep
+            for n in nodes
+        }
+        return tuple(DcsServer(name, "" if runs else "no answer", (name,)) for name, runs in up.items())
+
+    # ------------------------------------------------------------------------------ the reports
+
+    def _evidence(self) -> overview.Evidence | None:
+        """Return what a client that reaches every machine would collect, with the newest view that a member has."""
+        world = self._world
+        running = {n.name: (n, n.loop.status()) for n in world.nodes.values() if n.loop and not n.host.frozen}
+        ages = {name: n.runtime.monotonic() - s.cluster_at for name, (n, s) in running.items() if not s.dcs_error}
+        newest = min(ages, key=ages.__getitem__, default=None)
+        if newest is None or ages[newest] > self._lag / 2 or (cluster := running[newest][1].cluster) is None:
+            return None
+        facts = []
+        for member in overview.members_to_ask(cluster, {name: node.api_url for name, node in world.nodes.items()}):
+            if member.name not in running:
+                facts.append(MemberFacts(member, problem="timed out"))
+                continue
+            node, status = running[member.name]
+            live, now = node.server.live_status(), node.runtime.monotonic()
+            inspection = replace(timers.inspection(status, live, now), dcs_servers=self._dcs_servers())
+            document = rest_status.Facts(replace(status, server=live), now).document()
+            facts.append(MemberFacts(member, read_status(document), inspection=inspection))
+        return overview.Evidence("sim", newest, cluster, EPOCH + timedelta(seconds=world.kernel.now), facts)
+
+    def _check_state(self) -> None:
+        world, evidence, now = self._world, self._evidence(), self._world.kernel.now
+        world.kernel.after(_INTERVAL, self._check_state)
+        report, works = overview.overview(evidence) if evidence else None, self._commits_return()
+        healthy = report is not None and report.state is overview.State.HEALTHY
+        self.compared["healthy"] += healthy
+        wrong = healthy and (not works or any(server.error for server in self._dcs_servers()))
+        self._wrong_since = (self._wrong_since or now) if wrong else None
+        if self._wrong_since and now > self._wrong_since + self._lag + self._probe_delay():
+            world.fail(f"the state is healthy although {'a DCS server is down' if works else 'no commit returns'}")
+
+        # A further failure, or the restart of a daemon, makes a new promise.
+        witnesses = [(n.loop, n.host.frozen, n.loop and n.loop.status().store_silent) for n in world.nodes.values()]
+        seconds = report.resume_seconds if report else None
+        self.compared["no action"] += seconds is not None
+        if seconds is None or works or witnesses != self._witnesses:
+            self._promised_by, self._witnesses = None, witnesses
+        elif self._promised_by is None:
+            self._promised_by = now + seconds
+        elif now > self._promised_by + self._lag:
+            world.fail("the report still says that no action is needed, although the stated time has passed")
+
+    def _check_loss(self, node: Node, obs: Observation, decision: Decision) -> None:
+        """Compare a new primary's claim that no commit was lost with the commits at the time of its election."""
+        self._on_decided(node, obs, decision)
+        world, before = self._world, self._stories.get(node.loop, story.Story())
+        self._stories[node.loop] = after = story.advance(before, obs, decision)[0]
+        if any(isinstance(step, Acquire) for step in decision.steps):
+            former = world.nodes.get(after.leader or "")
+            wal = former.server.data.wal if former and former.server.data and after.was_primary else ()
+            written: set[int] = {record for record in wal if isinstance(record, Commit)}
+            self._owed[node.name] = (
+                set(world.commits.acknowledged)
+                if world.synchronous or obs.sync_active or obs.quorum_active
+                else written
+            )
+        facts = story.outcome_facts(before, obs) if obs.owner and obs.server.primary and not after.incident else None
+        if facts is not None and node.server.data is not None:
+            text, lossless = outcome.loss(facts)
+            self.compared["no loss"] += lossless
+            if lossless and (lost := self._owed[node.name].difference(node.server.data.wal)):
+                world.fail(f"{node.name} lacks {len(lost)} commits, but reports that {text}")
+
+    def check_forecast(self, share: float = 0.6) -> None:
+        """Stop one standby in this `share` of the histories. Then read the forecast, and power the primary off."""
+        world, chance = self._world, random.Random(f"forecast {self._world.seed}")
+        world.when_acquired = world.when_decided = None
+        standbys = [node for node in world.nodes.values() if node is not leader_of(world)]
+        if standbys and chance.random() < share:
+            victim = chance.choice(standbys)
+            victim.lost = True
+            chance.choice((victim.power_off, victim.kill_daemon))()
+        world.run(self._lag + chance.uniform(0.0, 2 * world.ttl))
+        evidence, leader = self._evidence(), leader_of(world)
+        own = next((f for f in evidence.facts if f.name == leader.name), None) if evidence and leader else None
+        if evidence is None or leader is None or own is None:
+            return
+        answers = {each.name: parse_answer(each.name, 200, each.status) for each in evidence.facts}
+        facts = explain.Facts("sim", evidence.cluster, excuses.settings(world), answers, evidence.wall)
+        seconds = explain.explain(replace(facts, inspection=own.inspection), features=()).guarantees.takeover_seconds
+        world.note(f"the forecast is {seconds} s, and {leader.name} loses power")
+        leader.lost = True
+        leader.power_off()
+        self.compared["forecast"] += seconds is not None
+        if not world.run_until(self._commits_return, (seconds or 3 * world.ttl) + self._lag) and seconds is not None:
+            world.fail(f"writes have not resumed, although the forecast was {seconds} s")
+
+
+def _is_confirmed(primary: SimNode) -> bool:
+    required = parse_standby_names(primary.server.synchronous_standby_names or "")
+    if required is None or not primary.server.bound:
+        return True
+    working = [node for node in primary.server.standbys() if not node.asleep and node.disk.takes_wal]
+    return sum(node.name in required.names for node in working) >= required.count

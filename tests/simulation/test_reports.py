@@ -1,0 +1,84 @@
+"""The reports agree with the simulated clients, and the comparison detects a report that breaks its promise."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from patroni_clone.domain.tags import Tags
+from patroni_clone.rules.reporting import outcome, prognosis, risks, threats
+from patroni_clone.simulate.batch import Plan
+from patroni_clone.simulate.events import leader_of
+from patroni_clone.simulate.history import simulate
+from patroni_clone.simulate.invariants import Violation
+from patroni_clone.simulate.machine import SimNode
+from patroni_clone.simulate.reports import Auditor
+from patroni_clone.simulate.world import World
+
+Fault = Callable[[World, Auditor, SimNode, list[SimNode]], None]
+
+
+def standbys_stop_flushing(world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
+    world.configure(unable_primary={"mode": "off"})
+    world.run(1)
+    for node in standbys:
+        node.disk.becomes("hanging")
+    world.run(60)
+
+
+def promotion_never_ends(world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
+    for node in standbys:
+        node.server.slow = 100000.0
+    primary.power_off()
+    world.run(200)
+
+
+def last_standby_is_promoted(world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
+    standbys[0].power_off()
+    world.run(60)
+    auditor.check_forecast(share=0.0)
+
+
+def primary_fails_with_unsent_wal(world: World, auditor: Auditor, primary: SimNode, standbys: list[SimNode]) -> None:
+    world.commit(primary)
+    primary.power_off()
+    world.run(60)
+
+
+def play(mode: str, fault: Fault) -> None:
+    world = World(1, dynamic=Plan(mode=mode).dynamic)
+    auditor = Auditor(world)
+    for node in world.nodes.values():
+        node.config.tags = Tags({})
+    try:
+        world.start()
+        world.settle(120)
+        world.run(20)
+        primary = leader_of(world)
+        assert primary is not None
+        fault(world, auditor, primary, [node for node in world.nodes.values() if node is not primary])
+    finally:
+        world.end()
+
+
+MUTANTS = {
+    "is healthy although": ("strict", standbys_stop_flushing, threats, "commits", ()),
+    "no action is needed": ("async", promotion_never_ends, prognosis, "of_failover", prognosis.Prognosis(42)),
+    "the forecast was": ("strict", last_standby_is_promoted, risks, "lacks_standby", False),
+    "but reports that": ("async", primary_fails_with_unsent_wal, outcome, "loss", ("no commit was lost", True)),
+}
+
+
+@pytest.mark.parametrize("violation", MUTANTS)
+def test_only_the_mutant_breaks_the_promise(violation: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mode, fault, module, function, result = MUTANTS[violation]
+    play(mode, fault)
+    monkeypatch.setattr(module, function, lambda *_: result)
+    with pytest.raises(Violation, match=violation):
+        play(mode, fault)
+
+
+@pytest.mark.parametrize(("mode", "seed"), [("async", 2), ("strict", 1), ("quorum", 3), ("unable-sync", 6)])
+def test_reports_are_true_in_random_histories(mode: str, seed: int) -> None:
+    simulate(seed, dynamic=Plan(mode=mode).dynamic, dcs_on_members=bool(seed % 2), audit=Auditor)
