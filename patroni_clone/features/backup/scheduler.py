@@ -301,16 +301,19 @@ class Scheduler:
         damaged = [backup for backup in repository.backups if backup.label in term.damaged and not backup.damaged]
         for backup in damaged:
             tool.annotate(backup.label, DAMAGED, "yes")
-        for backup in repository.current_backups[-1:]:
-            if backup.by_daemon and not backup.cluster and backup.timeline == term.timeline:
+        for backup in schedule.usable_backups(repository, term.identifier, term.timeline, self._history(term))[-1:]:
+            if backup.by_daemon and not backup.cluster:
                 with suppress(BackupError):  # The next backup has the name in any case.
                     tool.annotate(backup.label, CLUSTER, term.settings.scope)
         return tool.info() if damaged else repository
 
+    def _history(self, term: _Term) -> Sequence[HistoryLine]:
+        return timelines.local_history(self._context.server.settings.wal_dir, term.timeline)
+
     def _assess(self, term: _Term, repository: Repository) -> tuple[list[Backup], schedule.Plan]:
         """Publish what the repository contains. Return the usable backups, and the next one."""
         now = int(time.time())
-        history = timelines.local_history(self._context.server.settings.wal_dir, term.timeline)
+        history = self._history(term)
         usable = schedule.usable_backups(repository, term.identifier, term.timeline, history)
         restore = self._context.state.view.restore
         restored = restore.first_timeline(term.identifier) if restore else 0
