@@ -51,3 +51,16 @@ def test_a_gap_is_reported_and_causes_a_backup(backups: Backups) -> None:
     backups.until_backed_up(leader, other_than=first)
     assert "gap" not in backups.report(leader)
     assert "Gap from" in cluster.ctl("backup", "list")
+
+
+def test_a_damaged_backup_causes_a_full_one() -> None:
+    with backed_up_cluster(count=2) as backups:
+        cluster, leader = backups.cluster, backups.bootstrap()
+        full = backups.report(leader)["last"]["label"]
+        for bundle in backups.directory.glob(f"backup/*/{full}/bundle/*"):
+            bundle.write_bytes(b"damaged")
+        assert "is damaged" in backups.refusal("restore", "--to", "latest", "--force")
+        assert backups.until_backed_up(leader, other_than=full)["type"] == "full"
+        listed = json.loads(cluster.ctl("backup", "list", "-f", "json"))
+        assert [backup["damaged"] for backup in listed["backups"]] == [True, False]
+        assert listed["restorable"][0]["from"] > listed["backups"][1]["completed"]

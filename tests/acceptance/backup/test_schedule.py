@@ -122,6 +122,6 @@ def test_a_lost_repository_is_reported_and_tried_again(backups: Backups) -> None
 
     def recovered() -> bool:
         report = backups.report(leader)
-        return "failure" not in report and report["archiving"] == {"on": True}
+        return "failure" not in report and "failing_since" not in report["archiving"]
 
     cluster.wait(recovered, 180, "a report without failures")
