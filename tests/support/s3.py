@@ -19,8 +19,8 @@ from .certificates import CertificateAuthority
 from .ports import free_ports
 
 SECRET_KEY, PASSPHRASE = "s3-secret-of-the-test", "passphrase-of-the-test"
-HOST = "s3.test"
-"""A further name in the server's certificate."""
+HOST = "storage"
+"""A further name in the server's certificate. It has no dot, because moto would take its first part for a bucket."""
 _BUCKET = "acme-backups"
 _MAIN = """
 import contextlib, socketserver, moto.server
