@@ -269,6 +269,8 @@ def _start_primary(procedure: StartPrimary, state: LoopState, task: CriticalTask
 
 
 def _start_standby(procedure: StartStandby, state: LoopState, task: CriticalTask) -> bool:
+    if not state.memory.election.in_touch:
+        _note_lost_wal(state)  # After the start, WAL from the archive could hide the loss.
     remember_clean_stop(state)
     forget_sync_names(state)
     if state.last is not None and assessment.full(state.last.vitals):
@@ -281,12 +283,20 @@ def _recover_crash(_: RecoverCrash, state: LoopState, task: CriticalTask) -> boo
     """Run crash recovery in single-user mode, unless the server has lost WAL that it had flushed.
 
     That recovery writes WAL and switches to the next segment, which would hide the loss and make the server diverge."""
-    obs, server = state.last, state.parts.server
-    timeline, position = lost_wal.once_flushed(obs, obs.name) if obs is not None else (0, 0)
-    if position and server.wal_ends_before(timeline, position):
-        state.apply(election_memory.noted_lost_wal(state.memory.election.note, lost=True))
-    else:
-        server.crash_recovery()
+    if not _note_lost_wal(state):
+        state.parts.server.crash_recovery()
+    return True
+
+
+def _note_lost_wal(state: LoopState) -> bool:
+    """Return True, and note it, if the stopped server lacks WAL that it had flushed."""
+    obs = state.last
+    if obs is None or obs.server.postmaster_alive:
+        return False
+    timeline, position = lost_wal.once_flushed(obs, obs.name)
+    if not (position and state.parts.server.wal_ends_before(timeline, position)):
+        return False
+    state.apply(election_memory.noted_lost_wal(state.memory.election.note, lost=True))
     return True
 
 

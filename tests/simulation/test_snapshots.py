@@ -9,6 +9,7 @@ import pytest
 from patroni_clone.domain.cluster import STATUS, parse_status
 from patroni_clone.domain.node import WriteFailover
 from patroni_clone.rules.failover import lost_wal
+from patroni_clone.simulate.archive import Archive
 from patroni_clone.simulate.batch import TIMERS, Plan
 from patroni_clone.simulate.snapshots import Snapshot
 from tests.support.simulation.cluster import candidate, others, settled, submit, until_led
@@ -77,6 +78,20 @@ def test_a_reset_member_is_no_witness_even_after_it_has_fetched_wal_and_restarte
     world.settle(180.0)
     world.run(30.0)
     assert not node.loop.view.member(node.name).lost_wal
+
+
+def test_the_archive_does_not_hide_that_a_standby_was_reset(cluster):
+    world, _, standby, _ = cluster(True)
+    world.archive = Archive()
+    snapshot = Snapshot(world, standby)
+    world.run(25.0)
+    assert world.run_until(
+        lambda: world.archive.timelines()[-1].end >= parse_status(world.store.keys[STATUS])[0].optime, 120.0
+    )
+    reset(world, age=1.0)
+    snapshot.restore()
+    standby.power_on()
+    assert until_led(world, 100) is None
 
 
 def test_a_former_primary_that_is_reset_does_not_succeed_its_successor(cluster):
