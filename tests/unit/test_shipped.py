@@ -26,7 +26,7 @@ from patroni_clone.configtool.check import findings
 from patroni_clone.domain.health import DiskSpace, Probe, ProbeState, Vitals
 from patroni_clone.domain.inspection import DcsServer, Inspection
 from patroni_clone.domain.model import Role
-from patroni_clone.features.backup.report import Archiving, Report
+from patroni_clone.features.backup.report import Archiving, LastBackup, Report
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
 from patroni_clone.rules.reporting.overview import State
@@ -162,13 +162,14 @@ def served() -> dict[str, set[str]]:
                 name = sample.name if f"# HELP {sample.name} " in text else sample.name.removesuffix("_total")
                 assert f"# HELP {name} " in text
                 found[name] = set(sample.labels)
-    text = served_metrics(with_report(Report(stanza="batman", known=True, archiving=Archiving(on=True))))
+    last = LastBackup(label="20300101-000000F", type="full", stopped=1)
+    text = served_metrics(with_report(Report(stanza="batman", last=last, archiving=Archiving(on=True, timeout=60))))
     text += served_metrics(with_report(Report(stanza="batman"), db2={"verification": {"last": {"started": 1}}}))
     found |= {
         s.name: set(s.labels)
         for family in text_string_to_metric_families(text)
         for s in family.samples
-        if s.name.startswith(("patroni_backup", "patroni_archiving"))
+        if s.name.startswith(("patroni_backup", "patroni_archiv", "patroni_restorable"))
     }
     assert len(found) > 20
     return found
@@ -272,6 +273,7 @@ def samples(member: str = "db1", **values: str) -> list[dict[str, str]]:
         *("the lock is free", "one member does not reach the store"),
         *("the first step-down creates the series", "no step-down"),
         *("failsafe mode bridges an election in the DCS", "the DCS is down"),
+        *("the archive is behind", "the archive has a gap", "the archive is complete"),
         *("archiving fails", "archiving fails briefly", "corrupt pages", "no corrupt page"),
     ],
 )
