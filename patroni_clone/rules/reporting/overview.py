@@ -196,7 +196,10 @@ def _assess(now: Situation, wall: datetime, outage: str | None) -> tuple[State, 
     expected = prognosis.of_failover(now, (leader.name,) if leader and leader.running else _successors(now, wall))
     seconds, obstacle = expected.seconds, expected.obstacle.rstrip(".")
     if not seconds:
-        action = f"Action is needed. Follow {_RUNBOOK}"
+        fault = now.status(now.cluster.leader_name or "").fault
+        action = "Action is needed. Follow " + _RUNBOOK.format(
+            "A disk is full" if fault and fault.no_room else _NO_PROMOTION
+        )
         return State.NO_PRIMARY, _capitalized(obstacle, now), _advice(now, state, action), None
     if obstacle:
         return state, reason, _advice(now, state, f"Action may be needed, because {obstacle}."), None
@@ -327,7 +330,8 @@ def _without_dcs(now: Situation) -> tuple[State, str]:
 # ---------------------------------------------------------------- words
 
 _STANDBY, _NOT_STREAMING, _WRITES_DOWN = "standby_leader", "not streaming", "Writes are down."
-_RUNBOOK = 'the runbook "No standby is promoted" on the page "Incidents" of the manual.'
+_NO_PROMOTION = "No standby is promoted"
+_RUNBOOK = 'the runbook "{}" on the page "Incidents" of the manual.'
 
 
 def _advice(now: Situation, state: State, action: str = "") -> str:
@@ -340,7 +344,7 @@ def _advice(now: Situation, state: State, action: str = "") -> str:
     if now.dcs_error:
         action = 'Follow the runbook "The DCS is down" on the page "Incidents" of the manual.'
     elif state is State.NO_PRIMARY and now.cluster.initialized:
-        action = f"If this lasts, follow {_RUNBOOK}"
+        action = f"If this lasts, follow {_RUNBOOK.format(_NO_PROMOTION)}"
     return f"{writes} {action}".strip()
 
 

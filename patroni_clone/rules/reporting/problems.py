@@ -170,6 +170,9 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
         pass
     elif (fault := facts.reported.fault) and fault.unable:
         pass  # `checks.disk_space` reports the fault, and the remedies for its effects would mislead.
+    elif cannot_store_wal(now, member):
+        remedy = f"Free disk space there. If only old WAL fills the disk, run: patronictl reinit CLUSTER {name}"
+        yield error("disk", f"{checks.NOT_STREAMING}, and has no space for another WAL segment", remedy, name)
     else:
         refused = list(logins.refused_logins(member, facts))
         yield from refused
@@ -182,6 +185,13 @@ def _member(now: Situation, member: Member) -> Iterator[CheckResult]:
         yield degrading("REST API", f"rejects the REST API password of {now.observer}", remedy, name)
     about_logins = [login.remark for login in logins.reported(facts)]
     yield from (remark for remark in checks.remarks(facts) if remark.text not in about_logins)
+
+
+def cannot_store_wal(now: Situation, member: Member) -> bool:
+    """Return True if a standby's disk is too full to stream. It removes old WAL only after it has received more."""
+    detached = now.leader_serves and member.running and member.replication_state != "streaming"
+    free = now.status(member.name).free.get("wal", _REPLAY_BYTES)
+    return detached and member.name != now.cluster.leader_name and free < _REPLAY_BYTES
 
 
 def _server(now: Situation, member: Member) -> Iterator[CheckResult]:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ...domain.diagnosis import CheckResult, Severity
 from . import checks, risks
-from .problems import MISSING, UNREACHABLE, WAITING, Situation
+from .problems import MISSING, UNREACHABLE, WAITING, Situation, cannot_store_wal
 
 _JOIN_SECONDS = 30
 _WAIT = "Wait, because this is normal during a switchover, restart or rejoin. It becomes an error if it lasts"
@@ -67,6 +67,7 @@ def excuse_transients(now: Situation, results: Sequence[CheckResult], *, failing
     seconds = {name: facts.inspection.joining_seconds for name, facts in now.facts.items()}
     joining = {name for name, lasted in seconds.items() if lasted is not None and lasted < limit}
     joining -= {m.name for m in now.cluster.members if m.diverged or (now.paused and not m.running)}
+    joining -= {m.name for m in now.cluster.members if cannot_store_wal(now, m)}
     joining -= {now.cluster.leader_name, *now.out_of_service}
 
     def expected(result: CheckResult) -> bool:

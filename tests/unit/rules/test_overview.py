@@ -397,3 +397,9 @@ def test_a_pod_gets_no_advice_for_systemd_or_setup() -> None:
 def test_a_slot_is_reported_before_it_fills_a_small_disk() -> None:
     result = seen(view(status=Status(END, {"cdc": END - (200 << 20)})), db1=primary(free={"wal": 150 << 20}))
     assert [problem.message for problem in result.problems] == ["replication slot cdc retains 200 MB of WAL"]
+
+
+def test_full_disks_name_their_runbook_and_are_not_mistaken_for_a_rejoin() -> None:
+    assert '"A disk is full"' in seen(db1=standby(unable=FULL)).advice
+    [problem] = seen(db3=inspected(DETACHED | {"free": {"wal": 8 << 20}}, joining_seconds=1)).problems
+    assert (problem.severity, problem.remedy.rpartition(": ")[2]) == ("error", "patronictl reinit batman db3")
