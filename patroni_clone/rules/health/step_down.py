@@ -33,7 +33,7 @@ from ..memory import election_memory, health_memory, promotion_memory, recovery_
 from ..model import Observation, RunningAction
 from ..reason_codes import Code
 from ..remote_cluster import remote
-from ..replication import sync
+from ..replication import slot_copies, sync
 from ..steps import (
     Begin,
     CancelAction,
@@ -215,7 +215,9 @@ def way_for(server: ServerSnapshot, health: Health, *, standby_cluster: bool) ->
 
 
 def _check_better_member(obs: Observation, health: Health, way: str) -> Verdict:
-    """Return whether a better member exists."""
+    """Return whether a better member exists. A server that recovers from its crashes is preferred to a lost slot."""
+    if health.trouble is Fault.CRASHES and (slots := slot_copies.at_risk(obs, candidates(obs))):
+        return Verdict(False, (Reason(Code.ABLE, f"a failover could lose the replication slot {slots[0]}"),))
     judge = partial(
         check_candidates,
         obs,

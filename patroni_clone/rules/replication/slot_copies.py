@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from ...domain.cluster import Cluster, Member
 from ...domain.diagnosis import CheckResult, warning
-from ...domain.dynamic import Dynamic
+from ...domain.dynamic import Dynamic, kind_of_slot
 from ...domain.values import slot_name
 from ..model import Observation
 
@@ -81,6 +81,19 @@ def before_promotion(cluster: Cluster, dynamic: Dynamic, candidate: str | None, 
         f"replication slot {name} is not listed in the setting slots, so the daemon does not move it to the new primary"
         for name in sorted((cluster.status.slots or {}).keys() - known)
     ]
+
+
+def at_risk(obs: Observation, candidates: Sequence[Member]) -> list[str]:
+    """Return the slots of this primary that one of the candidates is not known to have.
+
+    A server that is down or starting reports no slots, so those in its data directory and in `/status` count."""
+    server, status = obs.server, obs.cluster.status
+    slots = {*server.slots} if server.in_recovery is not None else {*(server.stored_slots or ()), *(status.slots or ())}
+    slots -= {*(status.retain_slots or ()), *(slot_name(member.name) for member in obs.cluster.members)}
+    for name, options in obs.dynamic.slots.items():
+        if not options or (isinstance(options, Mapping) and kind_of_slot(options) == "physical"):
+            slots.discard(name)  # Every member creates a permanent physical slot.
+    return sorted(name for name in slots if any(name not in (_published(member) or {}) for member in candidates))
 
 
 def _missing_copies(slots: Mapping[str, object], members: Sequence[Member], dynamic: Dynamic) -> Iterator[CheckResult]:
