@@ -37,8 +37,3 @@ def test_a_lost_row_is_worse_than_no_primary_only_in_synchronous_mode() -> None:
     assert judge("sync", None, lacking(ROWS)) is None
     assert judge("async", lacking(ROWS), None) is None
     assert judge("async", None, lacking(ROWS)) == "no primary"
-
-
-def test_strict_mode_may_refuse_writes_that_patroni_accepts_without_a_standby() -> None:
-    assert judge("quorum-strict", None, replace(INTACT, standbys=0)) is None
-    assert judge("quorum", None, replace(INTACT, standbys=0)) == "no primary"

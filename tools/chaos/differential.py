@@ -23,7 +23,7 @@ import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +38,7 @@ from tools.chaos.differential_events import Player, Step, draw
 from tools.chaos.mixed_cluster import foreign_launcher, note
 from tools.chaos.publisher import Publisher, publishing
 from tools.chaos.random_events import MODES, START_MODE
-from tools.chaos.workload import BATCHES, ROWS, SUBSCRIBED, Audit, Profile, Workload
+from tools.chaos.workload import BATCHES, CHANGES, ROWS, SUBSCRIBED, Audit, Profile, Workload
 
 OURS, PATRONI = "patroni_clone", "Patroni"
 DEFAULT_MODES = (START_MODE,)
@@ -55,7 +55,7 @@ class Outcome:
     """The state of one cluster after a sequence."""
 
     audit: Audit | None
-    """None if no primary accepts writes."""
+    """None if there is no working primary."""
     longest_gap: float = 0.0
     """The longest time without a commit, in seconds."""
 
@@ -69,8 +69,6 @@ def judge(mode: str, ours: Audit | None, theirs: Audit | None) -> str | None:
     In the synchronous modes, having no primary is better than having one that lacks acknowledged rows. If both sides
     lose rows, timing decides how many, so only more than twice as many count."""
     asynchronous = "synchronous_mode" not in MODES[mode]
-    if ours is None and theirs and not theirs.standbys and MODES[mode].get("synchronous_mode_strict"):
-        return None  # Commits must wait. Patroni's do not, because it lets the logical consumer confirm them.
     if ours is None:
         return None if theirs is None or (theirs.lost[ROWS] and not asynchronous) else "no primary"
     if theirs is None:
@@ -161,7 +159,10 @@ class Run:
             start.wait()
             workload.plan_pause()
             player.play(steps)
-            return self._outcome(player, workload)
+            outcome = self._outcome(player, workload)
+            if outcome.audit is None and MODES[mode].get("synchronous_mode_strict"):
+                return Outcome(_audit_waiting_primary(cluster, workload), workload.writer.silent_for())
+            return outcome
 
     def _outcome(self, player: Player, workload: Workload) -> Outcome:
         """Wait until one primary has accepted writes for a few seconds and all its followers have caught up."""
@@ -186,6 +187,17 @@ class Run:
             if now >= deadline + RECOVERY_SECONDS:
                 break
         return Outcome(None)
+
+
+def _audit_waiting_primary(cluster: NetworkedCluster, workload: Workload) -> Audit | None:
+    """Audit a primary that rightly commits nothing, because it has no standby. Return None if there is no such primary.
+
+    Logical replication waits too, so its ledgers are omitted. Patroni may commit in this state, because it lets the
+    logical consumer confirm the commits."""
+    with suppress(psycopg2.Error):
+        if (primary := current_leader(cluster.members)) and not (audit := workload.audit(primary)).standbys:
+            return replace(audit, lost={k: count for k, count in audit.lost.items() if k not in (SUBSCRIBED, CHANGES)})
+    return None
 
 
 def _wait_until_protected(cluster: NetworkedCluster, mode: str) -> None:
