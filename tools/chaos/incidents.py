@@ -140,6 +140,7 @@ def reset_to_snapshot(experiment: Experiment, member: Member) -> None:
     experiment.wait(6)
     experiment.take_down(member, *others)
     _restore(snapshot, disk)
+    experiment.may_need_copy = True  # The crash recovery of a primary's snapshot writes WAL that pg_rewind cannot undo.
     experiment.say(f"{member.name} was reset and is down for {outage} s (all members failed: {all_fail})")
     experiment.wait(outage)
     experiment.bring_up(member)

@@ -306,11 +306,12 @@ class Experiment:
         return not (self._config or {}).get("synchronous_mode") or bool(roles & {"sync_standby", "quorum_standby"})
 
     def _copy_anew(self) -> None:
-        """As the manual says: the members that miss WAL which nobody has any more, and those that somebody has promoted
-        by hand, if the leader began its timeline with the same number at the same place."""
+        """Reinitialize the members that need WAL which is gone, or whose WAL differs from the leader's."""
         for member in self.cluster.members:
             text = member.log_text(self._logs[member.name])
-            if "has already been removed" in text or "incorrect prev-link" in text:
+            if any(
+                part in text for part in ("has already been removed", "incorrect prev-link", "last local WAL differs")
+            ):
                 self.say(f"reinitialize {member.name}")
                 self._logs[member.name] = member.log_size()
                 self.ask("POST", "/reinitialize", {"force": True}, member)
