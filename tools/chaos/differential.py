@@ -243,7 +243,7 @@ def _arguments() -> argparse.Namespace:
     add("--mode", choices=list(MODES), action="append", help=f"may be repeated (default {START_MODE})")
     add("--separate-dcs", action="store_true", help="run one etcd on its own machine instead of one on each member")
     add("--keep-logs", action="store_true", help="keep the logs of all sequences, not only those of findings")
-    add("--jobs", type=int, default=3, metavar="N", help="pairs of clusters at a time, each up to 4 GB (default 3)")
+    add("--jobs", type=int, default=3, metavar="N", help="pairs of clusters at a time, each up to 6 GB (default 3)")
     add("--ours", type=_installation, metavar="DIR", help="test `patroni` in DIR, with the settings of its setup")
     add("--patroni", type=_program, metavar="DIR", required=True, help="compare with the program `patroni` in DIR")
     given = parser.parse_args()
