@@ -304,12 +304,15 @@ def check_repository(repository: Repository) -> None:
 def _check_dcs(plan: Plan) -> None:
     if plan.recoveries and plan.members:
         return  # The cluster grows again from its survivor.
-    if plan.dcs != "etcd" and len(plan.members) < DCS_SERVERS:
+    single_copy = plan.source is not None and len(plan.members) == 1
+    if single_copy and plan.replication.endswith("-strict"):
+        raise SetupError("A single member cannot commit in a strict mode. Omit --replication")
+    if plan.dcs != "etcd" and len(plan.members) < DCS_SERVERS and not single_copy:
         raise SetupError(
             f"The DCS {plan.dcs} needs at least three members, because it works only while a majority of them runs. "
             "For two members, use an existing etcd: --dcs etcd"
         )
-    if len(plan.members) < 2:
+    if len(plan.members) < 2 and not single_copy:
         raise SetupError("A cluster needs at least two members")
     if plan.dcs == "etcd" and not plan.etcd_urls:
         raise SetupError("--dcs etcd needs the servers of the existing etcd: --etcd-url https://HOST:2379")

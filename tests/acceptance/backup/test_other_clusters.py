@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 from collections.abc import Iterator
 
 import pytest
 
+from patroni_clone.demo.members import wait_until
 from tests.support.backup import Backups, backed_up_cluster
+from tests.support.postgres import bin_dir
 from tests.support.released import released_tree, run_from
+from tests.support.setup_site import CTL, Site, site
+from tests.support.versions import BINARIES
+
+__all__ = ["site"]
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -115,3 +122,16 @@ def test_the_backups_of_release_1_2_are_restored_after_a_total_loss(upgraded: bo
         with old.new_cluster("batman", schedule=schedule) as new:
             new.until_backed_up(new.fill(), other_than=label)
             assert new.rows() == ["old"]
+
+
+def test_setup_creates_a_copy_with_a_single_member(production: Backups, site: Site) -> None:
+    if bin_dir() != BINARIES["system"]:
+        pytest.skip("setup uses the system's PostgreSQL and pgBackRest")
+    source = ("--source-stanza", "batman", "--source-repository", str(production.directory))
+    site.run("db1", *CTL, "setup", "create", "staging", "db1=10.77.0.1", *source)
+    site.conninfo = shlex.split(site.install("db1").splitlines()[-1])[1] + " connect_timeout=60"
+    site.start_daemon("db1")
+    wait_until(lambda: any("patronictl restore" in log.read_text() for log in site.where.glob("*.log")), 120, "db1")
+    for words in (("--to", "latest"), ("--commit",)):
+        site.run("db1", *CTL, "-c", str(site.config("db1")), "restore", *words, "--force")
+    assert site.sql("SELECT name FROM who") == "both"

@@ -215,3 +215,10 @@ def test_install_refuses_a_source_without_backups() -> None:
     run(*CREATE, "--source-stanza", "prod", "--source-repository", os.getcwd())
     with pytest.raises(SetupError, match=r"cannot read a backup of prod in .*: missing stanza path"):
         pgbackrest_file.check(read("db1"), None, USER)
+
+
+def test_a_copy_may_have_a_single_member() -> None:
+    create = (*CREATE[:4], "--source-stanza", "prod", "--source-repository", "/backup")
+    assert "cannot commit in a strict mode" in run(*create, "--replication", "quorum-strict", code=1).output
+    run(*create)
+    assert len(install_files().plan.members) == 1
