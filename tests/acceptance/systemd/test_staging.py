@@ -68,7 +68,7 @@ def test_production_has_only_its_own_rows_after_a_total_loss() -> None:
             assert "waiting for their data" in staging.run(create)
             restore(staging, fill)
             write_and_archive(primary(site), "production")
-            write_and_archive(staging, "staging")
+            staging.run(PSQL, stdin="INSERT INTO who VALUES ('staging'); SELECT pg_switch_wal();")
 
             for machine in site.all:
                 machine.unplug()
