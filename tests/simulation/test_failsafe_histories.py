@@ -155,9 +155,15 @@ def test_without_failsafe_mode_a_voter_whose_key_has_expired_is_still_asked(lags
 def test_the_primary_stays_if_the_dcs_fails_just_after_the_first_write_of_the_member_list() -> None:
     world, leader = settled(1, untagged=True)
     submit(leader, ChangeConfig({"failsafe_mode": True}, True))
-    while "failsafe" not in world.store.keys:
-        world.run(0.001)
-    world.store.available = False
+    publish = leader.dcs.publish_leader_state
+
+    def fail_after_the_write(*arguments: object) -> bool:
+        written = publish(*arguments)
+        world.store.available = "failsafe" not in world.store.keys
+        return written
+
+    leader.dcs.publish_leader_state = fail_after_the_write
     for _ in range(3 * int(world.ttl)):
         world.run(1.0)
         assert leader.server.writable
+    assert not world.store.available
