@@ -43,7 +43,7 @@ def create_dcs(config: Mapping[str, Any], timing: Timing | None = None, *, ctl: 
     except ImportError as error:
         raise DcsConfigError(
             f"The configuration has a section {name!r}, but its client library is not installed ({error}). "
-            f"Install it with: pip install 'patroni-clone[{extra}]'"
+            f"Run in the checkout: pip install '.[{extra}]'"
         ) from error
     settings = DcsSettings(
         scope=str(config["scope"]),

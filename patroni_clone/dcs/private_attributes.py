@@ -22,7 +22,7 @@ def require_attributes(extra: str, library: str, attributes: Attributes) -> None
     if missing:
         raise DcsConfigError(
             f"{extra}: this version of {library} is not supported, because it has no {', '.join(missing)}. Install a "
-            f"supported version with: pip install 'patroni-clone[{extra}]'"
+            f"supported version from the checkout: pip install '.[{extra}]'"
         )
 
 

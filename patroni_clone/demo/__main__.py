@@ -60,7 +60,7 @@ def _main() -> int:
     if os.geteuid() == 0:
         return _fail("PostgreSQL refuses to run as root. Run this as another OS user, or run scripts/demo.")
     if not importlib.util.find_spec("pysyncobj"):
-        return _fail("the raft library is missing. Install it: pip install 'patroni-clone[raft]'")
+        return _fail("the raft library is missing. Run in the checkout: pip install '.[raft]'")
     try:
         bin_dir = programs.find_bin_dir(arguments.bin_dir)
         directory = _directory(arguments.dir)

@@ -103,7 +103,7 @@ def _require_library() -> None:
         import_module("..dcs.raft", __package__)
     except ImportError as error:
         raise DcsConfigError(
-            f"The raft library is not installed ({error}). Install it with: pip install 'patroni-clone[raft]'"
+            f"The raft library is not installed ({error}). Run in the checkout: pip install '.[raft]'"
         ) from error
 
 

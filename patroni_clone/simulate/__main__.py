@@ -148,7 +148,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         import greenlet  # noqa: F401
     except ImportError:
-        print("error: the simulation needs greenlet: pip install 'patroni-clone[simulate]'", file=sys.stderr)
+        print("error: the simulation needs greenlet. Run in the checkout: pip install '.[simulate]'", file=sys.stderr)
         return 2
     from . import whole_cluster
     from .faults import FAULTS

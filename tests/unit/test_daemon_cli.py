@@ -167,7 +167,7 @@ def test_root_is_refused_before_anything_is_written(tmp_path: Path) -> None:
 def test_missing_client_library(tmp_path: Path, module: str, section: dict[str, Any], extra: str) -> None:
     result = patroni(config(tmp_path, **section), without=module)
     assert result.returncode == 1
-    assert f"pip install 'patroni-clone[{extra}]'" in result.stderr
+    assert f"pip install '.[{extra}]'" in result.stderr
     assert "Traceback" not in result.stderr
 
 

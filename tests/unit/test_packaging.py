@@ -111,3 +111,10 @@ def test_the_daemon_starts_where_these_classes_take_no_type() -> None:
     older = "import logging; del logging.StreamHandler.__class_getitem__, logging.LoggerAdapter.__class_getitem__"
     modules = "import patroni_clone.daemon, patroni_clone.ctl, patroni_clone.scripts.raft_controller"
     subprocess.run([sys.executable, "-c", f"{older}; {modules}"], check=True, cwd=TOP)
+
+
+def test_nothing_installs_the_project_by_its_name() -> None:
+    """A package index may offer another project under that name."""
+    top = Path(__file__).parents[2]
+    files = [*(top / "patroni_clone").rglob("*.py"), *filter(Path.is_file, (top / "scripts").iterdir())]
+    assert [file for file in files if "patroni-clone[" in file.read_text()] == []
