@@ -175,6 +175,11 @@ class RestApi:
                 "cluster. Set restapi.authentication, with username and password, on all members",
                 self._settings.address,
             )
+        if self._settings.open and self._settings.commands_without_authentication:
+            logger.warning(
+                "These clients can also run programs on the members and discard data, because "
+                "restapi.commands_without_authentication is true, which is the default in a pod"
+            )
 
     def _rebind(self, server: HttpServer, settings: Settings) -> tuple[Settings, list[str]]:
         """Move the listener to a new address. Return the settings that are in use afterwards, and the failures."""
@@ -267,6 +272,8 @@ class RestApi:
                 others = [member for feature in self._features for member in feature.members()]
                 known = replace(view, members=(*view.members, *others)) if view and others else view
                 refusal = self._access.check(request, known, members_allowed=endpoint.members_allowed)
+                if refusal is None and endpoint.method != "GET" and not endpoint.any_client:
+                    refusal = self._access.check_trusted(request, view or self._node.status().cluster)
                 if refusal is None and endpoint.commands:
                     refusal = self._access.check_commands(request, view or self._node.status().cluster)
                 if refusal is None and not elsewhere:

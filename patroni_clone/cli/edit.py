@@ -21,7 +21,7 @@ from typing import Any
 import click
 from msgspec import Struct
 
-from ..config.document import ConfigError, NotAMapping, NotYaml, duplicate_messages, parse_document, parse_value
+from ..config.document import MAX_BYTES, ConfigError, NotAMapping, NotYaml, duplicate_messages, parse_document, parse_value
 from ..config.validation import validate_dynamic, validate_edit
 from ..domain.cluster import Cluster, ClusterConfig
 from ..domain.parameter import Catalogue
@@ -158,7 +158,10 @@ def _read_file(path: str, *, merged: bool = False, force: bool = False) -> dict[
     """
     name = "Standard input" if path == "-" else path
     try:
-        content = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
+        with click.open_file(path, "rb") as stream:
+            content = stream.read(MAX_BYTES + 1)
+        if len(content) > MAX_BYTES:
+            raise click.ClickException(f"{name} is larger than {MAX_BYTES >> 20} MB. Nothing was changed")
         document = parse_document(content, name, shared=True)
     except OSError as error:
         raise click.ClickException(f"Cannot read {path}: {error.strerror}") from error

@@ -14,6 +14,7 @@ _DATE = re.compile(r"(?<![\d:./+-])(\d{1,2})([./-])(\d{1,2})(?:\2(\d{4}|\d{2}))?
 unambiguous."""
 _FROM_NOW = re.compile(r"\s*in\s+(\d.*)", re.IGNORECASE)
 _CLOCK = re.compile(r"\d:\d\d|\d\s*[ap]\.?m\b|\dh\d|\dT\d{2}", re.IGNORECASE)
+_LONGEST_TIME = 200  # The parser takes minutes for a very long number, and blocks all threads meanwhile.
 _WEEKDAY = re.compile(r"\b(mon|tue|wed|thu|fri|sat|sun)", re.IGNORECASE)
 _OFFSET = re.compile(r"\s*(?<!/)\b(GMT|UTC)\s*([+-])(\d{1,2})(?::?(\d\d))?$", re.IGNORECASE)
 _NAME = re.compile(r"\s*(?<![A-Za-z/])([A-Z]{3,4}|[A-Z][A-Za-z_]+(?:/[A-Za-z0-9_+-]+)+)$")
@@ -55,6 +56,8 @@ def read_moment(text: str, local: tzinfo | None = None) -> datetime:
 
     Raises ValueError with the reason, or its subclass `TwoReadings`.
     """
+    if len(text) > _LONGEST_TIME:
+        raise ValueError(f"it has more than {_LONGEST_TIME} characters")
     try:
         moment = _parse(text, local, date.today())
         if _WEEKDAY.search(text) and moment.tzinfo is not None and moment < datetime.now(UTC):

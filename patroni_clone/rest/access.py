@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from urllib.parse import urlsplit
 
 from ..domain.cluster import Cluster
-from ..system.addresses import MEMBER_NAMES, UnknownAddress, resolve
+from ..system.addresses import MEMBER_NAMES, UnknownAddress, is_local, resolve
 from ..system.httpclient import CERTIFICATE_WANTED, WRONG_PASSWORD
 from ..system.threads import start_thread
 from .commands import new_commands
@@ -26,6 +26,8 @@ ORIGIN = "x-patroni-client"
 
 Both the client and the forwarding member must be allowed, so this header can only restrict access.
 """
+_ON_A_MEMBER = "run patronictl on a member"
+_OWN_PAGE = "x-patroni-page"
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -54,8 +56,7 @@ class Access:
         `view` supplies the members' addresses if the allowlist includes them.
         """
         settings = self._settings
-        if request.headers.get("sec-fetch-site") == "cross-site":
-            # The browser reports that a page of another site has sent the request.
+        if _is_cross_site(request, settings):
             return text(403, "Access is denied")
         by_members = settings.allowlist_include_members and members_allowed
         if (settings.allowlist or by_members) and not self._allowed(request, view if by_members else None):
@@ -67,32 +68,50 @@ class Access:
         return None
 
     def check_commands(self, request: HttpRequest, view: Cluster | None) -> Response | None:
-        """Return a refusal if the request sets a command that this client may not set, and None otherwise.
+        """Return a refusal if the body asks for something that needs a trusted client, and None otherwise.
 
-        An API without access control accepts commands only from this machine and from members, because a client that
-        can set `archive_command` has shell access.
+        A client that can set `archive_command`, for example, has shell access.
         """
-        if not self._settings.open or self._settings.commands_without_authentication:
+        if not self._distrusts_clients:
             return None
         current = view.config.data if view and view.config and view.config.valid else {}
         content = json_object(request, required=True)
-        if request.segment == "upgrade":
-            found, local_command = "bin_dir" if content.get("bin_dir") else "", "run patronictl on a member"
+        if request.segment != "upgrade":
+            found, remedy = ", ".join(new_commands(content, current)), "use patronictl edit-config"
+        elif content.get("action") != "check":
+            return self.check_trusted(request, view)
         else:
-            found, local_command = ", ".join(new_commands(content, current)), "use patronictl edit-config"
-        if not found or (self._is_local_or_member(request, view) and not _may_be_rebinding(request, view)):
+            found, remedy = "bin_dir" if content.get("bin_dir") else "", _ON_A_MEMBER
+        danger = f"{found}: this runs programs, loads libraries or admits logins"
+        return self._refuse_untrusted(request, view, danger, remedy) if found else None
+
+    def check_trusted(self, request: HttpRequest, view: Cluster | None) -> Response | None:
+        """Return a refusal if the API has no access control, and the client is neither this machine nor a member."""
+        if not self._distrusts_clients:
+            return None
+        danger = f"{request.method} /{request.segment} can discard data or backups"
+        return self._refuse_untrusted(request, view, danger, _ON_A_MEMBER)
+
+    @property
+    def _distrusts_clients(self) -> bool:
+        return self._settings.open and not self._settings.commands_without_authentication
+
+    def _refuse_untrusted(
+        self, request: HttpRequest, view: Cluster | None, danger: str, remedy: str
+    ) -> Response | None:
+        if self._is_local_or_member(request, view) and not _may_be_rebinding(request, view):
             return None
         return text(
             403,
-            f"{found}: this runs programs, loads libraries or admits logins. The REST API has no password, so only "
-            f"this machine and the members may set it. Set restapi.authentication on all members, or {local_command}, "
-            "or allow it for all clients with restapi.commands_without_authentication: true",
+            f"{danger}. The REST API has no password, so it accepts that only from this machine and the members. Set "
+            f"restapi.authentication on all members, or {remedy}, or allow it for all clients with "
+            "restapi.commands_without_authentication: true",
         )
 
     def _is_local_or_member(self, request: HttpRequest, view: Cluster | None) -> bool:
         members = _member_addresses(view)
         clients = {_address(client) for client in (request.client, request.headers.get(ORIGIN, request.client))}
-        return all(client is not None and (client in members or _is_local(client)) for client in clients)
+        return all(client is not None and (client in members or is_local(str(client))) for client in clients)
 
     def _allowed(self, request: HttpRequest, view: Cluster | None) -> bool:
         origin = request.headers.get(ORIGIN, request.client)
@@ -132,22 +151,27 @@ def _member_hosts(view: Cluster | None) -> set[str]:
     return {host for m in (view.members if view else ()) if m.api_url and (host := _host(m.api_url))}
 
 
-def _is_local(address: Address) -> bool:
-    """Return True if the address belongs to this machine, which is tested by binding a socket to it."""
-    if address.is_loopback:
-        return True
-    family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((str(address), 0))
-    except OSError:
+def _is_cross_site(request: HttpRequest, settings: Settings) -> bool:
+    """Return True if a browser has sent the request for a page of another site.
+
+    Browsers send `Sec-Fetch-Site` only to HTTPS and loopback addresses, so otherwise `Origin` is compared with `Host`.
+    A proxy may rewrite `Host`. The member's own page therefore adds a header, which a browser lets no other site add.
+    """
+    headers = request.headers
+    if "sec-fetch-site" in headers:
+        return headers["sec-fetch-site"] == "cross-site"
+    origin = headers.get("origin")
+    if origin is None or _OWN_PAGE in headers:
         return False
-    return True
+    admitted = (
+        value for name, value in settings.extra_headers.items() if name.lower() == "access-control-allow-origin"
+    )
+    return origin not in admitted and (_host(origin) or origin) != _host(f"//{headers.get('host', '')}")
 
 
 def _may_be_rebinding(request: HttpRequest, view: Cluster | None) -> bool:
     """Return True if a browser has used an unknown host name. With DNS rebinding, any web page could send requests."""
-    if "sec-fetch-site" not in request.headers:
+    if "sec-fetch-site" not in request.headers and "origin" not in request.headers:
         return False
     host = _host(f"//{request.headers.get('host', '')}") or ""
     known = {"localhost", socket.gethostname().lower(), *(name.lower() for name in _member_hosts(view))}

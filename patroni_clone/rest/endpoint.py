@@ -78,6 +78,9 @@ class Endpoint(Struct, frozen=True):
     body: Body | None = None
     answers: Mapping[int, Answer] = field(default_factory=dict)
     """The meaning and the content of each response status."""
+    any_client: bool = False
+    """If True, an API without access control accepts this change from any client, as Patroni does. By default, it
+    accepts a change only from this machine and from members."""
 
     @property
     def segment(self) -> str:

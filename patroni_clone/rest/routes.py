@@ -122,7 +122,7 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     Endpoint(
         "PATCH", "/config", Handlers.change_config,
         "Merge the body into the dynamic configuration. A null value removes its key", STORE,
-        guarded=True, commands=True, body=Body(s.CONFIG),
+        guarded=True, any_client=True, commands=True, body=Body(s.CONFIG),
         answers={
             200: _CHANGED, 409: text("another client changed the configuration at the same time"),
             412: _HARMFUL, 422: _MISREAD,
@@ -130,21 +130,23 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "PUT", "/config", Handlers.change_config, "Replace the dynamic configuration", STORE,
-        guarded=True, commands=True, body=Body(s.CONFIG),
+        guarded=True, any_client=True, commands=True, body=Body(s.CONFIG),
         answers={
             200: _CHANGED, 412: _HARMFUL, 422: _MISREAD, 502: text("the DCS refused the write"),
         },
     ),
     Endpoint(
         "POST", "/reload", Handlers.reload, "Reload the local configuration", STATUS,
-        guarded=True, forwarded=True, answers={202: text("scheduled")},
+        guarded=True, any_client=True, forwarded=True, answers={202: text("scheduled")},
     ),
     Endpoint(
         "POST", "/switchover", Handlers.hand_over, "Switch over to another member, now or at a given time", OPERATION,
-        guarded=True, body=Body(s.SWITCHOVER), answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
+        guarded=True, any_client=True, body=Body(s.SWITCHOVER),
+        answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
     ),
     Endpoint(
         "DELETE", "/switchover", Handlers.cancel_switchover, "Cancel the scheduled switchover", STORE, guarded=True,
+        any_client=True,
         answers={
             200: text("cancelled"), 404: text("no switchover is scheduled"),
             409: text("another client changed the schedule at the same time"),
@@ -152,11 +154,12 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "POST", "/failover", Handlers.hand_over, "Fail over to a named member, even if there is no leader", OPERATION,
-        guarded=True, body=Body(s.FAILOVER), answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
+        guarded=True, any_client=True, body=Body(s.FAILOVER),
+        answers={**_HANDOVER, **_SCHEDULE, 202: text("scheduled")},
     ),
     Endpoint(
         "POST", "/restart", Handlers.restart, "Restart PostgreSQL, now or at a given time", OPERATION,
-        guarded=True, forwarded=True, body=Body(s.RESTART, required=False),
+        guarded=True, any_client=True, forwarded=True, body=Body(s.RESTART, required=False),
         answers={
             200: text("restarted"), 202: text("scheduled"), 409: text("a restart is already scheduled"),
             **_SCHEDULE, 500: text("a restart cannot be scheduled while the cluster is paused"),
@@ -165,12 +168,12 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
     ),
     Endpoint(
         "DELETE", "/restart", Handlers.cancel_restart, "Cancel the scheduled restart", STORE,
-        guarded=True, forwarded=True,
+        guarded=True, any_client=True, forwarded=True,
         answers={200: text("cancelled"), 404: text("no restart is scheduled")},
     ),
     Endpoint(
         "POST", "/reinitialize", Handlers.reinitialize, "Reinitialize this standby from a base backup", STORE,
-        guarded=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
+        guarded=True, any_client=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
         answers={200: text("started"), 503: text("the request was refused, and the response gives the reason")},
     ),
 )  # fmt: skip
@@ -183,7 +186,7 @@ _FOR_MEMBERS: tuple[Endpoint, ...] = (
     Endpoint(
         "POST", "/failsafe", Handlers.failsafe,
         "A primary that cannot reach the DCS asks for this member's consent (failsafe mode)",
-        guarded=True, members_allowed=False, body=Body(s.FAILSAFE),
+        guarded=True, any_client=True, members_allowed=False, body=Body(s.FAILSAFE),
         answers={
             200: text("granted"), 421: text("`member` or `scope` does not match this member"),
             500: text("this member is a primary itself"), 502: text("failsafe mode is off"),
@@ -192,7 +195,7 @@ _FOR_MEMBERS: tuple[Endpoint, ...] = (
     Endpoint(
         "POST", "/vote", Handlers.vote,
         "The winner of a quorum election asks a standby to detach from the former primary",
-        STATUS, guarded=True, body=Body(s.VOTE),
+        STATUS, guarded=True, any_client=True, body=Body(s.VOTE),
         answers={
             200: Answer("the final WAL position of this standby", s.OBJECT),
             409: text("synchronous_mode is off"), 421: text("`member` or `scope` does not match this member"),
@@ -202,13 +205,14 @@ _FOR_MEMBERS: tuple[Endpoint, ...] = (
     *(
         Endpoint(
             "POST", path, Handlers.group_event, "A Citus worker reports a change of its primary", STATUS,
-            guarded=True, body=Body(s.GROUP_EVENT),
+            guarded=True, any_client=True, body=Body(s.GROUP_EVENT),
             answers={200: text("accepted, or ignored"), 400: text("the event is invalid")},
         )
         for path in ("/citus", "/mpp")
     ),
     Endpoint(
         "POST", "/sigterm", Handlers.sigterm, "Do nothing. This exists for compatibility", STATUS, guarded=True,
+        any_client=True,
         answers={202: text("accepted")},
     ),
     Endpoint(

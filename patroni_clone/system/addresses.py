@@ -49,6 +49,17 @@ def is_network(text: str) -> bool:
     return True
 
 
+def is_local(ip: str) -> bool:
+    """Return True for a loopback address, or one that is assigned to an interface of this machine.
+
+    Binding to the address would prove nothing, because `ip_nonlocal_bind` allows that for every address."""
+    import psutil
+
+    address = ipaddress.ip_address(ip.partition("%")[0])
+    assigned = (entry.address.partition("%")[0] for entries in psutil.net_if_addrs().values() for entry in entries)
+    return address.is_loopback or str(address) in assigned
+
+
 def bind_error(ip: str, port: int) -> OSError | None:
     """Return why no server could listen at this address, or None if one could."""
     try:

@@ -22,7 +22,7 @@ __all__ = ["CLOCK_SECONDS", "clocks", "disk_space", "examine"]
 
 _OPEN = (
     "accepts changes from this machine without a password. Unless restapi.allowlist is set, it accepts them from any "
-    "client"
+    "client. With restapi.commands_without_authentication, the default in a pod, that includes shell commands"
 )
 
 

@@ -83,7 +83,8 @@ RESTAPI = (
     Key("restapi.authentication.password", "text", None, "password for unsafe requests", environment=True, secret=True),
     Key("restapi.auth", "text", None, "old form of authentication: USERNAME:PASSWORD", old=True),
     Key("restapi.commands_without_authentication", "boolean", False,
-        "if authentication is not set, accept parameters that run programs or load libraries from any client, "
+        "if authentication is not set, accept backups, restores, upgrades and parameters that run programs "
+        "or load libraries from any client, "
         "instead of only from this machine and the members. In a Kubernetes pod the default is true, because operators "
         "have no credentials", environment=True),
     Key("restapi.certfile", "text", None, f"{_PEM} with the server certificate. Setting it enables HTTPS",

@@ -20,6 +20,7 @@ NAME_PREFIX = "name:"
 
 _EXAMPLE = "'2026-03-01 14:30:00+01'"
 _LONGEST_NAME = 63  # bytes, as in pg_create_restore_point
+_LONGEST_TARGET = 200
 _LSN_LIKE = re.compile(r"[0-9A-Fa-f]*/[0-9A-Fa-f]*")
 _TIME_LIKE = re.compile(
     r"\d:\d\d|^\d+[-./]\d+[-./]\d+|^\d{8}T\d|^[-+@]?[\d.]+\s*[a-z]{0,7}$|^(now|today|yesterday)( |$)| ago$",
@@ -75,6 +76,8 @@ def parse_target(text: str) -> Target:
     A string that resembles a time or an LSN is never taken for a name, because a restore would otherwise replay the
     whole archive before the typing error shows.
     """
+    if len(text) > _LONGEST_TARGET:
+        raise TargetError(f"A target has at most {_LONGEST_TARGET} characters, but {text[:80]!r} has more")
     if text.startswith(NAME_PREFIX):
         return _name(text.removeprefix(NAME_PREFIX))
     text = text.strip()

@@ -55,7 +55,7 @@ def _unattached(handlers: Handlers, request: HttpRequest) -> Response:
 ENDPOINTS = (
     Endpoint(
         "POST", "/poolers", _unattached, "Check the connection poolers, or resume them", FORWARD,
-        guarded=True, forwarded=True, body=Body(_POOLERS),
+        guarded=True, any_client=True, forwarded=True, body=Body(_POOLERS),
         answers={
             200: Answer("the state of each pooler", {"type": "array", "items": OBJECT}),
             400: text("the request is invalid"),
@@ -64,7 +64,7 @@ ENDPOINTS = (
     Endpoint(
         "POST", "/hold", _unattached,
         "The leader announces a pause of the poolers, or asks this member to carry out a step of it", FORWARD,
-        guarded=True, forwarded=True, body=Body(_HOLD),
+        guarded=True, any_client=True, forwarded=True, body=Body(_HOLD),
         answers={200: Answer("the result of the step", OBJECT), 400: text("the request is invalid")},
     ),
 )  # fmt: skip

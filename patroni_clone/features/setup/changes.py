@@ -14,18 +14,23 @@ from .plan import SetupError
 Owner = tuple[int, int]
 """A user ID and a group ID. -1 leaves either unchanged."""
 UNCHANGED: Owner = (-1, -1)
+_MAX_CHARACTERS = 4 << 20
 
 
 def read_text(path: Path) -> str | None:
     """Return the content of a file, or None if it does not exist. Raises SetupError."""
     try:
-        return path.read_text(encoding="utf-8")
+        with path.open(encoding="utf-8") as stream:
+            content = stream.read(_MAX_CHARACTERS + 1)
     except FileNotFoundError:
         return None
     except OSError as error:
         raise SetupError(f"{path} cannot be read: {error.strerror}") from None
     except UnicodeError:
         raise SetupError(f"{path} is not a text file in UTF-8") from None
+    if len(content) > _MAX_CHARACTERS:
+        raise SetupError(f"{path} is larger than {_MAX_CHARACTERS >> 20} MB. Check that it is the right file")
+    return content
 
 
 def entries(directory: Path) -> list[str]:

@@ -204,7 +204,21 @@ def remove_member(directory: Path, name: str, *, days: int, dry_run: bool) -> No
         ),
     ]
     show_next_steps(directory, plan, "\n".join(lines))
-    click.echo(f"\n{name} still knows the cluster's passwords. Change them with: patronictl setup change-passwords")
+    show_how_to_lock_out(name, plan)
+
+
+def show_how_to_lock_out(machine_name: str, plan: Plan) -> None:
+    """Print what access a machine that has left the cluster retains, and how to revoke it."""
+    click.echo(
+        f"\n{machine_name} still knows the cluster's passwords. Change them with: patronictl setup change-passwords"
+    )
+    if plan.dcs == "new-etcd":
+        click.echo(
+            "Its certificate also lets it write to etcd, and thereby run programs on the members. Unless you erase its "
+            "disk, replace the CA: rename the setup directory, and run on a member: patronictl setup rebuild-directory"
+        )
+    elif plan.dcs == "etcd":
+        click.echo("It also has the cluster's password or certificate for etcd. Revoke these in etcd.")
 
 
 def renew(directory: Path, *, days: int, dry_run: bool) -> None:

@@ -17,7 +17,7 @@ from ...dcs import DcsConfigError, DcsError, create_dcs
 from ...domain.cluster import Cluster
 from ...domain.timing import Timing
 from ...system import programs
-from ...system.addresses import bind_error
+from ...system.addresses import bind_error, is_local
 from . import packaged_servers
 from .bundle import SecretName
 from .configuration import existing_etcd
@@ -31,7 +31,7 @@ _ETCD_TIMING = Timing(retry_timeout=5)
 
 def is_here(member: Member) -> bool:
     """Return True if this machine has the member's address."""
-    return bind_error(member.ip, 0) is None
+    return is_local(member.ip)
 
 
 def check_addresses(plan: Plan, member: Member) -> None:
@@ -107,7 +107,7 @@ def find_postgresql(bin_dir: str | None, wanted: int = 0) -> tuple[str, int]:
 def check_libraries(plan: Plan) -> None:
     module, extra = ("pysyncobj", "raft") if plan.dcs == "raft" else ("hpack", "etcd3")
     if importlib.util.find_spec(module) is None:
-        raise SetupError(f"The Python package {module} is missing. Install it: pip install 'patroni-clone[{extra}]'")
+        raise SetupError(f"The Python package {module} is missing. Run in the checkout: pip install '.[{extra}]'")
 
 
 def os_user() -> pwd.struct_passwd:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from .directory import publish, require_plan, show_next_steps
+from .directory import publish, require_plan, show_how_to_lock_out, show_next_steps
 from .plan import SetupError, parse_member
 
 
@@ -30,3 +30,4 @@ def replace_member(directory: Path, given: str, *, days: int, dry_run: bool) -> 
             f"\nReplace {lost.host} by {new.host} in your connection strings, or install {directory / 'haproxy.cfg'} "
             "again."
         )
+    show_how_to_lock_out(f"The former machine of {name}", plan)

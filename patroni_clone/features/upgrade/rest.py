@@ -134,7 +134,7 @@ def get_upgrade(handlers: Handlers, request: HttpRequest) -> Response:
 ENDPOINTS = (
     Endpoint(
         "POST", "/upgrade", post_upgrade, "Check, start, cancel, roll back or finish a major upgrade", OPERATION,
-        guarded=True, commands=True, forwarded=True, body=Body(REQUEST_SCHEMA),
+        guarded=True, any_client=True, commands=True, forwarded=True, body=Body(REQUEST_SCHEMA),
         answers={
             200: Answer("the findings of the check", EXAMINATION), 202: text("the action has begun"),
             400: text("the request is invalid"),

@@ -51,7 +51,7 @@ export async function send(method, path, body) {
   const options = {
     method,
     cache: "no-store",
-    headers: authorization ? { Authorization: authorization } : {},
+    headers: { "X-Patroni-Page": "1", ...(authorization ? { Authorization: authorization } : {}) },
     body: body === undefined ? undefined : JSON.stringify(body),
     signal: method === "GET" ? AbortSignal.timeout(READ_SECONDS * 1000) : undefined,
   };

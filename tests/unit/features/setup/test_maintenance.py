@@ -146,3 +146,17 @@ def test_the_version_of_the_cluster_is_preferred_to_a_newer_one(tmp_path: Path) 
             (tmp_path / version / name).touch(0o755)
     directory = f"{tmp_path}/{{version}}"
     assert [machine.find_postgresql(directory, wanted)[1] for wanted in (0, 14, 15, 16)] == [16, 16, 15, 16]
+
+
+def test_an_endless_file_is_refused() -> None:
+    options = "--repository", "/backup", "--passphrase-file", "/dev/zero"
+    assert "/dev/zero is larger than 4 MB" in run(*CREATE, *options, code=1).output
+
+
+@pytest.mark.parametrize("command", ["remove-member", "replace-member"])
+def test_the_operator_learns_how_to_lock_a_former_machine_out_of_etcd(command: str) -> None:
+    run(*CREATE, "--dcs", "new-etcd")
+    run("add-member", "db4=10.0.0.4")
+    output = run(command, "db4").output
+    assert "Its certificate also lets it write to etcd" in output
+    assert "patronictl setup rebuild-directory" in output
