@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.node import ChangeConfig, Restart, WriteFailover
+from patroni_clone.domain.node import Restart, WriteFailover
 from patroni_clone.domain.tags import Tags
 from patroni_clone.loop.failsafe import FailsafeState
 from patroni_clone.rules import model as m
@@ -16,7 +16,7 @@ from patroni_clone.rules.failover import failsafe
 from patroni_clone.simulate.__main__ import Plan, run
 from patroni_clone.simulate.events import cut_from_store
 from patroni_clone.simulate.world import World
-from tests.support.simulation.cluster import led, settled, submit, until_led
+from tests.support.simulation.cluster import led, settled, until_led
 
 Patch = pytest.MonkeyPatch
 LIMIT = 60  # seeds within which a mutant must be found
@@ -153,8 +153,8 @@ def test_without_failsafe_mode_a_voter_whose_key_has_expired_is_still_asked(lags
 
 
 def test_the_primary_stays_if_the_dcs_fails_just_after_the_first_write_of_the_member_list() -> None:
-    world, leader = settled(1, untagged=True)
-    submit(leader, ChangeConfig({"failsafe_mode": True}, True))
+    world, leader = settled(1, untagged=True, dynamic={"failsafe_mode": True})
+    world.store.delete("failsafe")
     publish = leader.dcs.publish_leader_state
 
     def fail_after_the_write(*arguments: object) -> bool:
