@@ -15,13 +15,20 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 import click
 from msgspec import Struct
 
-from ..config.document import MAX_BYTES, ConfigError, NotAMapping, NotYaml, duplicate_messages, parse_document, parse_value
+from ..config.document import (
+    MAX_BYTES,
+    ConfigError,
+    NotAMapping,
+    NotYaml,
+    duplicate_messages,
+    parse_document,
+    parse_value,
+)
 from ..config.validation import validate_dynamic, validate_edit
 from ..domain.cluster import Cluster, ClusterConfig
 from ..domain.parameter import Catalogue
