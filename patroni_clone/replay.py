@@ -34,6 +34,8 @@ from .system.arguments import Parser
 _RULES = (upgrade.UPGRADE.rules, restore.RULES)
 _TYPES = (upgrade.RECORDED_TYPES, restore.RECORDED_TYPES)
 _SENTENCES = ("message", "text", "why")
+_LATER_FIELDS = (("Status", "flushed"),)
+"""What earlier releases did not publish. Every renewal in their recordings would otherwise count as a difference."""
 
 
 class Replayed(Struct, frozen=True):
@@ -54,7 +56,8 @@ class Replayed(Struct, frozen=True):
     def _wording(self, value: Any) -> Any:
         """Return the encoded value, with its sentences blanked if they may have been reworded."""
         if self.reworded and isinstance(value, dict):
-            return {k: "" if k in _SENTENCES and isinstance(v, str) else self._wording(v) for k, v in value.items()}
+            shared = ((k, v) for k, v in value.items() if (value.get("$"), k) not in _LATER_FIELDS)
+            return {k: "" if k in _SENTENCES and isinstance(v, str) else self._wording(v) for k, v in shared}
         return [self._wording(item) for item in value] if self.reworded and isinstance(value, list) else value
 
 
