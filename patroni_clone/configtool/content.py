@@ -140,8 +140,6 @@ def _check_dcs(local: Mapping[str, Any]) -> Iterator[Finding]:
         for key in dcs.all_of:
             if section.get(key) is None:
                 yield error(f"{name}.{key}", None, "is not defined.")
-        if name == "raft" and section.get("partner_addrs") is None:
-            yield warning("raft.partner_addrs", None, "is not defined.", "list the other voters, if there are any")
     given = [name for name in KNOWN if isinstance(local.get(name), Mapping)]
     for name in given[1:]:
         reason = "takes precedence" if name == "kubernetes" else "comes first in the alphabet"

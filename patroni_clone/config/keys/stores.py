@@ -232,7 +232,7 @@ KNOWN: Mapping[str, Store] = {
         Store("consul", "Consul", _CONSUL, "consul.settings:ConsulSettings", 8500, one_of=("host", "url")),
         Store("etcd", "Etcd", _ETCD, "etcd_common.endpoints:EtcdSettings", 2379, one_of=_ETCD_SERVERS),
         Store("etcd3", "Etcd3", _ETCD, "etcd_common.endpoints:EtcdSettings", 2379, one_of=_ETCD_SERVERS),
-        Store("raft", "Raft", _RAFT, "raft.settings:RaftSettings", all_of=("self_addr",)),
+        Store("raft", "Raft", _RAFT, "raft.settings:RaftSettings", all_of=("self_addr", "partner_addrs")),
         Store("zookeeper", "ZooKeeper", _ZOOKEEPER, "zookeeper.settings:ZooKeeperSettings", 2181, one_of=("hosts",)),
         Store(
             "kubernetes",

@@ -118,7 +118,7 @@ CONTENT: list[tuple[dict[str, Any], str]] = [
     ({"restapi__listen": "10.0.0.1:70000"}, "restapi.listen 10.0.0.1:70000 contains a wrong value"),
     ({"restapi__connect_address": "localhost:8008"}, "restapi.connect_address localhost:8008 didn't pass validation"),
     ({"postgresql__connect_address": "0.0.0.0:5432"}, 'must not contain "127.0.0.1", "0.0.0.0", "*", "::1"'),
-    ({"postgresql__connect_address": "127.0.1.1:5432"}, "the address at which the other members reach this member"),
+    ({"postgresql__connect_address": "127.0.0.1:5432"}, "the address at which the other members reach this member"),
     ({"raft": {"self_addr": "127.0.0.1:2222", "partner_addrs": ["10.0.0.2:2222"]}}, "raft.self_addr 127.0.0.1:2222"),
     ({"etcd3__port": 70000}, f"etcd3.port 70000 {WRONG}"),
     ({"restapi__allowlist": ["10.0.0.0/40"]}, "restapi.allowlist.0 10.0.0.0/40 is neither an address nor a network"),

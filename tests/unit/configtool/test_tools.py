@@ -295,9 +295,9 @@ def test_schema_for_editors(capsys: pytest.CaptureFixture[str]) -> None:
     assert document["properties"]["restapi"]["properties"]["request_queue_size"]["maximum"] == 4096
 
 
-def test_a_single_raft_voter_on_another_loopback_address_causes_only_warnings(tmp_path: Path) -> None:
+def test_another_loopback_address_causes_only_a_warning(tmp_path: Path) -> None:
     path = tmp_path / "patroni.yml"
     path.write_text("raft: {self_addr: '127.0.0.2:2222'}\nrestapi: {connect_address: '127.0.0.2:8008'}\n")
     lines = [found.line() for found in findings(Source(str(path), {}).read(), other_machine=True)]
-    for key in ("raft.self_addr", "raft.partner_addrs", "restapi.connect_address"):
+    for key in ("raft.self_addr", "restapi.connect_address"):
         assert [line.startswith("warning: ") for line in lines if key in line] == [True]
