@@ -167,7 +167,8 @@ def _kind(story: Story, obs: Observation) -> str:
     request = requested(obs.cluster)
     view = obs.memory.election.last_led_view
     former = view.member(story.leader or "") if view is not None else None
-    if request is None and former is not None and former.leaving and clean_stop.last(obs) is not None:
+    stopped_while_healthy = former is not None and former.leaving and not former.trouble
+    if request is None and stopped_while_healthy and clean_stop.last(obs) is not None:
         return SWITCHOVER  # Its daemon was stopped on purpose, and has handed over.
     released = clean_stop.last(obs) is not None or obs.cluster.member(story.leader or "") is not None
     return SWITCHOVER if request is not None and request.leader and released else FAILOVER
