@@ -262,6 +262,8 @@ def etcd(plan: Plan, member: Member, layout: Layout) -> str:
         "initial-cluster": ",".join(peers),
         "initial-cluster-state": "new",
         "initial-cluster-token": etcd_token(plan),
+        "pre-vote": True,  # With etcd 3.4, a server that returns from a partition would otherwise depose the leader.
+        "enable-grpc-gateway": True,  # Patroni needs it, and etcd 3.4 turns it off when it reads a file.
         "auto-compaction-mode": "periodic",
         "auto-compaction-retention": "1h",
         "client-transport-security": tls,

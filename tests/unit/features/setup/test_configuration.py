@@ -61,6 +61,11 @@ def test_etcd_requires_certificates_of_clients_and_peers() -> None:
     assert "http://" not in str(config)
 
 
+def test_etcd_uses_pre_vote_and_offers_the_json_gateway() -> None:
+    config = yaml.safe_load(configuration.etcd(Plan("b", V4, "new-etcd", etcd_servers=V4), V4[0], LAYOUT))
+    assert (config["pre-vote"], config["enable-grpc-gateway"]) == (True, True)
+
+
 def test_etcd_gets_names_in_quotes() -> None:
     """Unlike PyYAML, etcd reads an unquoted y as a boolean and 1e3 as a number, and then refuses to start."""
     members = (Member("y", V4[0].host, V4[0].ip), *V4[1:])
