@@ -400,6 +400,10 @@ class Server(Protocol):
         """Return True if the WAL files certainly lack the record that ends at this position."""
         return False
 
+    def has_record_after(self, timeline: int, position: int) -> bool:
+        """Return True if the WAL files of this timeline have a complete record at or after this position."""
+        return False
+
     def clean_end(self) -> ShutdownLsns | None:
         """Return where the WAL of a cleanly stopped primary ends, or None if it is running, crashed or was a
         standby."""

@@ -32,9 +32,9 @@ from ..rules.memory import (
     rewind_memory,
 )
 from ..rules.memory.bootstrap_memory import PostBootstrap
-from ..rules.model import DivergenceFacts, upstream_of
+from ..rules.model import upstream_of
 from ..rules.remote_cluster.remote import clone_source
-from ..rules.startup import paused_restart, reason_to_keep
+from ..rules.startup import paused_restart
 from ..rules.startup.bootstrap import clone_sources
 from ..rules.steps import (
     AfterBootstrap,
@@ -66,6 +66,7 @@ from .handover import RESTART, HandOver, report_promoted
 from .hooks import Refusal
 from .log import logged, logger
 from .long_action import LongAction
+from .replaced_data import reason_to_keep_data
 from .state import LoopState
 from .stepping_down import run_step_down
 
@@ -186,13 +187,7 @@ def make_room(state: LoopState, leader: Upstream, before: ServerSnapshot | None,
     The old directory is deleted if the leader has all its WAL, and otherwise renamed. `before` is the server before its
     stop. `reusable` means that the configured replica methods make the clone, and that one with `keep_data` may use the
     old files."""
-    server = state.parts.server
-    facts = DivergenceFacts(server.local_position(), server.remote_position(leader))
-    standby_cluster = state.dynamic(state.view).standby_cluster is not None
-    why = reason_to_keep.reason_to_keep(server.control_data(), facts, standby_cluster=standby_cluster, before=before)
-    if not why and state.memory.divergence.rewind is rewind_memory.Rewind.FOREIGN:
-        why = "its WAL differs from the leader's"
-    return _clear(state, why, leader, reusable=reusable)
+    return _clear(state, reason_to_keep_data(state, leader, before), leader, reusable=reusable)
 
 
 def _clear(state: LoopState, why: str, source: Upstream, *, reusable: bool = True) -> bool:

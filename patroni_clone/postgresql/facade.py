@@ -40,6 +40,7 @@ from .detach import detach
 from .directory.kept_copies import Keeper
 from .feature import ServerFeature, ServerFeatures
 from .follow import Follower
+from .health.wal_end import has_record_after
 from .housekeeping import Cleanup, Housekeeper
 from .lifecycle import archive, stop
 from .lifecycle import crash_recovery as single_user
@@ -448,6 +449,9 @@ class Postgresql:
 
     def wal_ends_before(self, timeline: int, position: int) -> bool:
         return not self.runtime.disk_silent() and wal_ends_before(self.settings, timeline, position)
+
+    def has_record_after(self, timeline: int, position: int) -> bool:
+        return has_record_after(self.settings, timeline, position)
 
     def clean_end(self) -> ShutdownLsns | None:
         self.runtime.ask_disk()

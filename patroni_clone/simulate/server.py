@@ -260,6 +260,9 @@ class SimServer(SimProcess):
     def wal_ends_before(self, timeline: int, position: int) -> bool:
         return self.data is not None and self.data.timeline <= timeline and self.end < position
 
+    def has_record_after(self, timeline: int, position: int) -> bool:
+        return self.data is not None and self.data.timeline == timeline and self.end > position
+
     def local_position(self) -> LocalPosition | None:
         data = self.data
         if data is None:

@@ -76,3 +76,27 @@ def test_of_a_diverged_primary_it_is_kept(pair: TestCluster) -> None:
     pair.until_logged(old, "Diverged from the leader")
     pair.until_logged(old, f"Data directory {old.data_dir} has been renamed to {kept(old)[-1]}")
     pair.no_traceback()
+
+
+def test_a_standby_that_cannot_start_keeps_wal_that_the_leader_lacks() -> None:
+    """Neither the daemon nor pg_control knows of that WAL."""
+    quiet = {"loop_wait": 1, "postgresql": {"parameters": {"bgwriter_lru_maxpages": 0}}}
+    with running_cluster(etcd=True, dynamic=quiet, plain=True) as cluster:
+        old = cluster.bootstrap()
+        ahead, behind = cluster.replicas()
+        cluster.sql(old, "CREATE TABLE t AS SELECT 1 AS n")
+        cluster.until_value(behind, "SELECT count(*) FROM t", 1)
+        cluster.stop_daemon(behind)
+        cluster.sql(old, "INSERT INTO t VALUES (2)")
+        cluster.until_value(ahead, "SELECT count(*) FROM t", 2)
+        ahead.kill()
+        old.kill()
+        etcdctl(cluster.etcd, "del", f"/service/{cluster.scope}/leader")
+        behind.start()
+        assert cluster.leader(other_than=old) is behind
+        (ahead.data_dir / "pg_notify").rmdir()
+        ahead.start()
+        cluster.until_logged(ahead, "pg_notify")
+        cluster.wait(lambda: cluster.rest(ahead, "POST", "/reinitialize", {"force": True})[0] == 200, 60, "the reinit")
+        cluster.until_logged(ahead, "reinitialized from")
+        assert len(kept(ahead)) == 1

@@ -287,6 +287,9 @@ def test_standby_that_had_more_than_the_new_leader(pair: tuple[Member, Member], 
         control = three.server.control_data()
         assert reason_to_keep(control, facts, standby_cluster=False) == "", "pg_control alone does not tell"
         assert "it has diverged" in reason_to_keep(control, facts, standby_cluster=False, before=before)
+        assert three.server.has_record_after(1, facts.remote.switchpoint(1))
+        assert not three.server.has_record_after(1, before.position)
+        assert not two.server.has_record_after(1, facts.remote.switchpoint(1))
 
 
 def test_real_servers(pair: tuple[Member, Member]) -> None:

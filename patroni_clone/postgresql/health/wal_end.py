@@ -65,6 +65,14 @@ def replayed_all(settings: PgSettings, position: int, timeout: float) -> bool:
     return done.code not in (None, 0) and not done.stdout.strip()
 
 
+def has_record_after(settings: PgSettings, timeline: int, position: int) -> bool:
+    """Return True if the files of this timeline have a complete record at or after this position."""
+    end = _end_of_files(settings.wal_dir, timeline, position)
+    if end is None or end <= position:
+        return False
+    return "rmgr: " in controldata.run_waldump(settings, timeline, position, "-e", format_lsn(end), "-n", "1").stdout
+
+
 def _end_of_files(wal_dir: str, timeline: int, position: int) -> int | None:
     """Return the LSN up to which the segments exist without a gap, or None if they cannot be read."""
     try:

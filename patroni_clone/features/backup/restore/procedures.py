@@ -14,12 +14,12 @@ from ....domain.ports import CriticalTask
 from ....domain.restoring import RestoredData, Stage
 from ....loop import following
 from ....loop.log import logger
+from ....loop.replaced_data import reason_to_keep_data
 from ....loop.state import LoopState
 from ....rules.memory import election_memory, handover_memory, recovery_memory, restore_memory, rewind_memory
 from ....rules.memory.rewind_memory import Rewind
 from ....rules.model import DivergenceFacts, upstream_of
 from ....rules.startup import divergence
-from ....rules.startup.reason_to_keep import reason_to_keep
 from ....rules.steps import Procedure
 from . import facts
 from . import steps as s
@@ -175,8 +175,7 @@ def _retire_standby(port: Restorer, state: LoopState, task: CriticalTask) -> str
     port.keep_own_files()
     leader = state.view.leader_member
     source = upstream_of(leader) if leader is not None and leader.conn_kwargs else None
-    found = DivergenceFacts(server.local_position(), server.remote_position(source) if source else None)
-    keep = reason_to_keep(server.control_data(), found, standby_cluster=False, before=before)
+    keep = reason_to_keep_data(state, source, before)
     if keep and (task.cancelled or not server.clear_data_directory(keep)):
         return f"The data directory of {parts.name} must be kept because {keep}, but cannot be renamed. See its log"
     return ""
