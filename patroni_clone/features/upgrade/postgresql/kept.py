@@ -182,7 +182,10 @@ def _move_aside(data_dir: str, former: str) -> None:
         if replaced(former):
             os.rename(f"{control}.old", control)
         if os.path.isdir(former) and (problem := rename_aside(former, f".kept-{stamp()}")):
-            os.rename(control, f"{control}.old")  # The next daemon must find only one usable data directory.
+            # The next daemon must find only one usable data directory. It ignores `<data_dir>.replaced`, which the
+            # next upgrade would delete if it were disabled.
+            if former != f"{data_dir}{REPLACED}":
+                os.rename(control, f"{control}.old")
             raise OSError(problem)
     except OSError as error:  # the old data are in place, and the server must start with them
         text = "The data written since the upgrade stay in %s, because the directory cannot be renamed: %s"

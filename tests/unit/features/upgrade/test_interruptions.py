@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import itertools
 import os
 import shutil
@@ -30,6 +31,7 @@ from patroni_clone.postgresql.server.orphans import marker_environment
 from patroni_clone.simulate.server import SimServer
 from patroni_clone.simulate.upgrades import SimUpgrader
 from tests.support.simulation.cluster import settled
+from tests.support.simulation.faults import raising
 from tests.support.simulation.upgrades import answer, begun, key, leader, upgrade_all
 
 UPGRADED = Upgrade("a", "15", "18", "n1", "done", old="15", new="18")
@@ -252,17 +254,48 @@ def test_a_scratch_server_that_ignores_the_shutdown_is_killed(tmp_path: Path, mo
     assert not (tmp_path / "check").exists()
 
 
-def test_a_shared_file_is_replaced_only_by_a_complete_clone(tmp_path: Path) -> None:
+def test_a_shared_file_is_replaced_only_by_a_complete_clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Few file systems have reflinks, so a copy stands in for FICLONE."""
     old, new = tmp_path / "old", tmp_path / "new"
     old.write_text("rows")
     os.link(old, new)
-    try:
+    monkeypatch.setattr("fcntl.ioctl", raising(OSError(errno.EOPNOTSUPP, "no reflinks")))
+    with pytest.raises(OSError, match="no reflinks"):
         kept.detach(str(tmp_path), ["new"])
-    except OSError:  # This file system has no reflinks.
-        assert new.samefile(old)
-    else:
-        assert not new.samefile(old)
-    assert new.read_text() == "rows"
+    assert new.samefile(old)
+    monkeypatch.setattr("fcntl.ioctl", lambda target, _, source: os.write(target, os.read(source, 100)))
+    kept.detach(str(tmp_path), ["new"])
+    assert not new.samefile(old)
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"old": "rows", "new": "rows"}
+
+
+@LAYOUTS
+def test_a_rollback_keeps_newer_data_that_cannot_be_moved_aside(
+    tmp_path: Path, paths: tuple[str, str], caplog: pytest.LogCaptureFixture
+) -> None:
+    new, old = cluster(tmp_path / paths[0], 18), cluster(tmp_path / paths[1], 15, "pg_control.old")
+    Note(new, KEPT).write(old)
+    restored = old.removesuffix(".replaced")
+    left = old if restored == new else new
+    rename = os.rename
+
+    def refuse_to_move_aside(source: str, target: str) -> None:
+        if ".kept-" in target:
+            raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))
+        rename(source, target)
+
+    with pytest.MonkeyPatch.context() as disk:
+        disk.setattr(os, "rename", refuse_to_move_aside)
+        kept.restore_old_data(new, "15", keep=True)
+    assert f"The data written since the upgrade stay in {left}" in caplog.text
+    template = str(tmp_path / paths[0].replace("18", "{version}"))
+    assert template.replace("{version}", present({"data_dir": template})) == restored
+    assert read_head(restored).system_identifier == "15"
+    kept.forget(restored)
+    forget_former(restored)
+    with suppress(ConversionError):
+        Conversion(restored, f"{new}.new", f"{new}.new.work", version="18").begin()
+    assert Path(left, "PG_VERSION").read_text() == "18\n"
 
 
 @pytest.mark.parametrize("fault", ["stop", "restore"])
