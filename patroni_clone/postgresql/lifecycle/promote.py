@@ -9,6 +9,7 @@ import re
 import shlex
 import signal
 import time
+from queue import SimpleQueue
 from threading import Event
 
 import psutil
@@ -95,9 +96,9 @@ def _create_promote_file(data_dir: str, timeout: float) -> bool:
     """Create the promote file, and return False after `timeout` seconds. Raises OSError.
 
     A separate thread creates it, because that never returns if the disk hangs. The loop would then keep renewing the
-    leader lock for a server that is not promoted.
+    leader lock for a server that is not promoted. That thread also removes a file that it has created too late.
     """
-    made, given_up, errors = Event(), Event(), list[OSError]()
+    made, wanted, errors = Event(), SimpleQueue[bool](), list[OSError]()
 
     def make() -> None:
         try:
@@ -105,14 +106,13 @@ def _create_promote_file(data_dir: str, timeout: float) -> bool:
         except OSError as error:
             errors.append(error)
         made.set()
-        if given_up.is_set():
+        if not wanted.get():
             withdraw(data_dir)
 
     start_thread("order", make)
-    if not made.wait(timeout):
-        given_up.set()
-        if made.is_set():
-            withdraw(data_dir)
+    in_time = made.wait(timeout)
+    wanted.put(in_time)
+    if not in_time:
         return False
     if errors:
         raise errors[0]
