@@ -84,6 +84,7 @@ ONLY_ON = {
     "test_slot_of_a_stopped_consumer_survives_a_switchover_and_back": ("17", "18"),
     "test_former_primary_keeps_slots_that_postgresql_cannot_synchronize_yet": ("18",),
     "test_last_copy_of_a_failover_slot_is_kept": ("18",),
+    "test_a_failover_slot_is_not_replaced_once_a_promotion_has_begun": ("18",),
     "test_consumers_wait_for_standbys_from_the_moment_of_a_promotion": ("18",),
     "test_a_copied_slot_needs_no_logical_wal_level": ("19",),
     "test_what_the_server_reports_in_other_words_changes_nothing": ("system", "19"),

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from pathlib import Path
 
 import psutil
+import pytest
 
 from patroni_clone.domain.model import StopMode
 from tests.support.postgres import eventually, member_config, primary
@@ -30,3 +32,15 @@ def test_slow_checkpoint_is_repeated(tmp_path: Path, capfd):
         stopping.join()
     checkpoints = [line for line in capfd.readouterr().err.splitlines() if "checkpoint starting" in line]
     assert len([line for line in checkpoints if "shutdown" not in line]) >= 2
+
+
+def test_only_the_shutdown_checkpoint_runs_on_a_full_disk(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    """An earlier checkpoint would PANIC, because the ballast file is removed only after the signal."""
+    full = os.statvfs_result((4096, 4096, 1 << 20, 0, 0, 1000, 1000, 1000, 0, 255))
+    config = member_config(tmp_path, parameters={"log_checkpoints": "on"})
+    with primary(config) as member, pytest.MonkeyPatch.context() as disk:
+        capfd.readouterr()
+        disk.setattr(os, "statvfs", lambda _: full)
+        assert member.server.stop(StopMode.FAST, checkpoint=True)
+    [checkpoint] = [line for line in capfd.readouterr().err.splitlines() if "checkpoint starting" in line]
+    assert "shutdown" in checkpoint

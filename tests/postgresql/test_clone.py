@@ -576,3 +576,26 @@ def test_a_base_backup_that_cannot_be_flushed_is_removed(
     assert not member.server.clone(leader.upstream)
     assert "could not be flushed to disk" in caplog.text
     assert not list(Path(member.settings.data_dir).glob("*"))
+
+
+def test_no_further_method_runs_over_an_unusable_backup_that_cannot_be_cleared(
+    leader: Member, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with primary(member_config(tmp_path, "ahead", plain=True)) as ahead:
+        for _ in range(3):
+            ahead.query("SELECT pg_create_restore_point('a record'), pg_switch_wal()")
+        assert ahead.server.stop()
+    data, flags = tmp_path / "n2" / "data", {"keep_data": True, "no_params": True}
+    copy = f"cd {ahead.settings.data_dir}; mkdir {data}; cp -r PG_VERSION global {data}; chmod 500 {data} {data.parent}"
+    methods = {
+        "restore": {"command": script(tmp_path / "restore", copy), **flags},
+        "later": {"command": f"touch {tmp_path}/called", **flags},
+    }
+    member = Member.of(member_config(tmp_path, "n2", plain=True, create_replica_methods=[*methods], **methods))
+    try:
+        assert not ReplicaBuilder(member.settings, Commands()).create(leader.upstream)
+    finally:
+        data.parent.chmod(0o700)
+        data.chmod(0o700)
+    assert "The backup that restore restored cannot be used" in caplog.text
+    assert not (tmp_path / "called").exists()

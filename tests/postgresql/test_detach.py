@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from tests.support.servers import pair
 
 
 def flushed(member: Member) -> int:
@@ -50,3 +51,23 @@ def test_a_primary_is_not_stopped(tmp_path: Path) -> None:
         for upstream in (member.upstream, None):
             assert member.server.detach(upstream, may_stop=True) is None
             assert (member.pid(), member.query("SELECT pg_is_in_recovery()")) == (pid, [(False,)])
+
+
+def test_a_standby_reports_no_final_position_unless_it_has_confirmed_the_reload(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """PostgreSQL ignores a reload if a file has a syntax error, so a terminated walreceiver would connect again."""
+    with pair(tmp_path) as (leader, voter):
+        eventually(lambda: voter.server.observe().receiving)
+        with Path(voter.settings.data_dir, "postgresql.auto.conf").open("a") as file:
+            file.write("work_mem = 'unbalanced\n")
+        voter.set_limits(reload=0.1)
+        assert voter.server.detach(None, may_stop=False) is None
+        assert str(leader.settings.port) in voter.query("SHOW primary_conninfo")[0][0]
+
+        leader.query("ALTER DATABASE postgres ALLOW_CONNECTIONS false", dbname="template1")
+        refusing = "SELECT 1 FROM pg_database WHERE datname = 'postgres' AND NOT datallowconn"
+        eventually(lambda: voter.query(refusing, dbname="template1"))
+        voter.server.runtime.close_sessions()
+        assert voter.server.detach(None, may_stop=False) is None
+        assert "Could not disconnect from the former primary" in caplog.text

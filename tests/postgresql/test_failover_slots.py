@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from patroni_clone.domain.model import Role, SlotInfo, SlotPlan
+from patroni_clone.postgresql.slots.failover_slots import FailoverSlots
 from tests.support.postgres import Member, eventually, member_config, primary, standby
 
 DYNAMIC = {
@@ -134,3 +136,25 @@ def test_consumers_wait_for_standbys_from_the_moment_of_a_promotion(pair: Pair) 
     assert n2.query("SHOW synchronized_standby_slots") == [("n1",)]
     n2.server.observe()
     assert n2.query("SHOW synchronized_standby_slots") == [("n1",)]
+
+
+def test_a_failover_slot_is_not_replaced_once_a_promotion_has_begun(pair: Pair) -> None:
+    """PostgreSQL could no longer synchronize its replacement."""
+    n1, n2 = pair
+    create_with_copy(n1, n2, "orders")
+    switch_over(n1, n2)
+    promotion = threading.Event()
+
+    def promoting() -> bool:
+        if n1.query("SELECT 1 FROM pg_replication_slots WHERE slot_name = 'patroni_retain_0'"):
+            promotion.set()
+        return promotion.is_set()
+
+    def interrupted() -> bool:
+        plan = SlotPlan({}, leader=n2.upstream, tether="n1", leader_is_primary=True)
+        FailoverSlots(n1.server.runtime, "test", promoting).maintain(plan, n1.server.observe(), {})
+        return promotion.is_set()
+
+    eventually(interrupted)
+    assert n1.server.promote(wait_seconds=60)
+    assert consume(n1, "orders") == 1

@@ -19,7 +19,17 @@ from patroni_clone.postgresql.directory import rewind_marker
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.model import DivergenceFacts
 from patroni_clone.rules.startup import divergence
-from tests.support.postgres import NO_SLOTS, Member, bin_dir, eventually, member_config, primary, standby, with_word
+from tests.support.postgres import (
+    NO_SLOTS,
+    SUPERUSER,
+    Member,
+    bin_dir,
+    eventually,
+    member_config,
+    primary,
+    standby,
+    with_word,
+)
 
 
 class Interrupted:
@@ -293,6 +303,11 @@ def test_a_rewind_needs_the_replication_login_pg_control_and_its_marker(
         assert server.rewind(source) is RewindResult.RETRY
         case.two.query("ALTER ROLE replicator LOGIN")
 
+        case.two.query("REVOKE ALL ON FUNCTION has_function_privilege(text, text) FROM PUBLIC")
+        assert server.rewind(source) is RewindResult.RETRY
+        assert "the privileges of its user could not be checked" in caplog.text
+        case.two.query("GRANT ALL ON FUNCTION has_function_privilege(text, text) TO PUBLIC")
+
         control.chmod(0)
         assert server.rewind(source) is RewindResult.RETRY
         control.chmod(0o600)
@@ -354,3 +369,21 @@ def test_the_marker_stays_until_the_rewound_files_are_flushed(tmp_path: Path, ca
         assert caplog.text.count("could not be flushed to disk") == 2
         assert case.mark.exists()
         assert case.one.server.rewind(case.two.upstream) is RewindResult.OK
+
+
+def test_a_rewind_that_finds_nothing_to_do_is_postponed_if_the_histories_cannot_be_compared(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    tool = tmp_path / "pg_rewind"
+    with (
+        primary(member_config(tmp_path), NO_SLOTS) as one,
+        standby(member_config(tmp_path, "n2", bin_name={"pg_rewind": str(tool)}), one, NO_SLOTS) as two,
+    ):
+        psql = f"PGPASSWORD={SUPERUSER[1]} {bin_dir()}/psql -X -h 127.0.0.1 -p {one.settings.port} -U {SUPERUSER[0]}"
+        lock_out = f"""case "$*" in *--dry-run*) {psql} -c 'ALTER ROLE replicator NOLOGIN';; esac"""
+        tool.write_text(f'#!/bin/sh\n{lock_out}\nexec {bin_dir()}/pg_rewind "$@"\n')
+        tool.chmod(0o755)
+        assert two.server.stop()
+        assert two.server.rewind(one.upstream) is RewindResult.RETRY
+        assert "n1 did not report its timeline" in caplog.text
+        assert not rewind_marker.marked(two.settings.data_dir)

@@ -12,6 +12,7 @@ from patroni_clone.rules.memory.rewind_memory import Rewind
 from patroni_clone.rules.model import DivergenceFacts
 from patroni_clone.rules.startup.divergence import verdict
 from tests.support.postgres import NO_SLOTS, Member, eventually, member_config, primary, standby
+from tests.support.servers import pair
 
 
 def compared(here: Member, leader: Member) -> tuple[bool | None, LocalPosition, RemotePosition]:
@@ -165,3 +166,16 @@ def test_standby_has_diverged_after_a_recovery_to_a_point_before_an_earlier_prom
         assert remote.history[1].lsn < local.lsn <= remote.history[0].lsn
         assert (same, verdict(DivergenceFacts(local, remote))[0]) == (True, Rewind.NEED)
         assert two.server.rewind(restored.upstream) is RewindResult.FAILED
+
+
+def test_a_standby_that_has_advanced_since_its_source_was_asked_has_not_diverged(tmp_path: Path) -> None:
+    with pair(tmp_path) as (one, two):
+        outdated = one.server.remote_position(one.upstream)
+        one.query("INSERT INTO t VALUES (2)")
+        eventually(lambda: two.server.observe().replay_lsn > outdated.position)
+        local = two.server.local_position()
+        assert two.server.same_wal(one.upstream, local, outdated) is True
+        assert one.server.stop()
+        assert two.server.same_wal(one.upstream, local, outdated) is None
+        assert one.server.follow(None, Role.REPLICA) is StartResult.UP
+        assert two.server.same_wal(one.upstream, local, outdated) is None

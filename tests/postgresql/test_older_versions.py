@@ -71,6 +71,7 @@ def rewound(one: Member, two: Member) -> None:
     assert two.server.checkpoint() is None
     assert one.server.rewind_support().usable
     assert one.server.rewind(two.upstream) is RewindResult.OK
+    assert not list(Path(one.settings.data_dir, "pg_replslot").iterdir()), "the source's slots would retain WAL here"
     assert one.server.follow(two.upstream, Role.REPLICA) is StartResult.UP
     two.query("INSERT INTO t VALUES (3)")
     eventually(lambda: one.query(ROWS) == [([1, 2, 3],)])

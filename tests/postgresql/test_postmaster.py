@@ -283,3 +283,47 @@ def test_the_end_is_reported_also_when_somebody_else_has_noticed_it_first(sleepe
         assert told.wait(60)
         told.clear()
     watcher.close()
+
+
+@pytest.mark.parametrize("started", ["1000000000", ""], ids=["the clock was stepped", "no start time"])
+def test_the_working_directory_identifies_a_server_if_the_start_time_does_not(tmp_path: Path, started: str) -> None:
+    """Another server on this machine may have reused the pid, and must not be stopped."""
+    readlink = os.readlink
+
+    def hide_working_directories(path: str) -> str:
+        if str(path).endswith("/cwd"):
+            raise PermissionError(path)
+        return readlink(path)
+
+    with primary(member_config(tmp_path)) as member:
+        pid, data_dir = member.pid(), member.settings.data_dir
+        for directory in (data_dir, tmp_path):
+            (tmp_path / "new").write_text(f"{pid}\n{directory}\n{started}\n")
+            (tmp_path / "new").replace(Path(directory, "postmaster.pid"))
+        assert postmaster.find(data_dir, "postgres").pid == pid
+        assert postmaster.find(str(tmp_path), "postgres") is None
+        with pytest.MonkeyPatch.context() as kernel:
+            kernel.setattr(os, "readlink", hide_working_directories)
+            assert postmaster.find(data_dir, "postgres").pid == pid
+
+
+def test_the_watcher_cannot_close_its_pipe_during_a_write(sleeper: psutil.Process) -> None:
+    """Its thread needs the lock for that. A later write would fail, or go to a file that has reused the descriptor."""
+    exited, resume, locked, write = threading.Event(), threading.Event(), list[bool](), os.write
+    watcher = postmaster.ExitWatcher(lambda: (exited.set(), resume.wait()))
+
+    def record_lock(descriptor: int, content: bytes) -> int:
+        if descriptor == watcher._wake_write:
+            locked.append(watcher._lock.locked())
+        return write(descriptor, content)
+
+    watcher.watch(postmaster.Postmaster(sleeper.pid))
+    sleeper.kill()
+    assert exited.wait(60)  # The thread now waits in the callback, so it does not hold the lock.
+    with pytest.MonkeyPatch.context() as kernel:
+        kernel.setattr(os, "write", record_lock)
+        for watched in (postmaster.Postmaster(os.getpid()), None):  # A closed watcher writes nothing.
+            watcher.watch(watched)
+            watcher.close()
+    resume.set()
+    assert locked == [True, True]

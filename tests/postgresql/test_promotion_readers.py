@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from patroni_clone.domain.model import Role, StopMode
+from patroni_clone.domain.model import Role, StartResult, StopMode
 from tests.support.postgres import NO_SLOTS, SUPERUSER, Member, eventually, member_config, primary, standby
 from tests.support.versions import chosen
 
@@ -54,3 +55,18 @@ def test_a_promotion_needs_a_runnable_script_and_outlasts_its_timeout(tmp_path: 
         eventually(lambda: member.server.runtime.role is Role.PRIMARY)
         assert member.server.promote(wait_seconds=60), "a repeated request must not stop the new primary"
         assert member.pid() == pid
+
+
+def test_a_demotion_ends_the_wait_for_a_promotion(tmp_path: Path) -> None:
+    gate = tmp_path / "gate"
+    slow = {"recovery_end_command": f"until [ -e {gate} ]; do sleep 0.1; done"}
+    with ThreadPoolExecutor() as pool, primary(member_config(tmp_path, recovery_conf=slow), start=False) as member:
+        assert member.server.follow(None, Role.REPLICA) is StartResult.UP
+        try:
+            promotion = pool.submit(member.server.promote, wait_seconds=600)
+            eventually(lambda: member.server.runtime.role is Role.PROMOTED)
+            member.server.set_role(Role.DEMOTED)
+            promotion.result(60)
+            assert member.server.runtime.role is Role.DEMOTED
+        finally:
+            gate.touch()

@@ -349,3 +349,12 @@ def test_a_slot_that_cannot_be_dropped_is_reported_and_dropped_later(server: Mem
     assert "n2 could not be dropped" in slot_remarks(server)
     apply(server, SlotPlan({}))
     assert not slots(server)
+
+
+def test_no_slot_is_changed_while_the_disk_hangs(server: Member) -> None:
+    apply(server, SlotPlan({"n2": None}))
+    server.server.observe()
+    with pytest.MonkeyPatch.context() as disk:
+        disk.setattr(server.server.runtime, "disk_silent", lambda: True)
+        server.server.apply_slots(SlotPlan({"n3": None}))
+    assert list(slots(server)) == ["n2"]

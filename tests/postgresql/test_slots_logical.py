@@ -376,3 +376,43 @@ def test_a_copy_that_is_refused_or_cancelled_does_not_restart_the_standby(pair: 
     assert not server.copy_slots(pair.leader.upstream, {SLOT: WANTED}, task=CriticalTask(lambda: not prepared.exists()))
     assert prepared.exists()
     assert pair.replica.pid() == pid
+
+
+def test_a_promotion_cancels_the_advance_of_a_slot(pair: Pair) -> None:
+    """A function that sleeps stands in for an advance that has much WAL to read."""
+    advancing = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+    pair.lead()
+    pair.copy()
+    function = "FUNCTION pg_catalog.pg_replication_slot_advance(name, pg_lsn)"
+    pair.leader.query(f"ALTER {function} RENAME TO original_advance")
+    pair.leader.query(f"CREATE {function} RETURNS void LANGUAGE sql AS 'SELECT pg_catalog.pg_sleep(600)'")
+    decoding.insert(pair.leader.query, 1, 1)
+    decoding.read(pair.leader.settings.port, 1)
+    eventually(pair.caught_up)
+    eventually(lambda: pair.cycle() == [] and pair.replica.query(advancing))
+    assert pair.replica.server.promote(wait_seconds=60)
+    eventually(lambda: not pair.replica.query(advancing))
+
+
+def test_a_copy_whose_wal_is_missing_is_replaced(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
+    needed = f"SELECT pg_walfile_name(restart_lsn) FROM pg_replication_slots WHERE slot_name = '{SLOT}'"
+    pair.lead()
+    pair.copy()
+    [(segment,)] = pair.leader.query(needed)
+    pair.leader.query("SELECT pg_switch_wal()")
+
+    def consumer_has_left_the_segment() -> bool:
+        pair.leader.query("CHECKPOINT")
+        pair.leader.query(f"SELECT pg_replication_slot_advance('{SLOT}', pg_current_wal_lsn())")
+        return pair.leader.query(needed) != [(segment,)]
+
+    eventually(consumer_has_left_the_segment)
+    pair.leader.query("CHECKPOINT")
+    eventually(pair.caught_up)
+    pair.replica.query("CHECKPOINT")
+    Path(pair.replica.settings.wal_dir, segment).unlink()
+    pair.copy()
+    assert f"{SLOT} could not be advanced" in caplog.text
+    assert pair.replica.server.promote(wait_seconds=60)
+    decoding.insert(pair.replica.query, 1, 2)
+    assert decoding.read(pair.replica.settings.port, 2) == [1, 2]

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import errno
+import io
 import os
 import signal
 import threading
 import time
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import IO, Any
 
 import pytest
 
@@ -16,7 +18,8 @@ from patroni_clone.domain.model import PgState, StartResult, StopMode
 from patroni_clone.postgresql.health import HealthChecker
 from patroni_clone.postgresql.server import processes
 from patroni_clone.watchdog.guardian_client import Guard
-from tests.support.postgres import Member, connect, eventually, member_config, primary, running_with
+from tests.support.postgres import Member, connect, ended, eventually, member_config, primary, running_with
+from tests.support.simulation.faults import raising
 
 _SOON = 50.0  # seconds, on a busy machine too; what must not be waited for takes minutes
 
@@ -230,3 +233,65 @@ def test_a_stop_fails_if_no_signal_reaches_the_server(tmp_path: Path, caplog: py
         with closing(HealthChecker(member.server.runtime, lambda directory: None, lambda: None)) as checker:
             assert not checker.freeze()
             assert str(member.pid()) in [text.split()[0] for text in checker.kill()]
+
+
+def test_a_server_is_killed_if_the_request_for_an_immediate_shutdown_fails(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with (
+        primary(member_config(tmp_path)) as member,
+        closing(connect(member.settings)) as client,
+        pytest.MonkeyPatch.context() as kernel,
+    ):
+        pid, backend = member.pid(), client.get_backend_pid()
+
+        def refuse_sigquit(_descriptor: int, number: int) -> None:
+            if number == signal.SIGQUIT:
+                raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
+            os.kill(pid, number)
+
+        kernel.setattr("_signal.pidfd_send_signal", refuse_sigquit, raising=False)
+        assert member.server.stop(StopMode.SMART, timeout=0.1)
+        assert "cannot be signalled" in caplog.text
+        eventually(lambda: ended(pid) and ended(backend))
+
+
+def test_an_aborted_start_kills_the_server_or_reports_that_it_cannot(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    refuse = raising(PermissionError(errno.EPERM, os.strerror(errno.EPERM)))
+    with primary(member_config(tmp_path)) as member, pytest.MonkeyPatch.context() as kernel:
+        pid = member.pid()
+        kernel.setattr("patroni_clone.postgresql.lifecycle.stop._QUIT_SECONDS", 0.1)
+        kernel.setattr("_signal.pidfd_send_signal", refuse, raising=False)
+        with pytest.MonkeyPatch.context() as unkillable:
+            unkillable.setattr("patroni_clone.postgresql.server.postmaster._KILL_SECONDS", 0.1)
+            unkillable.setattr(os, "kill", refuse)
+            member.server.abort_start()
+        assert f"(pid {pid}) could not be killed" in caplog.text
+        assert member.pid() == pid
+        member.server.abort_start()
+        eventually(lambda: ended(pid))
+
+
+def test_a_killed_server_that_waits_for_its_disk_counts_as_stopped(tmp_path: Path) -> None:
+    """Such a process ignores all signals, and the kernel shows it in state D with SIGKILL pending."""
+
+    def open_as_blocked(path: str, *arguments: Any, **options: Any) -> IO[Any]:
+        if path.endswith("/status"):
+            return io.StringIO("State:\tD (disk sleep)\nShdPnd:\t0000000000000100\n")
+        return open(path, *arguments, **options)
+
+    with primary(member_config(tmp_path)) as member, closing(connect(member.settings)):
+        runtime, pid, safe = member.server.runtime, member.pid(), threading.Event()
+        try:
+            with pytest.MonkeyPatch.context() as kernel:
+                kernel.setattr("_signal.pidfd_send_signal", lambda *_: None, raising=False)
+                kernel.setattr(os, "kill", lambda *_: None)
+                kernel.setattr(processes, "open", open_as_blocked, raising=False)
+                assert member.server.stop(StopMode.IMMEDIATE, timeout=0.1, on_safe=safe.set)
+            assert not ended(pid)
+            assert (runtime.state, runtime.postmaster(), safe.is_set()) == (PgState.STOPPED, None, True)
+        finally:
+            os.kill(pid, signal.SIGQUIT)
+            eventually(lambda: ended(pid))

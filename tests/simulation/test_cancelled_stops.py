@@ -259,22 +259,34 @@ def test_a_step_down_that_is_cancelled_during_the_read_only_start_is_repeated(fa
             action.cancel()
         remove_reserve()
 
+    reasons = list[str]()
+    loop(first).on_event = lambda decision: reasons.extend(reason.text for reason in decision.reasons)
     faults.setattr(first.disk, "remove_reserve", cancel_once)
     first.disk.becomes("full")
     first.server.crash()
     assert until_led(world, 400, but=first)
     assert holders == [first, first]
+    assert "the server does not start read-only either" not in reasons
 
 
-def test_a_switchover_whose_preparation_hangs_promotes_its_candidate_after_the_kill() -> None:
+@pytest.mark.parametrize("standby", [0, 1])
+def test_a_switchover_whose_preparation_hangs_promotes_its_candidate_after_the_kill(
+    standby: int, faults: Patch
+) -> None:
     world, first = settled(1, untagged=True)
-    chosen = others(world, first)[1]
+    chosen, kill = others(world, first)[standby], first.disk.kill
 
     def hang(_: str) -> None:
         first.disk.becomes("hanging")
         while first.server.alive:
             first.host.sleep(0.5)
 
+    def slow_kill() -> list[str]:
+        left = kill()
+        first.host.sleep(2.0)  # The switchover ends before the lock is released.
+        return left
+
+    faults.setattr(first.disk, "kill", slow_kill)
     Observed.install(first, Hooks(before_stop=hang))
     submit(first, WriteFailover(first.name, chosen.name))
     assert until_led(world, 400, but=first) is chosen

@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -359,3 +360,25 @@ def test_free_space_is_unknown_if_a_disk_accepts_data_with_zero_bytes_free(
     monkeypatch.setattr(sys, "stdin", ["try\n"])
     disk_program.main(str(tmp_path), -1)
     assert capsys.readouterr().out.splitlines()[1].startswith(f"t {told} ")
+
+
+def test_a_server_whose_working_directory_is_hidden_is_not_frozen(
+    runtime: ServerRuntime, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The guardian finds the processes by that directory, which PR_SET_DUMPABLE hides."""
+    code, pipe = (
+        "import ctypes, sys; ctypes.CDLL(None).prctl(4, 0, 0, 0, 0); print(); sys.stdin.read()",
+        subprocess.PIPE,
+    )
+    with (
+        subprocess.Popen([sys.executable, "-uc", code], stdin=pipe, stdout=pipe) as server,
+        closing(HealthChecker(runtime, Guard(runtime.settings.data_dir).execute, lambda: None)) as checker,
+    ):
+        server.stdout.readline()
+        runtime.adopt(Postmaster(server.pid))
+        runtime.disk_silent = lambda: True  # A server whose disk hangs need not report its WAL position.
+        try:
+            assert not checker.freeze()
+            assert "its working directory is unknown" in caplog.text
+        finally:
+            server.kill()

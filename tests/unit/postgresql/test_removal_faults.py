@@ -218,7 +218,7 @@ def test_no_base_backup_begins_if_reusable_files_cannot_be_cleared(
     protect(data)
     protect(data.parent)
     assert not ReplicaBuilder(settings, Commands()).create(Upstream("n2", {"host": str(tmp_path)}))
-    assert "could not be removed" in caplog.text
+    assert caplog.text.count("could not be removed") == 1
     assert "pg_basebackup" not in caplog.text
 
 

@@ -311,6 +311,18 @@ def test_device_with_a_fixed_timeout(
         assert "cannot be disarmed, so this machine will be reset in 60 seconds" in caplog.text
 
 
+@pytest.mark.parametrize("mode", ["automatic", "required"])
+def test_a_device_that_would_expire_between_two_cycles_is_not_used(
+    device: Device, mode: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setitem(devices.DRIVERS, "testing", Stubborn)
+    dog = watchdog(device.path, mode, Timing(ttl=200, loop_wait=61, retry_timeout=10))
+    assert dog.activate() is (mode == "automatic")
+    assert not dog.running
+    assert device.received().endswith("V")
+    assert "its timeout of 60 seconds is shorter than loop_wait (61 seconds)" in caplog.text
+
+
 def test_linux_device_refuses_what_is_no_watchdog(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.touch()
