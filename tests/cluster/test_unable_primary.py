@@ -173,9 +173,12 @@ def test_a_volume_that_hangs() -> None:
             # the session that waits for the disk itself ends no sooner than that answers
             cluster.wait(lambda: one.acknowledged + other.acknowledged > since + 10, 60, "more rows")
             cluster.until_logged(first, "cannot serve")
-            assert cluster.stop_daemon(first) == 0, "though its probe hangs, and what is left of the server"
+            first.send(signal.SIGTERM)
+            blocked = "may not exit until its disk responds"
+            cluster.wait(lambda: not first.running or blocked in first.log_text(), 120, "the end of the shutdown")
             with socket.create_server((LOCALHOST, first.rest_port)):
                 disk.order("")
+            assert first.wait(60) == 0
             assert [writer.missing(leader.pg_port) for writer in (one, other)] == [[], []]
         first.start()
         cluster.settle()

@@ -49,9 +49,14 @@ class ElectionFile:
         self._pool.submit(self._save)  # If the queue is full, the waiting job writes this text.
 
     def close(self) -> None:
-        """Wait a few seconds for the last write."""
+        """Wait a few seconds for the last write.
+
+        A write to a hung disk prevents the process from exiting. That also keeps the data directory claimed, so the
+        write cannot replace a later daemon's note."""
         with self._changed:
-            self._changed.wait_for(lambda: self._handled == self._wanted, _CLOSE_SECONDS)
+            if not self._changed.wait_for(lambda: self._handled == self._wanted, _CLOSE_SECONDS):
+                path = Note(self._data_dir(), note_names.ELECTION).path
+                logger.warning("%s is still being written. The daemon may not exit until its disk responds", path)
         self._pool.close()
 
     def _save(self) -> None:
