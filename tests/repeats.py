@@ -1,4 +1,4 @@
-"""Runs that CI leaves out, because it runs the same scenario with another version, DCS or seed.
+"""Runs that CI leaves out, because they are slow or it runs the same scenario with another version, DCS or seed.
 
 They have the marker `repeat`, so `scripts/test --all -m repeat` runs them."""
 
@@ -11,6 +11,7 @@ _PATTERNS = (
     r"cluster/test_core_set.py::test_the_rewind_role_is_not_used_where_it_is_not_created.*",  # It needs PostgreSQL 10.
     r"cluster/test_cluster_other_dcs.py::test_node_death\[(consul|zookeeper)\]",
     r"cluster/test_fast_failover.py::.*\[raft\]",
+    r"cluster/test_setup_etcd.py::test_a_server_is_removed_only_when_stopped.*",
     r"cluster/test_two_releases.py::.*\[raft\]",
     r"cluster/test_typed_settings.py::.*\[(1|2)\]",
     r"contract/test_etcd3_recovery.py::.*\[etcd-trixie-.*",
@@ -19,6 +20,7 @@ _PATTERNS = (
     r"postgresql/test_clone.py::test_no_further_method_runs_over_an_unusable_backup_that_cannot_be_cleared",
     r"postgresql/test_interrupted_rewind.py::test_a_rewind_that_finds_nothing_to_do_is_postponed_.*",
     r"postgresql/test_slots_logical.py::test_a_copy_whose_wal_is_missing_is_replaced",
+    r"postgresql/test_backup_tools.py::test_(restored_data_are_.*|a_demoted_primary_.*\[True\])",
     r"postgresql/test_lost_source.py::test_a_base_backup_ends_when_its_source_falls_silent\[script\]",
     r"postgresql/test_older_versions.py::.*\[(10|11|13|14)\]",
     r"simulation/test_all_modes.py::test_no_invariant_breaks_with_further_seeds.*",

@@ -2,24 +2,35 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from patroni_clone import Config
 from patroni_clone.domain.model import Role, StartResult
-from patroni_clone.domain.restoring import RestorePlan
+from patroni_clone.domain.restoring import RestorePlan, Stage
+from patroni_clone.features.backup.restore import private_server
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.private_server import PrivateServer
 from patroni_clone.features.backup.restore.record import RecordFile
+from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
+from patroni_clone.postgresql.directory.kept_copies import kept_directories
+from patroni_clone.postgresql.server import postmaster
 from tests.support import layout
 from tests.support.postgres import NO_SLOTS, SUPERUSER, Member, eventually, member_config, primary
 
 _SCRIPTS = Path(__file__).parents[2] / "extras" / "backup"
+_LATEST = RestorePlan("latest", timeline=1, target_timeline="current")
+_HERE = replace(_LATEST, target="here")
 
 
 class Repository:
@@ -189,10 +200,161 @@ def test_a_restore_hides_no_ordinary_primary_and_promotes_only_a_server_in_recov
         assert record.read() is not None
         private = PrivateServer(member.server, {"shared_preload_libraries": ""})
         try:
-            private.recover(RestorePlan("latest", target_timeline="current"), "false", again=False)
+            private.recover(_LATEST, "false", again=False)
             private.promote()
             assert private._query("SELECT pg_is_in_recovery()") == (False,)
             with pytest.raises(RestoreError, match="promoted by hand"):
                 private.promote()
         finally:
             private.stop()
+
+
+@pytest.fixture(scope="module")
+def later_wal(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """Return a directory with WAL that raises max_connections, and has one row before the restore point `here`."""
+    dynamic = {"postgresql": {"parameters": {"max_connections": 150}}}
+    with primary(member_config(tmp_path_factory.mktemp("later")), dynamic) as member:
+        member.query("CREATE TABLE t AS SELECT 1 AS n")
+        member.query("SELECT pg_create_restore_point('here')")
+        member.query("INSERT INTO t VALUES (2)")
+    return member.settings.wal_dir
+
+
+@contextmanager
+def stopped_private_server(directory: Path, **parameters: str) -> Iterator[tuple[PrivateServer, Path]]:
+    """Yield a server that can replay `later_wal`, and its data directory."""
+    with primary(member_config(directory), start=False) as member:
+        private = PrivateServer(member.server, {"shared_preload_libraries": "", **parameters})
+        try:
+            yield private, Path(member.settings.data_dir)
+        finally:
+            private.stop(immediate=True)
+
+
+def test_the_restored_server_is_restarted_if_its_wal_needs_higher_limits(later_wal: str, tmp_path: Path) -> None:
+    with stopped_private_server(tmp_path) as (private, _):
+        private.recover(_HERE, f"cp {later_wal}/%f %p", again=False)
+        assert private._query("SELECT max(n), current_setting('max_connections') FROM t") == (1, "150")
+
+
+def test_a_restore_fails_if_the_server_does_not_pause_at_the_target(later_wal: str, tmp_path: Path) -> None:
+    with (
+        stopped_private_server(tmp_path, recovery_target_action="promote", max_connections="150") as (private, _),
+        pytest.raises(RestoreError, match="ended recovery instead of pausing"),
+    ):
+        private.recover(_HERE, f"cp {later_wal}/%f %p", again=False)
+
+
+@pytest.mark.parametrize("libraries", ["", "plpgsql"], ids=["running", "restarted"])
+def test_a_failed_promotion_of_the_restored_server_reports_its_cause(libraries: str, tmp_path: Path) -> None:
+    parameters = {"shared_preload_libraries": libraries, "recovery_end_command": "exit 127"}
+    with stopped_private_server(tmp_path, **parameters) as (private, _):
+        private.recover(_LATEST, "false", again=False)
+        with pytest.raises(RestoreError, match=r"could not be ended: FATAL: +recovery_end_command"):
+            private.promote()
+        assert not private.promoted
+
+
+def test_a_promotion_beyond_the_inspected_position_fails_the_restore(later_wal: str, tmp_path: Path) -> None:
+    with stopped_private_server(tmp_path, shared_preload_libraries="plpgsql") as (private, data_dir):
+        private.recover(_LATEST, "false", again=False)
+        shutil.copytree(later_wal, data_dir / "pg_wal", dirs_exist_ok=True)
+        with pytest.raises(RestoreError, match=r"has ended at \S+ instead of"):
+            private.promote()
+        assert not private.promoted
+
+
+class FormerPrimary:
+    """A member whose data directory has been renamed to `kept`, as it is at the beginning of a restore."""
+
+    def __init__(self, member: Member, repository: Repository) -> None:
+        self.data_dir = Path(member.settings.data_dir)
+        backup = {"config": str(repository.config), "stanza": "main"}
+        file = self.data_dir.with_name("patroni.yml")
+        file.write_text(json.dumps({**member.config, "restapi": {"listen": "127.0.0.1:2"}, "backup": backup}))
+        self.restorer = PgBackRestRestorer(Config.load(str(file), {}), member.server)
+        self.private = self.restorer._private_server()
+        self.plan = replace(_HERE, backup=self.restorer._tool().info().backups[0].label)
+        assert member.server.clear_data_directory("it belonged to a primary")
+        [self.kept] = self.kept_directories()
+
+    def kept_directories(self) -> list[Path]:
+        return [Path(path) for path in kept_directories(str(self.data_dir))]
+
+    def prepare(self) -> None:
+        self.restorer.prepare("sound", self.plan)
+        assert self.private._query("SELECT max(n) FROM t") == (1,)
+
+    def prepare_expired_backup(self) -> None:
+        with pytest.raises(RestoreError, match="may have expired"):
+            self.restorer.prepare("expired", replace(self.plan, backup="20010101-000000F"))
+
+
+@pytest.fixture
+def former(repository: tuple[Repository, Member], tmp_path: Path) -> Iterator[FormerPrimary]:
+    with primary(member_config(tmp_path), start=False) as member:
+        found = FormerPrimary(member, repository[0])
+        yield found
+        found.private.stop(immediate=True)
+
+
+def test_a_restore_can_be_repeated_after_a_copy_that_has_not_begun(former: FormerPrimary) -> None:
+    former.prepare_expired_backup()
+    former.prepare()
+    former.restorer.finish(2)
+    for _ in range(2):
+        former.prepare_expired_backup()
+    former.restorer.discard()
+    assert former.kept_directories() == [former.kept]
+
+
+@pytest.mark.parametrize("copied", [False, True])
+def test_a_demoted_primary_that_was_moved_back_is_not_overwritten(former: FormerPrimary, copied: bool) -> None:
+    (former.kept / "standby.signal").touch()
+    control = (former.kept / "global/pg_control").read_bytes()
+    former.prepare() if copied else former.prepare_expired_backup()
+    former.private.stop()
+    former.kept.replace(former.data_dir)
+    with pytest.raises(RestoreError, match="holds other data"):
+        former.prepare()
+    former.restorer.discard()
+    [kept] = former.kept_directories()
+    assert (kept / "global/pg_control").read_bytes() == control
+    assert list(kept.glob("pg_wal/0*"))
+    assert list(kept.glob("pg_tblspc/*/PG_*"))
+
+
+def test_restored_data_are_not_finished_on_a_timeline_that_a_failover_has_taken(former: FormerPrimary) -> None:
+    former.prepare()
+    former.private.promote()  # The preparation does this if a table is locked.
+    with pytest.raises(RestoreError, match="has also begun timeline 2"):
+        former.restorer.finish(3)
+    assert former.restorer.restored_data().stage is Stage.BEGUN
+    former.prepare()
+    assert former.restorer.finish(3)[0] == 3
+
+
+def test_restored_data_are_not_finished_after_a_crash(former: FormerPrimary, monkeypatch: pytest.MonkeyPatch) -> None:
+    former.prepare()
+    former.private.promote()
+    monkeypatch.setattr(former.private, "_signal", lambda _: former.private.stop(immediate=True))
+    with pytest.raises(RestoreError, match="did not shut down cleanly"):
+        former.restorer.finish(2)
+    assert former.restorer.restored_data().stage is Stage.BEGUN
+
+
+def test_restored_data_are_deleted_only_after_their_frozen_server_has_been_killed(
+    former: FormerPrimary, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    former.prepare()
+    former.private._signal(signal.SIGSTOP)
+    os.waitpid(former.private._process.pid, os.WUNTRACED)
+    monkeypatch.setattr(private_server, "_STOP_SECONDS", 0.01)
+    with monkeypatch.context() as patch:
+        patch.setattr(postmaster.Postmaster, "kill", lambda _: False)
+        with pytest.raises(RestoreError, match="cannot be stopped"):
+            former.restorer.discard()
+    assert (former.data_dir / "global/pg_control").exists()
+    former.restorer.discard()
+    assert layout.vacant(former.data_dir)
+    eventually(lambda: not former.restorer.running())

@@ -40,6 +40,8 @@ class Record(Struct, frozen=True):
     """The backups that could not be restored before that one."""
     own_files: bool = False
     """True if the directory has the member's configuration files instead of the backup's."""
+    overwrites: int | None = None
+    """The checkpoint location of the data that the copy is about to overwrite, if the directory had any."""
 
 
 class RecordFile:
@@ -74,15 +76,24 @@ class RecordFile:
         """Return False if the copy has not begun, or if the operator has put other data into the directory."""
         if any(map(self._contains, (PRIVATE_DIRECTORY, "backup.manifest"))) or not self._contains("global/pg_control"):
             return True
+        return record is not None and self._checkpoint() == record.data.position
+
+    def _checkpoint(self) -> int | None:
+        if not self._contains("global/pg_control"):
+            return None
         location = controldata.read_control_data(self._settings).labels.get("Latest checkpoint location")
-        return record is not None and location is not None and parse_lsn(location) == record.data.position
+        return None if location is None else parse_lsn(location)
 
     def data_were_replaced(self, record: Record) -> bool:
         """Return True if the directory holds neither restored data nor the standby that the copy was to overwrite."""
         if self._contains(_COPY) or self._contains("backup_label") or self.describes_data(record):
             return False
-        copied = record.plan is not None or record.data.stage is Stage.FINISHED
-        return copied or not controldata.recovery_marker(self._settings.data_dir)
+        return record.overwrites is None or record.overwrites != self._checkpoint()
+
+    def begin_copy(self, restore_id: str, before: Record | None) -> None:
+        """Write the record for a copy. It identifies the present data, which stay if the copy fails early."""
+        data = RestoredData(restore_id, position=before.data.position if before else 0)
+        self.write(Record(data, overwrites=self._checkpoint()))
 
     def write(self, record: Record) -> None:
         text = msgspec.json.encode(record).decode()

@@ -201,7 +201,7 @@ class PgBackRestRestorer:
         settings = self._server.settings
         if before is not None and before.own_files:
             self.keep_own_files()
-        self._record.write(Record(RestoredData(restore_id)))
+        self._record.begin_copy(restore_id, before)
         copied = copy_intact_backup(self._server, self._tool(plan.source), plan, self.report_damage)
         if plan.source:
             remove_archiving(settings)

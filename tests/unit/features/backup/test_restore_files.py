@@ -17,8 +17,10 @@ from patroni_clone.features.backup.restore import copying, restorer
 from patroni_clone.features.backup.restore.port import RestoreError
 from patroni_clone.features.backup.restore.record import Record, RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
+from patroni_clone.features.backup.verify.scratch import Scratch
 from patroni_clone.postgresql import PgSettings, Postgresql
 from patroni_clone.postgresql.directory import links
+from patroni_clone.postgresql.server.orphans import marker_environment
 
 PLAN = RestorePlan("latest", "20300101-000000F", 1, "current")
 BEGUN = Record(RestoredData("r1"))
@@ -73,7 +75,8 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
     machine.server.runtime.close()
 
 
-@pytest.mark.parametrize(("record", "standby"), [(BEGUN, False), (COPIED, False), (COPIED, True), (FINISHED, True)])
+@pytest.mark.parametrize("standby", [False, True])
+@pytest.mark.parametrize("record", [BEGUN, COPIED, FINISHED])
 def test_data_that_the_operator_has_moved_back_are_kept(machine: Machine, record: Record, standby: bool) -> None:
     machine.record.write(record)
     shutil.rmtree(machine.data)
@@ -89,12 +92,22 @@ def test_data_that_the_operator_has_moved_back_are_kept(machine: Machine, record
 
 @pytest.mark.parametrize(
     ("record", "name"),
-    [(BEGUN, "standby.signal"), (BEGUN, "backup.manifest"), (BEGUN, "backup_label"), (COPIED, ""), (FINISHED, "")],
+    [(BEGUN, "backup.manifest"), (BEGUN, "backup_label"), (COPIED, ""), (FINISHED, "")],
 )
 def test_an_interrupted_restore_overwrites_its_own_data(machine: Machine, record: Record, name: str) -> None:
     machine.record.write(record)
     (machine.data / name).touch()
     assert COPY_BEGINS in machine.prepare()
+
+
+def test_a_repeated_copy_overwrites_only_the_standby_that_the_first_one_found(machine: Machine) -> None:
+    (machine.top / "bin").mkdir()
+    (program := machine.top / "bin/pg_controldata").write_text('#!/bin/sh\ncat "$1/global/pg_control"\n')
+    program.chmod(0o700)
+    (machine.data / "standby.signal").touch()
+    for location, error in (("0/100", COPY_BEGINS), ("0/100", COPY_BEGINS), ("0/200", "holds other data")):
+        (machine.data / "global/pg_control").write_text(f"Latest checkpoint location: {location}\n")
+        assert error in machine.prepare()
 
 
 @pytest.mark.parametrize("change", [{"timeline": 2}, {"backup": "20290101-000000F"}, {"target": "0/3000000"}])
@@ -171,3 +184,18 @@ def test_wal_counts_as_unarchived_if_its_status_cannot_be_read(machine: Machine)
     assert not machine.restorer.archive_remaining_wal()
     (machine.data / "pg_wal/archive_status").mkdir(parents=True)
     assert machine.restorer.archive_remaining_wal()
+
+
+@pytest.mark.parametrize("in_scratch", [False, True])
+def test_a_verification_kills_only_the_programs_in_its_own_directory(machine: Machine, in_scratch: bool) -> None:
+    scratch = Scratch(f"{machine.data}.scratch", machine.server.settings)
+    scratch.create()
+    marker = marker_environment(scratch.data_dir if in_scratch else str(machine.data))
+    with subprocess.Popen(
+        ["/bin/sh", "-c", "echo; read _; echo alive"], env=marker, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as worker:
+        worker.stdout.readline()
+        scratch.remove()
+        assert worker.communicate()[0] == (b"" if in_scratch else b"alive\n")
+    scratch.runtime.close()
+    assert not scratch.path.exists()
