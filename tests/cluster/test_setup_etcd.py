@@ -8,9 +8,10 @@ import subprocess
 import sys
 
 import pytest
+import yaml
 
 from tests.support.etcd import wait_until
-from tests.support.setup_site import NAMES, Site, site
+from tests.support.setup_site import CTL, NAMES, Site, site
 
 __all__ = ["site"]
 
@@ -66,3 +67,34 @@ def test_the_old_bundle_on_an_empty_machine_joins_the_running_etcd(site: Site) -
     assert "patronictl setup recover" in site.install("db3", code=1)
     assert not (site.where / "db3").exists()
     site.run("db1", sys.executable, "-c", _CHECK_RECOVERY)  # The former etcd server of db1 is still running.
+
+
+@pytest.mark.timeout(600)
+def test_a_server_is_removed_only_when_stopped_and_returns_without_its_files(site: Site) -> None:
+    site.create("--dcs", "new-etcd")
+    for name in NAMES[:3]:
+        site.install(name)
+    file, data = site.where / "db3/etc/etcd.conf", site.where / "db3/data"
+    file.write_text(json.dumps({**yaml.safe_load(file.read_text()), "wal-dir": f"{data}/etcd-wal"}))
+    processes = {name: start_etcd(site, name) for name in NAMES[:3]}
+    wait_until(lambda: len(servers(site)) == 3, 120)
+    before = servers(site)
+
+    def move_db3_to(machine: str, code: int = 0) -> str:
+        site.run("db1", *CTL, "setup", "replace-member", f"db3={site.network.address(machine)}")
+        return site.install(machine, bundle="patroni-setup/db3.bundle", code=code)
+
+    assert "is still running" in move_db3_to("db4", code=1)
+    assert servers(site) == before
+    processes["db3"].kill()
+    processes["db3"].wait()
+    assert "Removed the etcd server" in move_db3_to("db4")
+
+    data.chmod(0o500)
+    assert "cannot be renamed" in move_db3_to("db3", code=1)
+    data.chmod(0o700)
+    assert "were renamed" in move_db3_to("db3")
+    assert list(data.glob("etcd.removed-*/member/snap/db"))
+    assert list(data.glob("etcd-wal.removed-*/*.wal"))
+    start_etcd(site, "db3")
+    wait_until(lambda: servers(site).get("db3", {}).get("id") not in (None, before["db3"]["id"]), 120)

@@ -143,9 +143,7 @@ class EtcdServers:
             if not listed or self._find(listed, self._member):
                 return
             self._require_majority(listed)
-            directory = str(self._settings()["data-dir"])
-            os.rename(directory, kept := f"{directory}.removed-{int(time.time())}")
-            click.echo(f"etcd has removed this machine's earlier server. Its files were renamed to {kept}.")
+            self._rename_data()
         exists = any(server.client_urls for server in listed)
         if exists:
             listed = self._join(listed)
@@ -162,6 +160,20 @@ class EtcdServers:
         changes = Changes()
         changes.file(self._layout.etcd_file, text, 0o640, (-1, os.stat(self._layout.config_dir).st_gid))
         changes.apply(dry_run=False)
+
+    def _rename_data(self) -> None:
+        """Rename the files of a removed server. The WAL comes last, because it shows that a server has data."""
+        settings, suffix = self._settings(), f".removed-{int(time.time())}"
+        for name in ("data-dir", "wal-dir"):
+            if os.path.exists(directory := str(settings.get(name) or "").rstrip("/")):
+                try:
+                    os.rename(directory, kept := f"{directory}{suffix}")
+                except OSError as error:
+                    raise SetupError(
+                        f"etcd has removed this machine's earlier server, but {directory} cannot be renamed: "
+                        f"{error.strerror}. Move its files and any wal-dir elsewhere, and repeat the command"
+                    ) from None
+                click.echo(f"etcd has removed this machine's earlier server. Its files were renamed to {kept}.")
 
     def _join(self, listed: Sequence[_Listed]) -> Sequence[_Listed]:
         """Make etcd expect a new server at this machine's address, and return the member list."""

@@ -7,8 +7,8 @@ import importlib.util
 import os
 import pwd
 import tempfile
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from ...config import ConfigError, versions
@@ -116,6 +116,18 @@ def os_user() -> pwd.struct_passwd:
         return pwd.getpwnam("postgres") if os.geteuid() == 0 else pwd.getpwuid(os.geteuid())
     except KeyError:
         raise SetupError("The OS user postgres does not exist. Install PostgreSQL, whose package creates it") from None
+
+
+@contextmanager
+def as_user(user: pwd.struct_passwd | None) -> Iterator[None]:
+    """Act as this OS user within the block. None means the current user."""
+    with ExitStack() as undo:
+        if user and user.pw_uid != os.geteuid():
+            undo.callback(os.setegid, os.getegid())
+            undo.callback(os.seteuid, os.geteuid())
+            os.setegid(user.pw_gid)
+            os.seteuid(user.pw_uid)
+        yield
 
 
 def check_access(directory: Path, user: pwd.struct_passwd) -> None:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import pwd
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from tempfile import NamedTemporaryFile
 from typing import Any
 
@@ -15,7 +13,7 @@ from psycopg2.extensions import encrypt_password
 
 from ...domain.values import lookup
 from ...postgresql.configuration.roles import SILENCE, identifier, literal
-from . import probes
+from . import machine, probes
 from .bundle import Bundle
 from .changes import read_text
 from .configuration import ROLES, SUPERUSER
@@ -89,23 +87,13 @@ def _connect(bundle: Bundle, before: Record, primary: Member, user: pwd.struct_p
     failure = ""
     for secret in (read_text(layout.secret("superuser")) or "", bundle.secrets["superuser"]):
         try:
-            with _as_user(user if local else None):
+            with machine.as_user(user if local else None):
                 return _log_in(bundle.plan, SUPERUSER, secret, address)
         except psycopg2.Error as error:
             failure = " ".join(str(error).split())
     remedy = "Correct that" if local else f"Install the bundle of {primary.name} first"
     kind = SetupError if local else NeedsOtherMembers
     raise kind(f"The login to the primary has failed: {failure}. {remedy}, and repeat the command. {_UNCHANGED}")
-
-
-@contextmanager
-def _as_user(user: pwd.struct_passwd | None) -> Iterator[None]:
-    own = os.geteuid()
-    os.seteuid(user.pw_uid if user else own)
-    try:
-        yield
-    finally:
-        os.seteuid(own)
 
 
 def _alter_roles(connection: Any, bundle: Bundle) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from . import probes, running, service
+from . import machine, probes, running, service
 from .bundle import Bundle
 from .configuration import Layout
 from .plan import SetupError
@@ -20,7 +20,8 @@ def leave_former_dcs(bundle: Bundle, layout: Layout, seconds: float, *, survivor
     """Stop the member's servers. Any member but the survivor also sets its data aside, to clone the new primary."""
     plan, member = bundle.plan, bundle.member
     data_dir = Path(running.postgresql_section(layout)["data_dir"])
-    kept = None if survivor or not running.has_data(layout) else Path(f"{data_dir}.before-recovery-{plan.recoveries}")
+    suffix = f".before-recovery-{plan.recoveries}"
+    kept = None if survivor or not running.has_data(layout) else f"{data_dir}{suffix}"
     statuses = probes.statuses(plan, bundle.ca) if kept else {}  # The CA may have changed while the machine was lost.
     if kept and not any(running.is_primary(statuses.get(other, {})) for other in plan.others(member)):
         raise SetupError(
@@ -37,11 +38,23 @@ def leave_former_dcs(bundle: Bundle, layout: Layout, seconds: float, *, survivor
     if os.path.exists(service.UNITS / layout.etcd_unit):
         service.systemctl("disable", "--now", layout.etcd_unit)
     if kept:
-        try:
-            data_dir.rename(kept)
-        except OSError as error:
-            raise SetupError(f"Cannot rename {data_dir} to {kept}: {error.strerror}") from None
+        _rename_data(str(data_dir), suffix)
         click.echo(f"{kept} has the former data, which may contain commits that the recovery has lost.")
+
+
+def _rename_data(data_dir: str, suffix: str) -> None:
+    """Rename the data directory with its linked WAL and tablespaces, because the clone needs their locations."""
+    from ...postgresql.directory import directories, links
+
+    with machine.as_user(user := machine.os_user()):  # The clone must be able to write into the new directories.
+        if not links.remembered(data_dir):  # An interrupted command may already have changed some links.
+            links.remember(data_dir)
+        if problem := directories.rename_aside(data_dir, suffix):
+            links.forget(data_dir)
+            raise SetupError(
+                f"{data_dir} must be kept, but {problem}. Enable the OS user {user.pw_name} to rename that, or move "
+                "the data directory and the contents of its linked directories elsewhere. Then repeat the command"
+            )
 
 
 def _stop_postgresql(data_dir: Path, seconds: float) -> None:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
+import os
 import pwd
 import socket
 import ssl
+import subprocess
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
+import psutil
 import pytest
 from msgspec.structs import replace
 
@@ -20,10 +23,12 @@ from patroni_clone.features.setup.bundle import Bundle, encode
 from patroni_clone.features.setup.configuration import Layout
 from patroni_clone.features.setup.plan import Member, Plan, Ports, SetupError
 from patroni_clone.features.setup.record import Record
+from patroni_clone.postgresql.directory import links
 from tests.support.setup_directory import CREATE, run
 
 DB1, DB2 = Member("db1", "127.0.0.1", "127.0.0.1"), Member("db2", "127.0.0.2", "127.0.0.2")
 PLAN = Plan("batman", (DB1, DB2))
+LINKS = {"pg_wal": "wal", "pg_tblspc/16400": "space"}
 CA_KEY, KEY = certificates.new_key(), certificates.new_key()
 CA = certificates.issue_ca("batman", CA_KEY)
 
@@ -62,7 +67,7 @@ def primary_api(directory: Path) -> Iterator[int]:
     context.load_cert_chain(pair)
     with HTTPServer((DB2.ip, 0), Handler) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever).start()
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             yield server.server_port
         finally:
@@ -109,6 +114,61 @@ def test_a_lost_machine_finds_a_primary_that_has_a_new_ca(tmp_path: Path, capsys
     assert "data.before-recovery-1" in capsys.readouterr().out
     with pytest.raises(SetupError, match="no other member is one"):
         supersede.leave_former_dcs(bundle, layout, 1, survivor=False, dry_run=True)
+
+
+@pytest.fixture
+def rejoin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
+    """Yield the step with which a lost machine leaves the former DCS. A script stands in for systemctl."""
+    (tmp_path / "systemctl").write_text("#!/bin/sh\n")
+    (tmp_path / "systemctl").chmod(0o700)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    layout = installed(tmp_path, PLAN).layout
+    layout.config_file.write_text(json.dumps({"scope": "batman", "postgresql": {"data_dir": layout.data_dir}}))
+    for name in ("data/global/pg_control", "data/pg_tblspc", "wal/former", "space/former"):
+        (tmp_path / name).mkdir(parents=True)
+    for link, target in LINKS.items():
+        (tmp_path / "data" / link).symlink_to(tmp_path / target)
+    with primary_api(tmp_path) as port:
+        bundle = bundle_of(replace(PLAN, ports=Ports(rest=port), recoveries=1))
+        yield lambda: supersede.leave_former_dcs(bundle, layout, 0.01, survivor=False, dry_run=False)
+
+
+def test_a_lost_machine_keeps_its_linked_directories_and_clones_onto_the_same_disks(
+    rejoin: Callable[[], None], tmp_path: Path
+) -> None:
+    (tmp_path / "data").symlink_to((tmp_path / "data").rename(tmp_path / "disk"))
+    for _ in range(2):
+        rejoin()
+        for link, target in LINKS.items():
+            assert os.listdir(tmp_path / target) == []
+            assert os.listdir(tmp_path / "data.before-recovery-1" / link) == ["former"]
+            assert links.remembered(f"{tmp_path}/data")[link] == str(tmp_path / target)
+        assert os.listdir(tmp_path / "data") == os.listdir(tmp_path / "disk") == []
+
+
+@pytest.mark.parametrize("occupied", ["data", "space"])
+def test_a_lost_machine_whose_data_cannot_be_renamed_stays_whole(
+    rejoin: Callable[[], None], tmp_path: Path, occupied: str
+) -> None:
+    (other := tmp_path / f"{occupied}.before-recovery-1/other").mkdir(parents=True)
+    with pytest.raises(SetupError, match="not empty"):
+        rejoin()
+    assert other.exists()
+    assert not links.remembered(f"{tmp_path}/data")
+    for link, target in LINKS.items():
+        assert (tmp_path / "data" / link / "former").samefile(tmp_path / target / "former")
+
+
+def test_a_lost_machine_renames_no_data_while_its_server_runs(rejoin: Callable[[], None], tmp_path: Path) -> None:
+    script = "sh -c 'trap \"\" INT; echo $$; read _'; exit"  # A child of this process never counts as a postmaster.
+    with subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        server = psutil.Process(int(parent.stdout.readline()))
+        (tmp_path / "data/postmaster.pid").write_text(f"{server.pid}\n\n{server.create_time():.0f}\n")
+        with pytest.raises(SetupError, match="has not stopped yet"):
+            rejoin()
+        assert not list(tmp_path.glob("*.before-recovery-1"))
+    rejoin()
+    assert not (tmp_path / "data").exists()
 
 
 def test_a_second_cluster_does_not_move_to_the_etcd_ports_of_the_first(tmp_path: Path) -> None:
