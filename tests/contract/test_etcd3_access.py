@@ -33,6 +33,7 @@ from patroni_clone.domain.timing import Deadline
 from tests.support.certificates import make_ca, make_pair
 from tests.support.contract import SHORT, Changes
 from tests.support.etcd import LONG_TIMEOUTS, QUICK, EtcdCluster, EtcdFixture, etcdctl, wait_until, with_passwords
+from tests.support.patronictl import run
 from tests.support.ports import free_ports
 
 # ------------------------------------------------------------------------------------------------ authentication
@@ -134,6 +135,21 @@ def test_a_revoked_permission_is_a_refusal(guarded: EtcdCluster, connect: Any) -
     assert dcs.set_config_value({"ttl": 30}) is False
     with pytest.raises(DcsError, match="refuses to read"):
         dcs.get_cluster()
+
+
+def test_remove_fails_if_etcd_refuses_the_deletion(guarded: EtcdCluster, tmp_path: Path) -> None:
+    for command in (
+        'put /service/batman/config {"ttl":30}',
+        "role grant-permission member --prefix=true read /service/",
+    ):
+        etcdctl(guarded.servers[0], "--user", "root:secret", *command.split())
+    (config := tmp_path / "ctl.yml").write_text(
+        f"etcd3: {{host: '{guarded.hosts[0]}', username: batman, password: robin}}"
+    )
+    done = run(config, "remove", "batman", typed="batman\nYes I am aware\n")
+    assert done.exit_code == 1
+    assert "refused to delete the keys" in done.output
+    assert "ttl: 30" in run(config, "show-config", "batman").output
 
 
 def test_authentication_can_be_enabled_and_disabled_while_running(etcd: EtcdFixture, connect: Any) -> None:

@@ -388,3 +388,21 @@ def test_the_primary_resumes_after_a_late_cancellation_unless_its_daemon_stops(s
     assert until_led(world, 120)
     world.run(5.0)
     assert (bool(resumed), leader.server.writable, world.restored) == (not stopping, not stopping, None)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_bootstrap_from_a_backup_fails_unless_it_restarts_with_higher_limits(
+    restarts: bool, faults: pytest.MonkeyPatch
+) -> None:
+    world = World(1, 1)
+    (node,) = world.nodes.values()
+    removals, observe, attempts = record_removals(node), node.server.observe, []
+
+    def too_low() -> tuple[str, ...]:
+        return () if restarts and attempts else ("max_connections",)
+
+    faults.setattr(node.server, "observe", lambda: replace(observe(), limits_too_low=too_low()))
+    faults.setattr(node.server, "continue_restore", lambda task: attempts.append(task) or restarts)
+    world.start()
+    assert world.run_until(lambda: bool(removals or world.store.holder), 60.0, 0.1)
+    assert (len(attempts), removals) == (1, [] if restarts else ["moved"])

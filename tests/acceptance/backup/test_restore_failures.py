@@ -8,13 +8,16 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from patroni_clone.demo.members import Member, end_all
 from tests.support.backup import Backups, backed_up_cluster
 from tests.support.etcd import etcdctl
-from tests.support.postgres import SUPERUSER
+from tests.support.patronictl import Terminal
+from tests.support.postgres import SUPERUSER, ended
 from tests.support.restores import Mistake, request, restore_key, single_primary
+from tests.support.versions import BINARIES, ONLY
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -51,6 +54,40 @@ def test_a_refusal_changes_nothing(backups: Backups) -> None:
         mistake.other.start()
     assert restore_key(mistake.leader) == before
     assert mistake.check(200) is mistake.leader
+
+
+def test_a_restore_stays_uncommitted_after_ctrl_c_and_its_server_stops_with_the_daemon(backups: Backups) -> None:
+    cluster, mistake = backups.cluster, Mistake(backups)
+    mistake.prepare()
+    with Terminal("-c", str(mistake.leader.config_file), "restore", "--to", mistake.target) as terminal:
+        terminal.expect("replace the cluster's data? [y/N]: ")
+        # Python misses a signal that arrives between the prompt and the read.
+        cluster.wait(lambda: psutil.Process(terminal._process.pid).status() == psutil.STATUS_SLEEPING, 60, "the read")
+        terminal.type("\x03")
+        code, output = terminal.finish()
+    assert (code, restore_key(mistake.leader)["phase"]) == (0, "prepared")
+    assert "is not committed" in output
+
+    pid = int((mistake.restored.data_dir / "postmaster.pid").read_text().split()[0])
+    cluster.stop_daemon(mistake.restored)
+    assert ended(pid)
+    mistake.restored.start()
+    cluster.ctl("restore", "--cancel", "--force")
+    assert mistake.check(200) is mistake.leader
+
+
+def test_a_backup_of_another_major_version_is_refused(backups: Backups) -> None:
+    backups.until_backed_up(backups.cluster.settle())
+    with backups.new_cluster("staging", {"source_stanza": backups.cluster.scope}, schedule=None) as copy:
+        [member] = copy.cluster.members
+        copy.cluster.stop_daemon(member)
+        member.config["postgresql"]["bin_dir"] = BINARIES["17" if ONLY == "19" else "19"]
+        member.write_config()
+        since = member.log_size()
+        member.start()
+        copy.cluster.until_logged(member, "waiting for patronictl restore", since=since)
+        assert "but postgresql.bin_dir has version" in copy.refusal("restore", "--to", "latest", "--force")
+        assert not restore_key(member)
 
 
 def test_missing_wal_fails_the_preparation_and_a_later_target_needs_no_new_copy(backups: Backups) -> None:

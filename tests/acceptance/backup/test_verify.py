@@ -105,6 +105,22 @@ def test_the_next_daemon_removes_the_copy_of_a_killed_one(backups: Backups, stan
         standby.start()
 
 
+def test_a_cancelled_verification_removes_its_copy(backups: Backups, standby: Member) -> None:
+    with stalled_verification(backups, standby):
+        assert "is stopping" in backups.cluster.ctl("backup", "verify", "--cancel")
+    backups.cluster.wait(lambda: "has cancelled" in str(published(backups, standby, "incomplete")), 60, "the reason")
+
+
+def test_a_daemon_removes_its_copy_before_it_exits(backups: Backups, standby: Member) -> None:
+    with stalled_verification(backups, standby):
+        backups.cluster.stop_daemon(standby)
+        left = scratch(standby).exists()
+        standby.start()
+    assert not left
+    backups.cluster.settle()
+    assert published(backups, standby, "incomplete")["error"] == "The daemon was stopped"
+
+
 def test_a_promotion_stops_the_verification(backups: Backups, standby: Member) -> None:
     cluster = backups.cluster
     with stalled_verification(backups, standby):
