@@ -351,15 +351,21 @@ def _choose_role(state: LoopState, snapshot: ServerSnapshot) -> str:
     obs = state.last and replace(state.last, server=snapshot, memory=state.memory)
     if obs is None or not paused_restart.applies(obs):
         return ""
-    # A paused cluster does not depend on the DCS, so the last view suffices if this daemon has seen the primary run.
+    # A paused cluster does not depend on the DCS, so the members' answers suffice if this daemon saw the primary run.
     offline = obs.dcs_error is not None and snapshot.role is Role.PRIMARY
     obs = replace(obs, cluster=state.view if offline else parts.dcs.get_cluster())
     others = [member for member in obs.cluster.members if member.name != obs.name]
-    if reason := paused_restart.reason_for_standby(obs, parts.peers.ask(others).values()):
+    answers = parts.peers.ask(others).values()
+    if reason := paused_restart.reason_for_standby(obs, answers):
         logger.warning("PostgreSQL last ran as a primary, but is started as a standby because %s", reason)
         server.set_role(Role.DEMOTED)
         forget_sync_names(state)
         return reason
+    if offline and (unknown := sorted(answer.name for answer in answers if answer.error)):
+        raise DcsError(
+            f"neither the DCS nor PostgreSQL on {', '.join(unknown)} is reachable. "
+            "If no other member has been promoted, start this server with pg_ctl"
+        )
     if not snapshot.standbys_required and (names := paused_restart.synchronous_standby_names(obs)):
         server.set_synchronous_standby_names(names)
     server.set_role(Role.PRIMARY)

@@ -81,3 +81,21 @@ def test_stopped_primary_without_the_dcs_starts_as_the_primary_unless_it_was_rep
         assert successor.server.writable
     assert ask(world, first, Restart()).status == 200
     assert first.server.writable is not replaced
+
+
+@pytest.mark.parametrize("fault", ["daemon", "server"])
+def test_stopped_primary_without_the_dcs_stays_down_if_a_member_cannot_report_its_role(fault: str) -> None:
+    world, first = settled(1, untagged=True)
+    ask(world, first, ChangeConfig({"pause": True}))
+    first.cut_from_store()
+    first.server.stop_by_hand()
+    world.run(60.0)
+    successor, third = (node for node in world.nodes.values() if node is not first)
+    third.power_off()
+    ask(world, successor, WriteFailover(None, successor.name))
+    assert successor.server.writable
+    (successor.kill_daemon if fault == "daemon" else successor.server.stop_by_hand)()
+    world.run(30.0)
+    answer = ask(world, first, Restart())
+    assert (answer.status, first.server.alive) == (503, False)
+    assert successor.name in answer.body
