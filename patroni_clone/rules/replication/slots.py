@@ -361,10 +361,12 @@ def copy(obs: Observation, wanted: SlotPlan, missing: frozenset[str]) -> Decisio
 def copy_due_since(obs: Observation, wanted: SlotPlan, missing: frozenset[str]) -> float | None:
     """Return the new value of `Memory.copy_due_since`. `missing` is also empty while the slots are being examined.
 
-    No standby can copy a slot that is beyond the end of WAL, as after a restore, so the turns do not begin yet."""
+    The turns do not begin while no standby can copy: while paused, without the DCS, or if a slot is beyond the end of
+    WAL, as after a restore."""
     absent = wanted.logical.keys() - obs.server.slots.keys()
     end = max(obs.cluster.status.optime, obs.server.position)
-    if any((wanted.logical[name].get("lsn") or 0) > end for name in absent):
+    ahead = any((wanted.logical[name].get("lsn") or 0) > end for name in absent)
+    if ahead or obs.pause or obs.dcs_error is not None:
         return None
     since = obs.memory.replication.copy_due_since
     if missing:

@@ -470,3 +470,13 @@ def test_the_turns_begin_when_the_wal_has_reached_the_slot() -> None:
         obs = replace(obs, now=obs.now + seconds, cluster=replace(obs.cluster, status=Status(end, {"cdc": confirmed})))
         assert (copy(obs, plan(obs), missing) is not None) is copies
         obs = replace(obs, memory=memory_with(copy_due_since=copy_due_since(obs, plan(obs), missing)))
+
+
+@pytest.mark.parametrize(("pause", "dcs_error"), [(True, None), (False, "timed out")])
+def test_the_turns_do_not_expire_while_no_standby_may_copy(pause: bool, dcs_error: str | None) -> None:
+    members = member("n0", replication_state="streaming"), member("n1"), member("n2", role="primary")
+    dynamic, missing = {**SLOTS, "synchronous_mode": "quorum"}, frozenset({"cdc"})
+    before = replace(standby(*members, dynamic={**dynamic, "pause": pause}), dcs_error=dcs_error)
+    memory = memory_with(copy_due_since=copy_due_since(before, plan(before), missing))
+    obs = replace(standby(*members, dynamic=dynamic), now=before.now + 80, memory=memory)
+    assert copy(obs, plan(obs), missing) is None
