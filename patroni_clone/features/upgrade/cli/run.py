@@ -317,7 +317,7 @@ def _news(view: View, key: Upgrade) -> list[str]:
         and _runs_target(leader.running, key)
     ):
         lines = [f"{leader.name}: is the primary with PostgreSQL {key.to_version} again"]
-    elif key.phase == Phase.ROLLBACK and not _rollback_in_progress(view, key):
+    elif key.phase == Phase.ROLLBACK and view.leader is None and not _rollback_in_progress(view, key):
         text = f"The cluster has no leader, because {key.leader} has the data of {key.to_version} and does not respond"
         return [f"{text}. If it is lost, repeat --back to use another member that has these data, or use --cancel"]
     if (

@@ -222,3 +222,9 @@ def test_a_rollback_names_what_it_breaks_in_logical_replication(capsys: pytest.C
     output = capsys.readouterr().out
     assert "The logical slots cdc were dropped" in output
     assert "The subscriptions feed lack the changes" in output
+
+
+def test_a_rollback_reports_no_lost_member_while_the_upgraded_primary_steps_down() -> None:
+    key = Upgrade("a", "18", "15", "b", "back")
+    servers = server("a", leads=True, running=180001), server("b", running=0, state="stopped")
+    assert _news(replace(view(), servers=servers), key) == ["b: rolls back to PostgreSQL 15"]
