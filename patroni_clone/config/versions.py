@@ -117,6 +117,8 @@ def present(section: Mapping[str, Any]) -> str:
         return _read_pg_version(data_dir)
     # While an upgrade is being completed or rolled back, a note beside the old data directory marks it.
     noted = [v for v in _matching_versions(data_dir, "") if _is_upgrade_note(data_dir.replace(MARK, v) + ".upgrade")]
+    if len({read_or_empty(data_dir.replace(MARK, version) + ".upgrade") for version in noted}) == 1:
+        noted = noted[:1]  # A rollback copies its note to the older version before it removes the original.
     found = noted or _matching_versions(data_dir, os.path.join("global", "pg_control"))
     if len(found) > 1:
         directories = {version: data_dir.replace(MARK, version) for version in found}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import os
 import re
 import tarfile
@@ -85,6 +87,27 @@ def test_the_converted_cluster_is_started_with_its_final_configuration(where: Pa
         assert new.query("SELECT current_setting('work_mem'), count(*) FROM fleeting") == [("5MB", 1000)]
 
 
+def test_an_upgrade_with_file_clones_is_undone_if_the_disk_has_filled(
+    where: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = member_config(where, "n8", plain=True, parameters=PLAIN)
+    with primary(config, NO_SLOTS) as member:
+        member.query("CREATE TABLE t AS SELECT 1 AS id")
+        table = Path(member.settings.data_dir, member.query("SELECT pg_relation_filepath('t')")[0][0])
+        converting = upgrader(member, config)
+        converting.prepare(180000, None)
+        assert member.server.stop()
+        with monkeypatch.context() as patched:
+            patched.setattr(fcntl, "ioctl", lambda new, _, old: os.sendfile(new, old, 0, 1 << 30))  # as a reflink
+            patched.setattr("patroni_clone.features.upgrade.postgresql.upgrader._LEAST_FREE", 1 << 60)
+            with pytest.raises(UpgradeError, match="too little to start the new server"):
+                converting.convert(replace(BEGUN, holders=("n8",)))
+        assert table.stat().st_nlink == 1, "the new version must not share a file with the kept data"
+        converting.undo()
+        assert member.server.start(Role.PRIMARY) is StartResult.UP
+        assert member.query("SELECT id FROM t") == [(1,)]
+
+
 def test_a_failure_of_pg_upgrade_names_its_cause_and_keeps_the_logs(where: Path) -> None:
     config = member_config(where, "n2", parameters=PLAIN)
     with primary(config, NO_SLOTS) as member:
@@ -129,6 +152,10 @@ def test_a_standby_without_data_checksums_does_not_link_its_files(where: Path) -
     ]
 
 
+def fail_on_full_disk(*_: object) -> None:
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
 def assert_refusals_keep_the_old_data(replica: Member, upgraded: Member, key: Upgrade) -> None:
     """A returned reason leads to a new base backup, so a temporary fault must raise an error instead."""
     coming, source, data_dir = upgrader(replica, replica.config), upgraded.upstream, Path(replica.settings.data_dir)
@@ -146,6 +173,14 @@ def assert_refusals_keep_the_old_data(replica: Member, upgraded: Member, key: Up
     assert coming.fetch(key, source) == ""
     assert "this member lacks 1 files" in coming.join(key)
     hidden.rename(table)
+
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(fcntl, "ioctl", fail_on_full_disk)
+        # The second attempt links the files instead of copying them, and reaches the missing catalogs.
+        for error in ("the disk is full", "pg_controldata cannot read"):
+            assert coming.fetch(key, source) == ""
+            with pytest.raises(UpgradeError, match=error):
+                coming.join(replace(key, holders=(replica.settings.name,)))
 
     assert coming.fetch(key, source) == ""
     Path(f"{data_dir}-18.new.work", "links").chmod(0)

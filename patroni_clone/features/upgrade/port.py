@@ -115,7 +115,7 @@ class Upgrader(Protocol):
         ...
 
     def remove_old_data(self) -> None:
-        """Remove the old data directory once the new server runs. Its files are hard links to the new ones."""
+        """Remove the old data directory unless it is kept for a rollback. Its files are hard links to the new ones."""
         ...
 
     def await_commit(self) -> bool:

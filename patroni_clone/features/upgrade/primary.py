@@ -280,7 +280,7 @@ def retry_until_done(what: str, state: LoopState, work: Callable[[], None]) -> N
             return work()
         except UpgradeError as error:
             if str(error) != told:
-                logger.error("%s; retrying: %s", what, error)
+                logger.error("%s; retrying until you fix this error: %s", what, error)
             told = str(error)
         state.parts.runtime.sleep(_REPEAT_SECONDS)
 

@@ -211,6 +211,7 @@ def _take_base_backup(state: LoopState, key: Upgrade, leader: Upstream, why: str
         keep = keep or "it was not on the timeline of the upgraded primary, so its WAL may have diverged"
     if state.parts.name in key.holders:
         keep = f"it is needed for a rollback to PostgreSQL {key.from_version}"
+    upgrader_of(state.parts).remove_old_data()  # Replaced data may still occupy the directories that the clone needs.
     if not server.clear_data_directory(keep, source=leader):
         return False
     state.apply(memory.OUTDATED_DATA_REPLACED)

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from ....domain.values import format_major
 from ....postgresql.configuration.guc import quoted
 from ....postgresql.directory import note_names
-from ....postgresql.directory.directories import empty_directory, remove_data_directory
+from ....postgresql.directory.directories import empty_directory, linked_directories, remove_data_directory
 from ....postgresql.directory.kept_copies import move_kept_copies
 from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
 from ....postgresql.server.commands import Commands, Completed, child_environment, kill_tree
@@ -139,7 +139,7 @@ class Conversion(Struct, frozen=True):
         if (
             former != self.data_dir
             and os.path.lexists(former)
-            and not (replaced(former) and remove_data_directory(former))
+            and not (replaced(former) and _remove_replaced(former, self.data_dir))
         ):
             raise ConversionError(f"{former} exists. Remove it if it is not needed")
         self.write_note()
@@ -147,9 +147,10 @@ class Conversion(Struct, frozen=True):
         os.makedirs(os.path.dirname(self.new_dir), exist_ok=True)
         os.mkdir(self.work_dir, 0o700)
 
-    def write_note(self) -> None:
+    def write_note(self, beside: str = "") -> None:
+        """Record the conversion beside a data directory, by default the old one. Raises OSError."""
         text = json.dumps({name: getattr(self, name) for name in self.__struct_fields__})
-        Note(self.data_dir, note_names.UPGRADE).write(text)
+        Note(beside or self.data_dir, note_names.UPGRADE).write(text)
 
     def completed(self) -> None:
         """Flush the new data and record that they are complete, so that the next daemon may use them. Raises
@@ -290,21 +291,26 @@ class Conversion(Struct, frozen=True):
         if self.replaced_dir == self.data_dir and os.path.lexists(self.target_dir):
             os.rmdir(self.target_dir)
 
-    def finish(self, work: Callable[[Conversion], None]) -> None:
+    def finish(self, work: Callable[[Conversion], None], report: Callable[[str], object] = lambda text: None) -> None:
         """Run `work`, which completes the conversion. Raises OSError only while the conversion can be undone.
 
-        Once the new data have their final path, `work` is repeated until it succeeds."""
+        Once the new data have their final path, `work` is repeated until it succeeds. `report` receives each new error
+        message, and '' in the end."""
         logged = ""
         while True:
             try:
-                return work(self)
+                work(self)
+                break
             except OSError as error:
                 if os.path.isdir(self.new_dir):
                     raise
                 if str(error) != logged:
-                    logger.error("The switch to %s could not be completed; retrying: %s", self.target_dir, error)
+                    text = f"The switch to PostgreSQL {self.version} is retried until you fix this error: {error}"
+                    logger.error("%s. The data in %s are complete, so do not remove them", text, self.target_dir)
+                    report(text)
                 logged = str(error)
             time.sleep(_RETRY_SECONDS)
+        report("")
 
     def complete(self) -> None:
         """Move the new data into place, and remove the note. This may be repeated. Raises OSError."""
@@ -321,7 +327,7 @@ class Conversion(Struct, frozen=True):
                 os.rename(self.data_dir, self.replaced_dir)
             elif os.path.isdir(self.target_dir):
                 os.rmdir(self.target_dir)  # the check has found it empty
-            for note in (note_names.UNFINISHED, note_names.REWINDING):  # They would refer to earlier data here.
+            for note in (note_names.UNFINISHED, note_names.REWINDING, FORMER):  # They would refer to earlier data here.
                 Note(self.target_dir, note).remove()
             if not self.aside:
                 Note(self.target_dir, KEPT if self.keep else FORMER).write(self.replaced_dir)
@@ -389,10 +395,30 @@ def forget_former(data_dir: str) -> None:
     former = noted_place(data_dir, FORMER)
     if not former:
         return
-    if replaced(former) and not remove_data_directory(former):
+    if replaced(former) and not _remove_replaced(former, data_dir):
         text = "%s could not be removed. Remove it manually, because until then dropping a table frees no disk space"
         logger.warning(text, former)
     Note(data_dir, FORMER).discard()
+
+
+def reused_links(former: str, data_dir: str) -> list[str]:
+    """Return the links of replaced data whose targets a base backup has since filled for `data_dir`.
+
+    Different versions may share a tablespace, because each has its own subdirectory."""
+    used, same_version = linked_directories(data_dir).values(), major_version(former) == major_version(data_dir)
+    shared = (link for link, target in linked_directories(former).items() if target in used)
+    return [link for link in shared if same_version or not os.path.basename(link).isdigit()]
+
+
+def _remove_replaced(former: str, data_dir: str) -> bool:
+    """Remove replaced data, but not the WAL and tablespaces of `data_dir`. Return False if that fails."""
+    try:
+        for link in reused_links(former, data_dir):
+            os.unlink(link)
+    except OSError as error:
+        logger.warning("A link in %s could not be removed: %s", former, error)
+        return False
+    return remove_data_directory(former)
 
 
 def replaced(data_dir: str) -> bool:

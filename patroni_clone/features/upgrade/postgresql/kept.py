@@ -12,7 +12,7 @@ import logging
 import os
 import shutil
 import tempfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 from ....postgresql.directory import note_names
@@ -22,7 +22,7 @@ from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
 from ....postgresql.server.controldata import read_head
 from ....postgresql.server.durable import flush_disks
 from ....system.files import fsync_directory
-from .conversion import FORMER, KEPT, REPLACED, Conversion, ConversionError, replaced
+from .conversion import FORMER, KEPT, REPLACED, Conversion, ConversionError, replaced, reused_links
 
 logger = logging.getLogger(__name__)
 
@@ -89,10 +89,12 @@ def detach(directory: str, links: Sequence[str]) -> None:
 
 
 def identifier(data_dir: str) -> str:
-    """Return the system identifier of the data that are kept beside these, or '' if there are none."""
+    """Return the system identifier of the data that are kept beside these, or '' if none are usable."""
     directory = location(data_dir)
     control = "pg_control.old" if replaced(directory) else "pg_control"
-    return read_head(directory, control).system_identifier if directory else ""
+    return (
+        read_head(directory, control).system_identifier if directory and not reused_links(directory, data_dir) else ""
+    )
 
 
 def forget(data_dir: str) -> None:
@@ -134,11 +136,13 @@ def _original_path(data_dir: str, directory: str) -> str:
     return data_dir if directory == f"{data_dir}{REPLACED}" else directory
 
 
-def restore_old_data(data_dir: str, version: str, *, keep: bool) -> None:
+def restore_old_data(
+    data_dir: str, version: str, *, keep: bool, report: Callable[[str], object] = lambda text: None
+) -> None:
     """Replace the stopped server's data by the kept data of `version`. Raises ConversionError, OSError.
 
     This is recorded as a conversion whose result already exists, so that the next daemon can complete it. With `keep`,
-    the replaced data are moved aside instead of being removed.
+    the replaced data are moved aside instead of being removed. `report` is as for `Conversion.finish`.
     """
     directory = location(data_dir)
     if not directory or not os.path.isdir(directory):
@@ -153,7 +157,7 @@ def restore_old_data(data_dir: str, version: str, *, keep: bool) -> None:
         fsync_directory(os.path.dirname(control))
     conversion = Conversion(data_dir, new_dir, f"{new_dir}.work", version=version, whole=True, aside=keep, back=True)
     conversion.write_note()
-    conversion.finish(complete_rollback)
+    conversion.finish(complete_rollback, report)
 
 
 def complete_rollback(conversion: Conversion) -> None:
@@ -163,16 +167,12 @@ def complete_rollback(conversion: Conversion) -> None:
     """
     conversion.move_into_place()
     Note(conversion.data_dir, KEPT).remove()
-    note, moved = (Note(path, note_names.UPGRADE) for path in (conversion.data_dir, conversion.target_dir))
     if conversion.aside:
-        try:  # A daemon finds the note only beside an existing directory.
-            os.rename(note.path, moved.path)
-        except OSError:  # It has been moved already, or the versions are on different file systems.
-            note.remove()
-        fsync_directory(os.path.dirname(moved.path))
+        if conversion.target_dir != conversion.data_dir:  # A daemon finds the note only beside an existing directory.
+            conversion.write_note(conversion.target_dir)
+            Note(conversion.data_dir, note_names.UPGRADE).remove()
         _move_aside(conversion.target_dir, conversion.replaced_dir)
-        note = moved
-    note.remove()
+    Note(conversion.target_dir if conversion.aside else conversion.data_dir, note_names.UPGRADE).remove()
 
 
 def _move_aside(data_dir: str, former: str) -> None:
@@ -181,12 +181,10 @@ def _move_aside(data_dir: str, former: str) -> None:
     try:
         if replaced(former):
             os.rename(f"{control}.old", control)
-        if os.path.isdir(former) and (problem := rename_aside(former, f".kept-{stamp()}")):
-            # The next daemon must find only one usable data directory. It ignores `<data_dir>.replaced`, which the
-            # next upgrade would delete if it were disabled.
-            if former != f"{data_dir}{REPLACED}":
-                os.rename(control, f"{control}.old")
-            raise OSError(problem)
+        if os.path.exists(control) and (problem := rename_aside(former, f".kept-{stamp()}")):
+            # The next daemon must find only one usable data directory, and one with pg_control.old may be removed.
+            os.rename(control, f"{control}.kept")
+            raise OSError(f"{problem}. To use them, move them elsewhere and rename pg_control.kept to pg_control")
     except OSError as error:  # the old data are in place, and the server must start with them
         text = "The data written since the upgrade stay in %s, because the directory cannot be renamed: %s"
         logger.error(text, former, error)

@@ -391,7 +391,7 @@ class Upgrader(port.Upgrader):
             if first:
                 self._begun = (conversion, target, Examination(), ())
                 return ""
-            conversion.finish(Conversion.complete)
+            conversion.finish(Conversion.complete, self._report)
         except seed.SeedError as error:
             self.undo()
             return str(error)
@@ -410,6 +410,9 @@ class Upgrader(port.Upgrader):
         self._keeps, self._no_space = True, False
         self._switch(upgrade.to_version, upgrade.wal_waits(upgrade.new))
         return ""
+
+    def _report(self, text: str) -> None:
+        self._runtime.remarks.put("upgrade", text)
 
     def _expect_same_format(self, conversion: Conversion, target: Target) -> None:
         """Raise SeedError if this member's table files do not match the primary's new pg_control. The check finds that,
@@ -447,7 +450,7 @@ class Upgrader(port.Upgrader):
         with _as_upgrade_error(ConversionError, OSError):
             if directory := kept.location(self._runtime.settings.data_dir):
                 rollback_slots.drop(directory)
-            kept.restore_old_data(self._runtime.settings.data_dir, upgrade.version, keep=aside)
+            kept.restore_old_data(self._runtime.settings.data_dir, upgrade.version, keep=aside, report=self._report)
         self._switch(upgrade.version, upgrade.wal_waits(upgrade.identifier))
 
     def logical_slots(self, system_identifier: str) -> list[str]:

@@ -9,11 +9,13 @@ import shutil
 import signal
 import struct
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 from msgspec.structs import replace
 
@@ -22,7 +24,13 @@ from patroni_clone.domain.cluster import UPGRADE, encode_upgrade
 from patroni_clone.domain.upgrading import Upgrade
 from patroni_clone.features.upgrade.port import UpgradeError
 from patroni_clone.features.upgrade.postgresql import kept, scratch_server, settle
-from patroni_clone.features.upgrade.postgresql.conversion import KEPT, Conversion, ConversionError, forget_former
+from patroni_clone.features.upgrade.postgresql.conversion import (
+    FORMER,
+    KEPT,
+    Conversion,
+    ConversionError,
+    forget_former,
+)
 from patroni_clone.features.upgrade.requests import CancelUpgrade, RevertUpgrade, StartUpgrade
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.directory.sidecar_notes import Note
@@ -330,3 +338,139 @@ def test_the_old_data_for_a_rollback_are_kept_if_their_member_is_cloned(monkeypa
     assert answer(world, leader(world), StartUpgrade(160000, keep=True, way="copy")).status == 202
     world.run(200.0)
     assert sorted(removals.values()) == ["deleted", "moved"]
+
+
+def upgraded_with_copy(root: Path, paths: tuple[str, str] = ("18/data", "15/data")) -> tuple[str, str]:
+    """Return the new data directory and the old one that is kept for a rollback."""
+    new, old = cluster(root / paths[0], 18), cluster(root / paths[1], 15, "pg_control.old")
+    Note(new, KEPT).write(old)
+    return new, old
+
+
+@pytest.mark.parametrize("killed_at", ["data.upgrade", "data/global/pg_control.old", "data"])
+def test_a_resumed_rollback_keeps_the_newer_data_on_another_file_system(tmp_path: Path, killed_at: str) -> None:
+    new, old = upgraded_with_copy(tmp_path)
+
+    def with_faults(function: Any) -> Any:
+        def call(*paths: str) -> None:
+            if len({Path(path).relative_to(tmp_path).parts[0] for path in paths}) > 1:
+                raise OSError(errno.EXDEV, "Invalid cross-device link")
+            if paths[0] == str(tmp_path / "18" / killed_at):
+                raise Killed
+            function(*paths)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(os, "rename", with_faults(os.rename))
+        patched.setattr(os, "unlink", with_faults(os.unlink))
+        with pytest.raises(Killed):
+            kept.restore_old_data(new, "15", keep=True)
+    version = present({"data_dir": f"{tmp_path}/{{version}}/data"})
+    assert settle(f"{tmp_path}/{version}/data", ROLLBACK) == "15"
+    assert [read_head(path).system_identifier for path in (old, *kept_directories(old))] == ["15", "18"]
+    assert not list(tmp_path.rglob("*.upgrade"))
+
+
+@LAYOUTS
+def test_newer_data_that_cannot_be_renamed_survive_the_next_upgrade(
+    tmp_path: Path, paths: tuple[str, str], caplog: pytest.LogCaptureFixture
+) -> None:
+    new, old = upgraded_with_copy(tmp_path, paths)
+    (wal := tmp_path / ("w" * 250)).mkdir()  # With a suffix, the name is too long.
+    Path(new, "pg_wal").symlink_to(wal)
+    kept.restore_old_data(new, "15", keep=True)
+    assert present({"data_dir": str(tmp_path / paths[0].replace("18", "{version}"))}) == "15"
+    left = old if old.endswith(".replaced") else new
+    assert f"stay in {left}" in caplog.text
+    with suppress(ConversionError):
+        Conversion(old.removesuffix(".replaced"), f"{new}.new", f"{new}.new.work", version="18").begin()
+    assert read_head(left, "pg_control.kept").system_identifier == "18"
+
+
+@pytest.mark.parametrize("removal", ["finish", "next upgrade"])
+@pytest.mark.parametrize("version", [15, 18])
+def test_old_data_are_removed_without_the_directories_that_a_clone_has_reused(
+    tmp_path: Path, version: int, removal: str
+) -> None:
+    data, old = cluster(tmp_path / "data", version), cluster(tmp_path / "data.replaced", 15, "pg_control.old")
+    for name in {"wal/archive_status", "space/PG_15_1", f"space/PG_{version}_1"}:
+        (tmp_path / name).mkdir(parents=True)
+    for directory in (data, old):
+        Path(directory, "pg_wal").symlink_to(tmp_path / "wal")
+        Path(directory, "pg_tblspc").mkdir()
+        Path(directory, "pg_tblspc", "16384").symlink_to(tmp_path / "space")
+    Note(data, KEPT).write(old)
+    for_rollback = kept.identifier(data)
+    kept.forget(data)
+    if removal == "finish":
+        forget_former(data)
+    else:
+        Conversion(data, f"{data}.new", f"{data}.new.work", version="19").begin()
+    assert [os.listdir(tmp_path / name) for name in ("wal", "space")] == [["archive_status"], [f"PG_{version}_1"]]
+    assert not os.path.exists(old)
+    assert not for_rollback, "the old data have lost their WAL"
+
+
+def test_the_note_of_an_earlier_upgrade_does_not_remove_the_data_for_a_rollback(tmp_path: Path) -> None:
+    old, new = cluster(tmp_path / "15", 15), str(tmp_path / "18")
+    Note(new, FORMER).write(old)
+    Conversion(old, cluster(tmp_path / "18.new", 18), str(tmp_path / "work"), keep=True).complete()
+    forget_former(new)
+    assert kept.identifier(new) == "15"
+
+
+def test_replaced_data_are_removed_before_the_base_backup_of_a_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
+    """pg_basebackup refuses a tablespace in which they still have files."""
+    world, _ = settled(2, untagged=True)
+    reserve, steps = world.nodes[upgrade_all(world).reserve], list[tuple[str, SimUpgrader]]()
+    monkeypatch.setattr(SimUpgrader, "remove_old_data", lambda member: steps.append(("remove", member)))
+    monkeypatch.setattr(SimUpgrader, "switch_binaries", lambda member, _: steps.append(("clone", member)))
+    assert answer(world, reserve, RevertUpgrade()).status == 202
+    world.run(100.0)
+    cloned = next(member for step, member in steps if step == "clone")
+    assert [step for step, member in steps if member is cloned][:2] == ["remove", "clone"]
+
+
+def test_an_error_before_the_final_rename_can_be_undone(tmp_path: Path) -> None:
+    conversion = Conversion(cluster(tmp_path / "15", 15), cluster(tmp_path / "18.new", 18), str(tmp_path / "work"))
+    (tmp_path / "18" / "foreign").mkdir(parents=True)
+    with pytest.raises(OSError, match="not empty"):
+        conversion.finish(Conversion.complete)
+    conversion.undo()
+    assert read_head(conversion.data_dir).system_identifier == "15"
+
+
+def test_an_error_after_the_final_rename_is_reported_until_it_ends(tmp_path: Path) -> None:
+    old, reports = cluster(tmp_path / "15" / "data", 15), list[str]()
+    conversion = Conversion(old, cluster(tmp_path / "18.new", 18), str(tmp_path / "work"))
+    conversion.write_note()
+    (tmp_path / "15").chmod(0o500)
+
+    def repair(text: str) -> None:
+        reports.append(text)
+        (tmp_path / "15").chmod(0o700)
+
+    conversion.finish(Conversion.complete, repair)
+    assert "until you fix this error: [Errno 13] Permission denied" in reports[0]
+    assert (reports[1:], Conversion.noted(old)) == ([""], None)
+
+
+def test_a_process_that_has_just_become_a_server_is_shut_down_cleanly(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    conversion, pipe, suspend = conversion_in(tmp_path), subprocess.PIPE, psutil.Process.suspend
+    script = "import os, signal; signal.signal(2, lambda *_: os._exit(7)); print(); input(); "
+    script += "open('/proc/self/comm', 'w').write('postgres'); print(); input()"
+    argv = [sys.executable, "-Suc", script]
+    with subprocess.Popen(argv, stdin=pipe, stdout=pipe, env=marker_environment(conversion.work_dir)) as server:
+
+        def suspend_late(process: psutil.Process) -> None:
+            os.write(server.stdin.fileno(), b"\n")
+            server.stdout.readline()
+            suspend(process)
+
+        server.stdout.readline()
+        monkeypatch.setattr(psutil.Process, "suspend", suspend_late)
+        conversion.undo()
+        assert server.wait(60) == 7
