@@ -13,8 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import pexpect
+import psutil
 
 from tests.support.batman import Cluster3
+from tests.support.etcd import wait_until
 
 SECONDS = 60
 CLEARED = r"\x1b\[H\x1b\[2?J|\x1b\[2J"
@@ -68,6 +70,8 @@ def test_ctrl_c_at_a_prompt_changes_nothing(batman: Cluster3) -> None:
         child.expect_exact("Please confirm the cluster name to remove: ")
         child.sendline(batman.name)
         child.expect_exact('please type: "Yes I am aware": ')
+        # Python misses a signal that arrives between the prompt and the read.
+        wait_until(lambda: psutil.Process(child.pid).status() == psutil.STATUS_SLEEPING, SECONDS, "the read")
         child.sendintr()
         child.expect_exact("Aborted!")
         assert ended(child) == 1
