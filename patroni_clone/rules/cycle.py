@@ -299,6 +299,9 @@ def _after_race(obs: Observation, won: bool) -> Decision:
             leader = source if keep and not obs.server.primary else None
             steps.append(ClearFailover(None, keep, after_acquire=True, keep_leader=leader))
         return ask(*steps, ReloadView())
+    if not won and obs.owner and obs.server.primary and obs.now < obs.lease_until:
+        # The primary runs in failsafe mode, and the DCS has just carried out one of its requests that had timed out.
+        return leading.known_leader(obs)
     if not won:
         return follow(
             obs,

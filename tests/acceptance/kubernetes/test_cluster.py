@@ -165,6 +165,32 @@ def test_no_transient_fault_demotes_the_primary(use_endpoints: bool) -> None:
         assert cluster.settle() is leader
 
 
+def test_a_primary_does_not_lose_the_race_to_its_own_late_renewal(use_endpoints: bool) -> None:
+    dynamic = {"retry_timeout": 5, "failsafe_mode": True}
+    with kubernetes_cluster(use_endpoints=use_endpoints, count=2, proxied=True, dynamic=dynamic) as cluster:
+        leader = cluster.bootstrap()
+        (standby,) = cluster.replicas()
+        proxy, postmaster, annotations = (
+            cluster.proxies[leader.name],
+            leader.postmaster(),
+            cluster.namespace.annotations,
+        )
+        cluster.wait(lambda: standby.name in annotations("leader").get("failsafe", ""), 60, "/failsafe")
+        since = leader.log_size()
+
+        def acquires(call) -> bool:
+            return call.renewal and "Lock owner: None" in leader.log_text(since)
+
+        with proxy.fault(acquires, hold=True) as acquisition:
+            with proxy.fault(lambda call: call.renewal, hold=True):
+                cluster.wait(lambda: acquisition.hits, 90, "an attempt to acquire the expired lock")
+                expired = annotations("leader")["renewTime"]
+            cluster.wait(lambda: annotations("leader")["renewTime"] != expired, 60, "the late renewal")
+            returned = leader.log_size()
+        cluster.until_logged(leader, "the leader with the lock", since=returned)
+        assert leader.postmaster() == postmaster
+
+
 def test_a_replaced_pod_is_no_second_primary(use_endpoints: bool) -> None:
     """The first daemon is isolated from the other members, and its pod is deleted by force."""
     with kubernetes_cluster(use_endpoints=use_endpoints, count=2, proxied=True) as cluster:

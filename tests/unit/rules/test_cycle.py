@@ -577,6 +577,15 @@ def test_after_losing_the_winner_is_followed() -> None:
     assert decide(primary).message == "demoted self after trying and failing to obtain lock"
 
 
+def test_a_primary_with_a_lease_renews_the_lock_that_its_late_request_has_won() -> None:
+    obs = answered(observation(PRIMARY, cluster("n1")), acquired=False, reloaded=True)
+    leased = replace(obs, lease_until=obs.now + 5)
+    assert steps(decide(leased), Renew)
+    assert not steps(decide(answered(leased, renewed=True)), Demote)
+    assert steps(decide(answered(leased, renewed=False)), Demote)
+    assert steps(decide(replace(obs, lease_until=0.0)), Demote)
+
+
 # ------------------------------------------------------------------------------ bootstrap
 
 
