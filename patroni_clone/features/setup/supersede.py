@@ -49,12 +49,19 @@ def _rename_data(data_dir: str, suffix: str) -> None:
     with machine.as_user(user := machine.os_user()):  # The clone must be able to write into the new directories.
         if not links.remembered(data_dir):  # An interrupted command may already have changed some links.
             links.remember(data_dir)
-        if problem := directories.rename_aside(data_dir, suffix):
-            links.forget(data_dir)
-            raise SetupError(
-                f"{data_dir} must be kept, but {problem}. Enable the OS user {user.pw_name} to rename that, or move "
-                "the data directory and the contents of its linked directories elsewhere. Then repeat the command"
-            )
+        if not (problem := directories.rename_aside(data_dir, suffix)):
+            return
+        linked = links.remembered(data_dir)
+        links.forget(data_dir)
+        if set(linked) <= {links.WAL}:  # Only tablespaces must have the same locations in the clone.
+            with suppress(OSError):
+                os.rename(data_dir, f"{data_dir}{suffix}")
+                click.echo(f"A linked directory cannot be renamed, so the clone and its WAL will be in {data_dir}.")
+                return
+        raise SetupError(
+            f"{data_dir} must be kept, but {problem}. Enable the OS user {user.pw_name} to rename that, or move "
+            "the data directory and the contents of its linked directories elsewhere. Then repeat the command"
+        )
 
 
 def _stop_postgresql(data_dir: Path, seconds: float) -> None:

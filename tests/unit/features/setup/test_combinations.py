@@ -159,6 +159,17 @@ def test_a_lost_machine_whose_data_cannot_be_renamed_stays_whole(
         assert (tmp_path / "data" / link / "former").samefile(tmp_path / target / "former")
 
 
+def test_a_wal_directory_that_cannot_be_renamed_stays_with_the_former_data(
+    rejoin: Callable[[], None], tmp_path: Path
+) -> None:
+    next((tmp_path / "data/pg_tblspc").iterdir()).unlink()
+    (tmp_path / "wal.before-recovery-1/other").mkdir(parents=True)
+    rejoin()
+    assert (tmp_path / "data.before-recovery-1/pg_wal/former").samefile(tmp_path / "wal/former")
+    assert not (tmp_path / "data").exists()
+    assert not links.remembered(f"{tmp_path}/data")
+
+
 def test_a_lost_machine_renames_no_data_while_its_server_runs(rejoin: Callable[[], None], tmp_path: Path) -> None:
     script = "sh -c 'trap \"\" INT; echo $$; read _'; exit"  # A child of this process never counts as a postmaster.
     with subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
