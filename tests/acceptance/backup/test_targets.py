@@ -143,9 +143,11 @@ def run_test_copy(backups: Backups, target: str) -> None:
                 lambda: cursor.execute("SELECT pg_is_in_recovery()") or not cursor.fetchone()[0], 60, "the copy"
             )
             cursor.execute("INSERT INTO numbers VALUES (-1)")
+            cursor.execute("SELECT pg_switch_wal()")
+        # A stop immediately after the promotion can precede the start of the archiver.
+        cluster.wait(lambda: list(backups.directory.glob("archive/*/*/00000002*/00000002*")), 90, "the copy's WAL")
     finally:
-        subprocess.run([*pg_ctl, "stop"], check=True, timeout=120)  # A clean stop archives the last segment.
-    assert list(backups.directory.glob("archive/*/*/00000002*/00000002*"))
+        subprocess.run([*pg_ctl, "stop"], check=True, timeout=120)
 
 
 def lose_everything(cluster: TestCluster) -> None:
