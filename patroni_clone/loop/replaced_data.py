@@ -6,7 +6,7 @@ from ..domain.model import ServerSnapshot, Upstream
 from ..domain.values import format_lsn
 from ..rules.memory.rewind_memory import Rewind
 from ..rules.model import DivergenceFacts
-from ..rules.startup.reason_to_keep import reason_to_keep
+from ..rules.startup import reason_to_keep
 from .state import LoopState
 
 
@@ -15,7 +15,8 @@ def reason_to_keep_data(state: LoopState, leader: Upstream | None, before: Serve
     server = state.parts.server
     local, remote = server.local_position(), server.remote_position(leader) if leader else None
     facts, standby_cluster = DivergenceFacts(local, remote), state.dynamic(state.view).standby_cluster is not None
-    if why := reason_to_keep(server.control_data(), facts, standby_cluster=standby_cluster, before=before):
+    why = reason_to_keep.reason_to_keep(server.control_data(), facts, standby_cluster=standby_cluster, before=before)
+    if why:
         return why
     if state.memory.divergence.rewind is Rewind.FOREIGN:
         return "its WAL differs from the leader's"
