@@ -51,7 +51,7 @@ def _rename_data(data_dir: str, suffix: str) -> None:
             links.remember(data_dir)
         if not (problem := directories.rename_aside(data_dir, suffix)):
             return
-        linked = links.remembered(data_dir)
+        linked = map(os.path.basename, directories.linked_directories(data_dir))
         links.forget(data_dir)
         if set(linked) <= {links.WAL}:  # Only tablespaces must have the same locations in the clone.
             with suppress(OSError):

@@ -170,6 +170,16 @@ def test_a_wal_directory_that_cannot_be_renamed_stays_with_the_former_data(
     assert not links.remembered(f"{tmp_path}/data")
 
 
+def test_a_tablespace_stops_the_rejoin_even_if_the_links_cannot_be_noted(
+    rejoin: Callable[[], None], tmp_path: Path
+) -> None:
+    (tmp_path / "data.links").mkdir()
+    (tmp_path / "space.before-recovery-1/other").mkdir(parents=True)
+    with pytest.raises(SetupError, match="not empty"):
+        rejoin()
+    assert (tmp_path / "data/global").exists()
+
+
 def test_a_lost_machine_renames_no_data_while_its_server_runs(rejoin: Callable[[], None], tmp_path: Path) -> None:
     script = "sh -c 'trap \"\" INT; echo $$; read _'; exit"  # A child of this process never counts as a postmaster.
     with subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
