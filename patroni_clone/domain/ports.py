@@ -401,7 +401,7 @@ class Server(Protocol):
         return False
 
     def has_record_after(self, timeline: int, position: int) -> bool:
-        """Return True if the WAL files of this timeline have a complete record at or after this position."""
+        """Return True if this timeline has a complete record at or after this position, or if that is unknown."""
         return False
 
     def clean_end(self) -> ShutdownLsns | None:

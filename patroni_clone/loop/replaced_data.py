@@ -24,5 +24,5 @@ def reason_to_keep_data(state: LoopState, leader: Upstream | None, before: Serve
         # pg_control trails the received WAL, and the server may not have run since a crash.
         end = remote.position if local.timeline == remote.timeline else remote.switchpoint(local.timeline)
         if end and server.has_record_after(local.timeline, end):
-            return f"it has WAL after {format_lsn(end)} on timeline {local.timeline}, which the leader lacks"
+            return f"it may have WAL after {format_lsn(end)} on timeline {local.timeline}, which the leader lacks"
     return ""

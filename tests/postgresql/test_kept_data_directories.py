@@ -290,6 +290,9 @@ def test_standby_that_had_more_than_the_new_leader(pair: tuple[Member, Member], 
         assert three.server.has_record_after(1, facts.remote.switchpoint(1))
         assert not three.server.has_record_after(1, before.position)
         assert not two.server.has_record_after(1, facts.remote.switchpoint(1))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(three.server.settings), "program", lambda _, name: str(tmp_path / name))
+            assert three.server.has_record_after(1, before.position), "pg_waldump is missing"
 
 
 def test_real_servers(pair: tuple[Member, Member]) -> None:

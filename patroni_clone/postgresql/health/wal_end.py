@@ -66,11 +66,12 @@ def replayed_all(settings: PgSettings, position: int, timeout: float) -> bool:
 
 
 def has_record_after(settings: PgSettings, timeline: int, position: int) -> bool:
-    """Return True if the files of this timeline have a complete record at or after this position."""
+    """Return True if this timeline has a complete record at or after this position, or if pg_waldump cannot tell."""
     end = _end_of_files(settings.wal_dir, timeline, position)
     if end is None or end <= position:
-        return False
-    return "rmgr: " in controldata.run_waldump(settings, timeline, position, "-e", format_lsn(end), "-n", "1").stdout
+        return end is None
+    done = controldata.run_waldump(settings, timeline, position, "-e", format_lsn(end), "-n", "1")
+    return done.code not in (0, 1) or "rmgr: " in done.stdout
 
 
 def _end_of_files(wal_dir: str, timeline: int, position: int) -> int | None:
