@@ -298,7 +298,7 @@ need_venv() { # need_venv EXTRA...
             die "pip could not install the packages (log: $venv.log)"
         fi
         # pip would compile on one CPU. The tests' OS user cannot write here, so it could not keep what it compiles.
-        "$venv/bin/python" -m compileall -qq -j 0 -x '/(mypyc?|pip|devtools|tests)/' "$venv/lib" >/dev/null 2>&1 || true
+        "$venv/bin/python" -m compileall -qq -j 0 -x '/(mypyc?|pip|setuptools|selenium|lexers|tests)/' "$venv/lib" >/dev/null 2>&1 || true
         touch "$venv/.complete"
     fi
     touch "$venv"

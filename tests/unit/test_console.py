@@ -49,6 +49,7 @@ def environment() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("command", COMMANDS.values(), ids=COMMANDS)
+@pytest.mark.slow
 def test_a_full_disk(command: list[str], file: str) -> None:
     command = [file if word == "FILE" else word for word in command]
     with open("/dev/full", "w") as full:

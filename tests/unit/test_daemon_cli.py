@@ -352,6 +352,7 @@ def test_init_forwards_signals(name: str) -> None:
     process.communicate()
 
 
+@pytest.mark.slow
 def test_a_log_that_cannot_be_written_ends_with_5(waiting: subprocess.Popen[str]) -> None:
     """Nobody reads stderr any more, and its pipe is full: the daemon ends nevertheless, and tells by its exit code."""
     assert waiting.stderr is not None

@@ -6,6 +6,8 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 import patroni_clone
 
 ROOT = Path(patroni_clone.__file__).parent
@@ -21,6 +23,7 @@ def written(node: ast.AST) -> str:
     return ""
 
 
+@pytest.mark.slow
 def test_the_texts_that_people_search_for_are_unchanged() -> None:
     source = "\0".join(written(node) for path in ROOT.rglob("*.py") for node in ast.walk(ast.parse(path.read_text())))
     assert len(TEXTS) > 250

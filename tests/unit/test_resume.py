@@ -4,9 +4,12 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.book import TOP
 
 
+@pytest.mark.slow
 def test_only_the_modules_that_have_passed_are_omitted(tmp_path):
     record = tmp_path / "record"
     earlier = ["passed test_done.py::test_a", "passed test_done.py::test_b", "passed test_interrupted.py::test_a"]

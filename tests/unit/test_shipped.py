@@ -35,6 +35,8 @@ from tests.support.api import node_status
 from tests.support.backup_views import served_metrics, with_report
 from tests.support.programs import needed
 
+pytestmark = pytest.mark.slow
+
 TOP = Path(__file__).parents[2]
 EXTRAS = TOP / "extras"
 

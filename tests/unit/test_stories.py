@@ -19,6 +19,7 @@ def test_a_history_is_that_of_this_program(name: str) -> None:
     assert told(name).splitlines() == kept, f"members behave or speak differently now. If that is right: {REWRITE}"
 
 
+@pytest.mark.slow
 def test_the_command_writes_them(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--stories", str(tmp_path / "new")]) == 0
     assert {path.name for path in (tmp_path / "new").iterdir()} == {path.name for path in KEPT.iterdir()}

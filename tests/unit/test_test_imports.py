@@ -29,6 +29,7 @@ def test_each_form_of_import_is_recognized(statement: str) -> None:
     assert imported_test_modules(f"import pytest\ndef f():\n    {statement}") == [statement]
 
 
+@pytest.mark.slow
 def test_no_module_imports_a_test_module() -> None:
     found = [
         f"{path.relative_to(TOP)}: {statement}"

@@ -348,6 +348,7 @@ def test_of_very_many_unknown_sections_only_the_first_are_compared_with_known_na
     assert len(config.remarks({})) == 200
 
 
+@pytest.mark.slow
 def test_a_long_word_has_no_effect() -> None:
     """Quadratic work on a text of this length takes hours."""
     for word in ("a", "secret", "password='\\' ", "-", "://u:", "--token "):

@@ -120,6 +120,7 @@ def test_what_is_explained_is_what_is_used(member: str) -> None:
     assert compared > 10
 
 
+@pytest.mark.slow
 def test_the_command(member: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--explain-config", member]) == 0
     said = capsys.readouterr().out

@@ -177,6 +177,7 @@ def test_an_answer_without_the_events_of_the_member_is_explained(body: str, why:
     assert why in report.problems["n1"]
 
 
+@pytest.mark.slow
 def test_patronictl_finds_the_members_while_the_dcs_is_down(members: Members, tmp_path: Path) -> None:
     members.recorders["n1"].noted(done("granted POST /restart", reasons=(Reason("request", "\x1b[2J\nforged"),)))
     address = f"127.0.0.1:{members.ports['n0']}"

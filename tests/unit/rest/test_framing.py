@@ -156,6 +156,7 @@ def test_silent_and_half_requests_do_not_disturb(server: tuple[GivenNode, int]) 
             sock.close()
 
 
+@pytest.mark.slow
 def test_deadlines() -> None:
     with running(LivingNode(node_status(Role.PRIMARY, lock=True, cluster=None)), request_timeout=1) as (_api, port):
         assert exchange(port, b"GET / HT") == b""

@@ -124,6 +124,7 @@ def test_the_messages_of_release_1_1_are_one_incident_for_each_failover(tmp_path
     assert [one.messages for one in stored] == [("at 0", "at 2", "at 3"), ("at 3600",)]
 
 
+@pytest.mark.slow
 def test_patronictl_shows_incidents_and_keeps_its_machine_formats(members: Members, tmp_path: Path) -> None:
     address = f"127.0.0.1:{members.ports['n0']}"
     config = {"scope": "batman", "name": "n0", "restapi": {"listen": address, "connect_address": address}}

@@ -130,6 +130,7 @@ def test_a_rebooted_member_answers_its_peers(machine: Machine, request_kind: str
         assert ask[request_kind]()["n2"].error is None
 
 
+@pytest.mark.slow
 def test_a_database_connection_goes_to_the_current_address_of_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
     resolve, address = socket.getaddrinfo, ""
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest, **more: resolve(address, *rest, **more))
