@@ -40,11 +40,14 @@ def cluster() -> Iterator[TestCluster]:
         yield running
 
 
-def diagnosis(cluster: TestCluster, state: str, *patterns: str, via: Member) -> dict[str, Any]:
+def diagnosis(cluster: TestCluster, state: str, *patterns: str, via: Member, fault=None) -> dict[str, Any]:
     """Wait for this state, and check that the page shows its remedies and the manual explains its problems."""
-    document = until_state(cluster, state, *patterns, via=via)
-    with browser() as driver:
+    with browser() as driver:  # It can take longer to start than a failover lasts.
         page = Page(driver, via.rest_port)
+        if fault:
+            page.open()
+            fault()
+        document = until_state(cluster, state, *patterns, via=via)
         page.open()
         page.has(state.capitalize(), "#state")
         page.has(document["causes"][0]["remedy"] if state != "healthy" else document["reason"])
@@ -68,11 +71,15 @@ def changed_copy(member: Member, **sections: Any) -> Path:
 def test_dead_primary(cluster: TestCluster) -> None:
     primary, (standby, other) = cluster.leader(), cluster.replicas()
     diagnosis(cluster, "healthy", f"{primary.name} is the primary, and 2 standbys follow it", via=standby)
-    primary.send(signal.SIGSTOP)  # Like a machine without power, it neither responds nor refuses connections.
-    primary.kill_postmaster()
-    until_state(cluster, "failing over", via=standby)
-    assert cluster.stored("leader").value == primary.name  # The lock may expire while the browser runs.
-    shown = diagnosis(cluster, "failing over", f"The primary {primary.name} is unreachable", "systemctl", via=standby)
+
+    def cut_power() -> None:
+        primary.send(signal.SIGSTOP)  # Like a machine without power, it neither responds nor refuses connections.
+        primary.kill_postmaster()
+        until_state(cluster, "failing over", via=standby)
+        assert cluster.stored("leader").value == primary.name
+
+    unreachable = f"The primary {primary.name} is unreachable"
+    shown = diagnosis(cluster, "failing over", unreachable, "systemctl", via=standby, fault=cut_power)
     assert states(shown)[primary.name] == "unreachable"
     primary.kill()
     missing = f"^{primary.name} is missing"
