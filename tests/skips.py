@@ -9,7 +9,8 @@ _ACCEPTED = (
     # Citus is optional, because no registry offers it.
     (r".*", r"PATRONI_TEST_CITUS does not name"),
     (r"cluster/test_daemon_bad_input", r"this PostgreSQL has Citus"),
-    # These variants cannot exist. The same test runs with another DCS, PostgreSQL or pgBackRest.
+    # These variants cannot exist. The same test runs with another DCS, Python, PostgreSQL or pgBackRest.
+    (r"unit/test_event_catalog", r"import-linter needs Python"),
     (r"contract/test_contract", r"Kubernetes has no arbitrary keys"),
     (r"postgresql/test_backup_tools", r"this pgBackRest does not know this version"),
     (r"acceptance/backup/", r"this pgBackRest supports a repository host|setup uses the system's PostgreSQL"),

@@ -5,13 +5,12 @@ from __future__ import annotations
 import importlib
 import os
 import random
+import sys
 from pathlib import Path
 
-import grimp
 import pytest
 
 from patroni_clone.demo.members import wait_until
-from tests.support.import_cycles import AcyclicModules
 from tests.support.loop_disk import discard_unflushed
 from tests.support.networked import NetworkedCluster
 from tests.support.postgres import member_config, primary
@@ -25,7 +24,12 @@ def sequences() -> list[list[Step]]:
     return [draw(seed, (), separate_dcs=False, failover_slots=True)[1] for seed in range(500)]
 
 
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="import-linter needs Python 3.11")
 def test_the_tools_can_be_imported_and_have_no_import_cycle() -> None:
+    import grimp
+
+    from tests.support.import_cycles import AcyclicModules
+
     graph = grimp.build_graph("tools", cache_dir=None)
     assert AcyclicModules("tools", {}, {}).check(graph, verbose=False).metadata == {}
     for module in graph.find_descendants("tools.chaos"):
