@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import os
 import random
 import sys
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from patroni_clone.demo.members import wait_until
+from patroni_clone.system.files import memory_file
 from tests.support.loop_disk import discard_unflushed
 from tests.support.networked import NetworkedCluster
 from tests.support.postgres import member_config, primary
@@ -46,7 +46,7 @@ def test_a_sequence_leaves_the_dcs_on_the_members_a_majority() -> None:
 
 
 def test_only_a_file_system_on_a_loop_device_is_shut_down() -> None:
-    with open(os.memfd_create("disk"), "rb") as file, pytest.raises(ValueError, match="not on a loop device"):
+    with open(memory_file("disk"), "rb") as file, pytest.raises(ValueError, match="not on a loop device"):
         discard_unflushed(Path(f"/proc/self/fd/{file.fileno()}"))
 
 
