@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import platform
 import pwd
+import re
 import shutil
 import subprocess
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ....config import versions
@@ -106,20 +107,24 @@ def _logged_in(bundle: Bundle, follow: Follow) -> Iterator[Login]:
         yield login
 
 
+def run_as(user: pwd.struct_passwd, *command: str | Path) -> subprocess.CompletedProcess[str]:
+    """Run a program with the OS user and the groups that the daemon has."""
+    root = os.geteuid() == 0
+    return subprocess.run(
+        command, cwd="/", stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False,
+        env={**os.environ, "LC_ALL": "C"}, user=user.pw_uid if root else None, group=user.pw_gid if root else None,
+        extra_groups=os.getgrouplist(user.pw_name, user.pw_gid) if root else None,
+    )  # fmt: skip
+
+
 @contextmanager
 def empty_server(programs: Path, user: pwd.struct_passwd) -> Iterator[Login]:
     """Run a server that listens only in a private directory, and yield its superuser's login."""
     with tempfile.TemporaryDirectory(dir="/tmp") as private:  # The user may be unable to enter root's TMPDIR.
-        root = os.geteuid() == 0
         os.chown(private, user.pw_uid, -1)
 
         def run(program: str, *arguments: str) -> str:
-            done = subprocess.run(
-                [programs / program, "-D", f"{private}/data", *arguments],
-                cwd="/", stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False,
-                env={**os.environ, "LC_ALL": "C"}, user=user.pw_uid if root else None,
-                group=user.pw_gid if root else None, extra_groups=[] if root else None,
-            )  # fmt: skip
+            done = run_as(user, programs / program, "-D", f"{private}/data", *arguments)
             return f"{program} has failed: {' '.join(done.stderr.split())}" if done.returncode else ""
 
         options = f"-c listen_addresses= -k {private} -p 5432 -c shared_buffers=4MB -c fsync=off"
@@ -168,6 +173,13 @@ def storage_problems(login: Login, data_dir: Path, user: pwd.struct_passwd) -> I
             yield f"The copy needs {size >> 20} MB in {path}, which has {free >> 20} MB free. Add disk space"
 
 
+def set_search_paths(local: Login, configured: dict[str, str]) -> None:
+    """Let the `local` server look for libraries and extensions where the member will."""
+    for name in ("dynamic_library_path", "extension_control_path"):
+        with suppress(KeyError, QueryError):  # The second parameter needs PostgreSQL 18.
+            run_once(local, f"ALTER ROLE ALL SET {name} = %s", [configured[name]], timeout=_LOGIN_SECONDS)
+
+
 def missing_software(login: Login, local: Login, configured: dict[str, str]) -> Iterator[str]:
     """Name the extensions, libraries and locales that the `local` server lacks."""
     available = column(local, "SELECT name FROM pg_available_extensions")
@@ -191,7 +203,7 @@ def _has_library(local: Login, name: str) -> bool:
     try:
         query(local, "LOAD %s", name)
     except QueryError as error:  # Some libraries refuse to be loaded into a session.
-        return error.sqlstate != _UNDEFINED_FILE and "could not load library" not in str(error)
+        return error.sqlstate != _UNDEFINED_FILE and not re.search("(could not load|incompatible) library", str(error))
     return True
 
 
