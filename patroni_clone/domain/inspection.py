@@ -164,6 +164,7 @@ class DcsServer(Struct, frozen=True):
     """The alarm that etcd has raised. It is None if the server was not asked, or does not report it."""
     disconnected: tuple[str, ...] | None = None
     """The running servers to which this one has no connection. It is None if the server does not report them."""
+    learner: bool = False
 
 
 class Finding(Struct, frozen=True):

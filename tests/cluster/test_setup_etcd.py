@@ -27,6 +27,16 @@ own = replace(own, plan=replace(own.plan.with_members([own.member]), recoveries=
 layout = msgspec.json.decode(Path("db1/etc/setup.json").read_bytes(), type=record.Record).layout
 etcd_servers.EtcdServers(own, layout, 10).check(may_create=False, start=False)
 """
+_OBSERVE = """
+from pathlib import Path
+from patroni_clone.dcs.etcd_common import endpoints, probe, servers
+from patroni_clone.features.setup import record
+from patroni_clone.features.setup.installing.services.etcd import Etcd
+
+own = record.read_record(Path("db2/etc/setup.json"))
+found = probe.probe_servers(servers.Servers(endpoints.EtcdSettings.parse(own.config()["etcd3"]), 60), 60)
+print(Etcd.unfinished(own), [server.learner for server in found])
+"""
 
 
 def start_etcd(site: Site, name: str) -> subprocess.Popen[bytes]:
@@ -60,7 +70,9 @@ def test_the_old_bundle_on_an_empty_machine_joins_the_running_etcd(site: Site) -
     site.install("db2")
     processes["db2"] = start_etcd(site, "db2")
     wait_until(lambda: servers(site).get("db2", {}).get("id") not in (None, lost), 120)
+    assert "etcd has no vote [False, True, False]" in site.run("db2", sys.executable, "-c", _OBSERVE)
     assert "is a voter now" in site.install("db2")
+    wait_until(lambda: "None [False, False, False]" in site.run("db2", sys.executable, "-c", _OBSERVE), 120)
 
     lose("db2")
     lose("db3")

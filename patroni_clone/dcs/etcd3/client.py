@@ -387,7 +387,10 @@ class Client:
             return []
         members = _decode(MEMBER_LIST, data).members
         unstarted = (member for member in members if member.peer_urls and not (member.client_urls or member.is_learner))
-        self.servers.note_unstarted({f"{member.id % 2**64:x}": member.peer_urls[0] for member in unstarted})
+        self.servers.note_unstarted(
+            {f"{member.id % 2**64:x}": member.peer_urls[0] for member in unstarted},
+            (f"{member.id % 2**64:x}" for member in members if member.is_learner),
+        )
         return [url for member in members for url in member.client_urls]
 
     # ---------------------------------------------------------------- login

@@ -47,6 +47,8 @@ def probe_servers(servers: Servers, seconds: float) -> list[DcsServer]:
 
     def complete(endpoint: Endpoint) -> DcsServer:
         identity, server, peers = found[endpoint]
+        if identity in servers.learners:  # After a restart, the metrics of etcd 3.4 no longer show that.
+            server = replace(server, learner=True)
         if endpoint in running[:1]:  # An alarm applies to all servers.
             server = replace(server, alarm=_alarm(endpoint, servers.settings, seconds))
         if peers is None:
@@ -100,7 +102,8 @@ def _probe(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> _Answe
     if identity and "\netcd_server_has_leader 0" in metrics:
         error = "it has no leader"
     size, quota = _value(metrics, "mvcc_db_total_size_in_bytes"), _value(metrics, "server_quota_backend_bytes")
-    server = DcsServer(endpoint.address, error, tuple(sorted(hosts)), size, quota, expires)
+    learner = bool(_value(metrics, "server_is_learner"))
+    server = DcsServer(endpoint.address, error, tuple(sorted(hosts)), size, quota, expires, learner=learner)
     peers = frozenset(re.findall(r'\netcd_network_active_peers\S+Remote="(\w+)"} [1-9]', metrics))
     return _Answer(identity[1], server, peers) if identity else _Answer(endpoint.address, server)
 

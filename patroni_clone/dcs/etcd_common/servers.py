@@ -94,6 +94,7 @@ class Servers:
         """The servers that etcd has advertised. A server may also be known by a configured address, but gets only one
         share of a budget."""
         self._unstarted: tuple[float, dict[str, str]] = 0.0, {}
+        self._learners: frozenset[str] = frozenset()
         self._advertised = 0
         """The number of advertised addresses, including duplicates. All servers may advertise 0.0.0.0 or localhost."""
         self.configured = () if settings.srv else settings.static
@@ -326,11 +327,14 @@ class Servers:
         finally:
             self._refreshing.release()
 
-    def note_unstarted(self, voters: dict[str, str]) -> None:
-        """Remember the voters that have never run. While there are any, the list is read often to notice a repair."""
+    def note_unstarted(self, voters: dict[str, str], learners: Iterable[str] = ()) -> None:
+        """Remember the voters that have never run, and the IDs of the learners.
+
+        While there are any, the list is read often to notice a repair."""
         now = time.monotonic()
         self._unstarted = now + _UNSTARTED_SECONDS, voters
-        if voters:
+        self._learners = frozenset(learners)
+        if voters or self._learners:
             self._refresh_at = min(self._refresh_at, now + _LIST_AGAIN_SECONDS)
 
     @property
@@ -338,6 +342,11 @@ class Servers:
         """The peer URLs of the voters that have never run, by their IDs. An outdated list does not count."""
         valid_until, voters = self._unstarted
         return voters if time.monotonic() < valid_until else {}
+
+    @property
+    def learners(self) -> frozenset[str]:
+        """The IDs of the servers that have no vote. An outdated list does not count."""
+        return self._learners if time.monotonic() < self._unstarted[0] else frozenset()
 
     def _use_advertised(self, endpoint: Endpoint, urls: Iterable[str]) -> None:
         """Use the advertised addresses, in random order to spread the load. The working server stays first.

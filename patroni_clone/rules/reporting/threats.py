@@ -91,6 +91,13 @@ DCS_SERVER_DOWN = Topic("store").warning(
     "Start it if it is down, or else check its network. {if_lost}",
     degrades=True,
 )
+_DCS_LEARNER = Topic("store").warning(
+    "dcs_learner",
+    Effect.NONE,
+    "the etcd server {subject} is a learner, so it does not count for the majority",
+    "In a cluster from patronictl setup, use patronictl setup apply. Otherwise use etcdctl member promote",
+    degrades=True,
+)
 _DCS_QUOTA = Topic("store").warning(
     "dcs_quota",
     Effect.NONE,
@@ -102,7 +109,13 @@ _DCS_QUOTA = Topic("store").warning(
 
 def spare_servers(servers: Sequence[DcsServer]) -> int:
     """Return how many more servers the DCS can lose."""
-    return sum(not server.error for server in servers) - len(servers) // 2 - 1
+    voters = [server for server in servers if not server.learner]
+    return sum(not server.error for server in voters) - len(voters) // 2 - 1
+
+
+def _lacks_votes(servers: Sequence[DcsServer]) -> bool:
+    """Return True if the DCS could lose more servers if its learners voted."""
+    return spare_servers([replace(server, learner=False) for server in servers]) > spare_servers(servers)
 
 
 def dcs_servers(facts: Sequence[MemberFacts], down: Set[str] = frozenset()) -> Iterator[CheckResult]:
@@ -127,6 +140,8 @@ def dcs_servers(facts: Sequence[MemberFacts], down: Set[str] = frozenset()) -> I
             )
             result = DCS_SERVER_DOWN(subject=address, server=address + owner, details=details, if_lost=if_lost)
             yield replace(result, effect=not down.isdisjoint(server.hosts))
+        elif any(server.learner and _lacks_votes(each.inspection.dcs_servers) for each, server in seen):
+            yield _DCS_LEARNER(subject=address)
         size, quota = max((server.size, server.quota) for _, server in seen)
         if quota and size >= _QUOTA_SHARE * quota:
             yield _DCS_QUOTA(subject=address, percent=size * 100 // quota, quota=format_size(quota))

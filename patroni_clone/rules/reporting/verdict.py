@@ -310,11 +310,11 @@ def _dcs_without(now: Situation, lost: Member | None) -> Answer:
 
 
 def dcs_servers_on(cluster: Cluster, member: Member | None, servers: Sequence[DcsServer]) -> int:
-    """Count the working DCS servers that have a member's host. A host that members share identifies no machine."""
+    """Count the working DCS voters that have a member's host. A host that members share identifies no machine."""
     if member is None or not servers:
         return 0
     own = hosts_of(member).difference(*(hosts_of(m) for m in cluster.members if m.name != member.name))
-    return sum(not server.error and not own.isdisjoint(server.hosts) for server in servers)
+    return sum(not (server.error or server.learner) and not own.isdisjoint(server.hosts) for server in servers)
 
 
 def successors(now: Situation, wall: datetime) -> tuple[str, ...]:

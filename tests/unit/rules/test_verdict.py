@@ -234,6 +234,19 @@ def test_a_dcs_that_cannot_survive_by_its_layout_is_stated_without_an_alarm() ->
     assert found.advice == "If db3 fails, writes stop, because the DCS would have no majority."
 
 
+def test_a_learner_does_not_count_for_the_majority_of_the_dcs() -> None:
+    servers = tuple(DcsServer(name, "", (name,), learner=name == "db1") for name in NAMES)
+    found = report(strict(), measured={"dcs_servers": servers})
+    assert (found.state, found.survives) == ("degraded", False)
+    assert "db1 is a learner" in str(found.causes)
+
+
+def test_a_learner_beside_three_voters_is_no_fault() -> None:
+    servers = tuple(DcsServer(name, "", (name,), learner=name == "spare") for name in (*NAMES, "spare"))
+    found = report(strict(), measured={"dcs_servers": servers})
+    assert (found.state, found.survives) == ("healthy", True)
+
+
 def test_a_machine_that_is_down_is_the_only_cause() -> None:
     servers = tuple(DcsServer(name, "timed out" * (name == "db3"), (name,)) for name in NAMES)
     found = report(strict(), CLOSED_PORT[0], measured={"dcs_servers": servers}, db3=None)

@@ -14,7 +14,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Annotated, Any
@@ -28,12 +28,13 @@ from ....dcs.etcd3.wire import Message
 from ....domain.timing import Deadline
 from ....system.tls import client_context
 from ....system.worker_pool import map_in_parallel
-from .. import configuration
+from .. import configuration, probes
 from ..bundle import Bundle
 from ..changes import Changes, entries, read_text
 from ..configuration import Layout
 from ..host import service
 from ..plan import RECOVER, Member, NeedsOtherMembers, SetupError
+from ..record import Record
 from . import trust
 
 _SECONDS = 3.0
@@ -251,14 +252,12 @@ class EtcdServers:
                 return None
 
     def _read_list(self) -> Sequence[_Listed]:
-        """Return the member list, which is empty if no server answers.
-
-        A server that has not caught up knows fewer servers that have run, so the list with the most of them counts."""
+        """Return the member list, which is empty if no server answers."""
         servers = self._plan.etcd_servers
         answers = dict(zip(servers, map_in_parallel(self._list_of, servers), strict=True))
         self._answering = [server for server, listed in answers.items() if listed is not None]
-        lists = [listed for listed in answers.values() if listed]
-        return max(lists, key=lambda listed: sum(bool(server.client_urls) for server in listed), default=())
+        own = answers.pop(self._member, None)
+        return _current_list(own or [], [listed or [] for listed in answers.values()])
 
     def _change(self, verb: str, url: str) -> Sequence[_Listed]:
         """Add, remove or promote the server with this peer URL, and return the new member list.
@@ -292,6 +291,30 @@ class EtcdServers:
             except CallFailed as error:
                 return str(error)
         return ""
+
+
+def _current_list(own: list[_Listed], others: Sequence[list[_Listed]]) -> list[_Listed]:
+    """Choose among the servers' member lists. A new server goes through all earlier lists while it catches up.
+
+    So the most frequent list counts, and this machine's server, which may just have started, loses a tie."""
+    lists = [listed for listed in (*others, own) if listed]
+
+    def rank(listed: list[_Listed]) -> tuple[int, ...]:
+        have_run = sum(bool(server.client_urls) for server in listed)
+        return have_run > 0, lists.count(listed), listed in others, have_run
+
+    return max(lists, key=rank, default=[])
+
+
+def is_learner(record: Record) -> bool:
+    """Return True if this machine's server reports that it has no vote."""
+    layout, url = record.layout, record.plan.etcd_peer_url(record.member)
+    files = {"cacert": str(layout.ca), "certfile": str(layout.certificate), "keyfile": str(layout.key)}
+    response = probes.get(f"{url}/members", files, timeout=_SECONDS, connect=_SECONDS)
+    with suppress(msgspec.ValidationError):
+        listed = msgspec.convert(response and response.json(), list[_Listed])
+        return any(server.learner and url in server.peer_urls for server in listed)
+    return False
 
 
 def find_program() -> str:

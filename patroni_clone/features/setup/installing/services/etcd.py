@@ -8,7 +8,7 @@ from ...changes import Action
 from ...host import service
 from ...plan import ETCD
 from ...record import Record
-from .. import trust
+from .. import etcd_servers, trust
 from ..job import Job
 from .base import Service
 
@@ -50,6 +50,8 @@ class Etcd(Service):
             return "etcd needs a restart"
         if plan.runs_etcd(member) and not service.is_listening(member.ip, plan.ports.etcd_peer):
             return "etcd is not running"
+        if plan.runs_etcd(member) and etcd_servers.is_learner(record):
+            return "etcd has no vote"
         return None
 
     def _check_membership(self) -> None:
