@@ -309,7 +309,7 @@ VOTER = Unit(
     runs_on=lambda plan, member: plan.dcs == "raft" and plan.is_witness(member),
     ports=lambda plan, _: _raft_port(plan),
 )
-UNITS = (DAEMON, ETCD, KEEPALIVED, PGBOUNCER, VOTER)
+UNITS = (DAEMON, ETCD, PGBOUNCER, KEEPALIVED, VOTER)
 """All units, in the order in which they are stopped. The daemon needs the others while it shuts down."""
 
 

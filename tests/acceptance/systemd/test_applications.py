@@ -86,10 +86,35 @@ def test_a_stopped_keepalived_is_reported_and_started_by_apply(site: Application
     primary.wait_for("patronictl status")
 
 
+def test_an_etcd_server_without_a_vote_is_reported_and_promoted_by_apply(site: Applications) -> None:
+    db1 = site.db1
+    db1.wait_for("patronictl status")
+    db1.run("systemctl stop etcd-patroni; rm -r /var/lib/postgresql/batman/etcd")
+    db1.run("patronictl setup install patroni-setup/db1.bundle --no-start; systemctl start etcd-patroni")
+    db1.wait_for("(! patronictl status) | grep 'is a learner'")
+    assert "is a voter now" in db1.run("patronictl setup apply", 600)
+    db1.wait_for("patronictl status")
+
+
 def test_keepalived_follows_the_primary_through_a_switchover_a_dcs_outage_and_a_frozen_daemon(
     site: Applications,
 ) -> None:
     check_address_follows_the_primary(site)
+
+
+def test_a_running_query_gets_an_error_when_the_primary_shuts_down_its_machine(site: Applications) -> None:
+    primary = site.primary()
+    await_holder(site, primary)
+    client = next(member for member in site.members if member is not primary)
+    login = f"host={ADDRESS} user=postgres passfile=/etc/patroni/secrets/pgpass application_name=sleeper"
+    client.run(f"systemd-run -u sleeper psql '{login}' -c 'SELECT pg_sleep(3600)'")
+    primary.wait_for("runuser -u postgres -- psql -Atc 'TABLE pg_stat_activity' | grep 'sleeper.*PgSleep'")
+    primary.shut_down()
+    try:
+        client.wait_for("journalctl -u sleeper | grep 'terminating connection'", 60)
+    finally:
+        primary.boot()
+    site.primary()
 
 
 def test_a_paused_primary_keeps_the_address_for_a_limited_time_without_its_daemon(site: Applications) -> None:

@@ -112,6 +112,8 @@ _UNIT = """\
 Description=Virtual IP address for {layout.unit}
 After=network-online.target
 Wants=network-online.target
+# At a shutdown, the address must remain until the clients have been told that their sessions end.
+Before={layout.unit} {layout.pooler_unit}
 
 [Service]
 RuntimeDirectory={name}
