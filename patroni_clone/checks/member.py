@@ -22,7 +22,7 @@ from ..domain.values import lookup, mapping_at, split_host_port
 from ..rules.reporting.risks import hosts_of
 from ..system.addresses import Names
 from ..system.worker_pool import map_in_parallel
-from . import access_rules, catalogs, machine, parameters, queries, servers, sites, tls
+from . import access_rules, catalogs, client_programs, machine, parameters, queries, servers, sites, tls
 from .fingerprint import Fingerprinter
 from .logins import Logins
 
@@ -141,4 +141,5 @@ def examine_configuration(
         if status.server.primary:
             results += catalogs.find_expired_roles(session, own_roles)
             results += catalogs.find_reached_limits(session)
+    results += client_programs.find_older_pg_dump(logins.runtime.known_major, config.port)
     return Inspection(findings=tuple(map(encode_finding, results)), fingerprint=fingerprint)

@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ....checks.client_programs import find_older_pg_dump
 from ....config import versions
 from ....domain.upgrading import Examination, Finding, Level
 from ....domain.values import format_major, format_version, mapping_at
@@ -156,6 +157,8 @@ class Checker:
         if shutil.which(old) is None:
             text = f"{old} does not exist, and pg_upgrade needs the programs of both versions"
             yield self._error("binaries", text, f"Install PostgreSQL {format_major(self._major)} again")
+        for older in find_older_pg_dump(target.major, self._settings.port):
+            yield self._finding("clients", "warning", older.text, older.remedy)
 
     def _check_paths(self) -> Iterator[Finding]:
         data_dir, new = self._settings.data_dir, self._target.data_dir
