@@ -75,9 +75,17 @@ def usable_backups(
 
 
 def next_backup(
-    settings: Settings, repository: Repository, usable: Sequence[Backup], now: int, restored_timeline: int = 0
+    settings: Settings,
+    repository: Repository,
+    usable: Sequence[Backup],
+    now: int,
+    restored_timeline: int = 0,
+    *,
+    gap: bool = False,
 ) -> Plan:
-    """Return the next backup. `restored_timeline` is the timeline that the last restore has begun, if there was one."""
+    """Return the next backup. `restored_timeline` is the timeline that the last restore has begun, if there was one.
+
+    With `gap`, WAL is missing after the last backup, so no later time can be restored until there is a new one."""
     fulls = [backup for backup in usable if backup.type == "full" and backup.timeline >= restored_timeline]
     if not fulls or usable[-1] != repository.backups[-1]:
         return Plan("full", _replacement_due_at(settings, repository, restored_timeline), required=True)
@@ -87,7 +95,7 @@ def next_backup(
         due_at = 0  # Only a backup records that this cluster has taken over the stanza.
     # A backup starts slightly after its slot, so an exact comparison would postpone each full backup by one slot.
     full = max(now, due_at) - fulls[-1].started >= settings.full_every - settings.every / 2
-    return Plan("full" if full else "incr", due_at)
+    return Plan("full" if full else "incr", 0 if gap else due_at)
 
 
 def _replacement_due_at(settings: Settings, repository: Repository, restored_timeline: int) -> int:

@@ -329,11 +329,9 @@ class Scheduler:
         usable = schedule.usable_backups(repository, term.identifier, term.timeline, history)
         restore = self._context.state.view.restore
         restored = restore.first_timeline(term.identifier) if restore else 0
-        plan = schedule.next_backup(term.settings, repository, usable, now, restored)
         last = _summary(usable[-1]) if usable else None
         gap = _confirmed_gap(term, repository, usable, history)
-        if gap and not plan.required:
-            plan = replace(plan, due_at=0)
+        plan = schedule.next_backup(term.settings, repository, usable, now, restored, gap=gap is not None)
         term.report = replace(
             term.report,
             known=True,

@@ -46,6 +46,11 @@ def test_the_next_backup_is_incremental_and_due_at_the_next_slot() -> None:
     assert plan(backup(0), now=3 * HOUR) == Plan("incr", MIDNIGHT + DAY + 2 * HOUR)
 
 
+def test_a_gap_in_the_archive_makes_the_next_backup_due_at_once() -> None:
+    repository = Repository(stanza="main", databases=(OLD,), backups=(backup(0),))
+    assert next_backup(SETTINGS, repository, repository.backups, MIDNIGHT + 3 * HOUR, gap=True) == Plan("incr", 0)
+
+
 def test_missed_backups_are_made_up_by_one() -> None:
     assert plan(backup(0), now=3 * DAY).due_at == MIDNIGHT + DAY + 2 * HOUR
     made_up = replace(backup(3, "incr"), stopped=MIDNIGHT + 3 * DAY + 60)

@@ -48,3 +48,9 @@ def test_what_pgbouncer_cannot_express_admits_nobody(fields: dict[str, object], 
 def test_groups_and_subnets_are_expanded() -> None:
     [line] = lines(users=["+staff", 'a"b'], address="samenet", netmask=None)
     assert line == 'hostssl "shop" "kim","sales","staff","a""b" 192.0.2.0/24 scram-sha-256'
+
+
+@pytest.mark.parametrize(("method", "translated"), [("md5", "scram-sha-256"), ("reject", "reject")])
+def test_the_keyword_all_matches_every_database_role_and_address(method: str, translated: str) -> None:
+    found = lines(databases=["all"], users=["all"], address="all", netmask=None, method=method)
+    assert found == [f"hostssl all all {network} {translated}" for network in ("0.0.0.0/0", "::/0")]
