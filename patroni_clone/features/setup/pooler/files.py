@@ -20,6 +20,19 @@ _AUTH_QUERY = (
     "AND rolpassword IS NOT NULL AND (rolvaliduntil OPERATOR(pg_catalog.<) pg_catalog.now()) IS NOT TRUE "
     "AND pg_catalog.has_database_privilege(oid, pg_catalog.current_database(), 'CONNECT')"
 )
+# This is DISCARD ALL, which cannot be combined with other statements, without DISCARD PLANS. If it fails, the server
+# closes the connection. It does so too if a client has set search_path: PostgreSQL before 18 does not report that
+# setting, so PgBouncer 1.26 would go on with a wrong value. The usual path is exempt from that slow lookup.
+# PgBouncer cannot send more than 506 characters.
+_RESET_QUERY = (
+    "SET exit_on_error=on;"
+    "SELECT pg_catalog.pg_terminate_backend(pg_catalog.pg_backend_pid()) FROM pg_catalog.pg_show_all_settings() "
+    "WHERE pg_catalog.current_setting('server_version')OPERATOR(pg_catalog.<)'18' "
+    "AND pg_catalog.current_setting('search_path')OPERATOR(pg_catalog.<>)'\"$user\", public' "
+    "AND (name,source)OPERATOR(pg_catalog.=)('search_path','session');"
+    "CLOSE ALL;RESET SESSION AUTHORIZATION;DEALLOCATE ALL;UNLISTEN *;"
+    "SELECT pg_catalog.pg_advisory_unlock_all();DISCARD TEMP;DISCARD SEQUENCES;RESET ALL"
+)
 _CONFIG = """
 [databases]
 %include {layout.pooler_dir}/leader.ini
@@ -48,6 +61,9 @@ auth_user = {superuser}
 auth_query = {auth_query}
 
 pool_mode = transaction
+# Without a reset, a client would inherit the settings of another, and could run its prepared statements.
+server_reset_query_always = 1
+server_reset_query = {reset_query}
 default_pool_size = {pooler.pool_size}
 max_client_conn = 5000
 server_idle_timeout = 60
@@ -101,6 +117,7 @@ def configuration(plan: Plan, member: Member, layout: Layout, superuser: str) ->
         superuser=superuser,
         users=layout.secret("pgbouncer"),
         auth_query=_AUTH_QUERY,
+        reset_query=_RESET_QUERY,
         tcp_user_timeout=client_timeouts.libpq(Dynamic(CHOICES[plan.failover_time]).timing)["tcp_user_timeout"],
         wait=UPGRADE_HOLD + 20,
     )
