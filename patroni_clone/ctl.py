@@ -530,15 +530,24 @@ def demote_cluster(session: Session, /, cluster_name: str | None, force: bool, *
 @promote_options
 @pass_session
 def promote_cluster(
-    session: Session, /, cluster_name: str | None, force: bool, after_shutdown: bool = False, grace: float | None = None
+    session: Session,
+    /,
+    cluster_name: str | None,
+    force: bool,
+    after_shutdown: bool = False,
+    grace: float | None = None,
+    cancel: bool = False,
+    **accept: bool,
 ) -> None:
-    from .cli import standby
     from .features.swap.after_shutdown import command
 
-    if after_shutdown or grace:
-        command.run(session, cluster_name, grace)
+    accepted = [option.removeprefix("accept_") for option, given in accept.items() if given]
+    if cancel:
+        command.cancel(session, cluster_name)
+    elif after_shutdown or grace or accepted:
+        command.run(session, cluster_name, grace, accepted)
     else:
-        standby.promote(session, cluster_name, force=force)
+        command.promote_at_once(session, cluster_name, force=force)
 
 
 @ctl.command("swap-cluster", help="Swap the roles of this standby cluster and its primary.")

@@ -7,14 +7,18 @@ import click
 from .options import check_interval, combined, flag, text_option
 
 promote_options = combined(
-    flag("--after-shutdown", help="Wait until the source has shut down cleanly, so that no commit is lost."),
+    flag(
+        "--after-shutdown", help="Fence the source, and wait until it has shut down cleanly, so that no commit is lost."
+    ),
     click.option(
         "--grace",
         type=click.FloatRange(min=0, min_open=True),
         callback=check_interval,
-        help="Treat a shutdown as a restart unless it lasts this many seconds (default: 1.5). Implies "
-        "--after-shutdown.",
+        help="Promote only when the source has not been a primary for this many seconds (default: 0 with a fence, "
+        "otherwise 1.5). Implies --after-shutdown.",
     ),
+    flag("--accept-standbys", help="Proceed although other standbys stream from the source. Implies --after-shutdown."),
+    flag("--cancel", help="Remove the fence that --after-shutdown has left, so that the source accepts writes."),
 )
 swap_options = combined(
     text_option(

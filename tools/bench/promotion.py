@@ -3,7 +3,7 @@
     python -m tools.bench.promotion [--runs 3] [--members 3]
 
 The cluster has the settings of `setup` in strict quorum mode. The exit code is 1 if an acknowledged row is missing, or
-if writes stop for more than 3 seconds longer than the source's shutdown takes.
+if writes stop for more than 1.5 seconds longer than the source's shutdown takes.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import time
 from patroni_clone.domain.failover_time import CHOICES
 from tests.support.plain_source import plain_source
 
-_ALLOWED_SECONDS = 3.0
+_ALLOWED_SECONDS = 1.5
 
 
 def _measure(members: int) -> bool:

@@ -34,6 +34,8 @@ _INSIDE = {
             "dynamic"),
         Key("standby_cluster.recovery_min_apply_delay", "text", None, "time by which replay is delayed", "dynamic",
             privileged=False),
+        Key("standby_cluster.fence", "text", None, "set by `promote-cluster --after-shutdown` while the remote server "
+            "may be fenced", "dynamic", privileged=True),
         Key("standby_cluster.remote_sslmode", "text", None, "sslmode for the remote server. If it is set, the TLS "
             "settings of `postgresql.authentication` apply only between the members", "dynamic",
             choices=("disable", "allow", "prefer", "require", "verify-ca", "verify-full"), privileged=True),

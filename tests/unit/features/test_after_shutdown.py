@@ -23,9 +23,9 @@ CRASHED = replace(SHUT_DOWN, at_shutdown=False)
 CUT_OFF = replace(SHUT_DOWN, source=Source("unreachable"))
 
 
-def outcome(*links: Link | None) -> str:
+def outcome(*links: Link | None, fenced: bool = False) -> str:
     """Return the result of one observation every second. None stands for a missed one."""
-    shutdown = rules.Shutdown(SOURCE, grace=1.5)
+    shutdown = rules.Shutdown(SOURCE, grace=0 if fenced else 1.5, fenced=fenced)
     try:
         promoted = any(link and shutdown.pending(link, now) is None for now, link in enumerate(links))
     except rules.Unsafe:
@@ -53,6 +53,39 @@ HISTORIES: dict[str, tuple[list[Link | None], str]] = {
 def test_only_a_watched_and_lasting_shutdown_permits_the_promotion(name: str) -> None:
     links, expected = HISTORIES[name]
     assert outcome(RUNNING, *links) == expected
+
+
+READ_ONLY = replace(SHUT_DOWN, source=replace(SOURCE, state="standby", position=1120))
+FENCED_HISTORIES: dict[str, tuple[list[Link | None], str]] = {
+    "clean shutdown": ([REJECTING, SHUT_DOWN], "promoted"),
+    "slow shutdown": ([REJECTING] * 60, "waiting"),
+    "restart": ([READ_ONLY], "promoted"),
+    "restart without hot_standby": ([replace(REJECTING, at_shutdown=True)], "promoted"),
+    "restart before the replay": (
+        [CRASHED, REJECTING, *[Link(READ_ONLY.source, 1000, 1000)] * 9, READ_ONLY],
+        "promoted",
+    ),
+    "crash and restart": ([CRASHED, *[replace(READ_ONLY, at_shutdown=False)] * 9], "refused"),
+    "later WAL on the source": ([replace(READ_ONLY, source=replace(READ_ONLY.source, position=2000))] * 60, "refused"),
+    "standby on another timeline": ([replace(READ_ONLY, source=replace(READ_ONLY.source, timeline=2))], "refused"),
+    "start script removes the fence": ([CRASHED, REJECTING, RESTARTED], "refused"),
+    "cut link after the shutdown": ([CUT_OFF], "refused"),
+    "suspended command": ([*[None] * 20, SHUT_DOWN], "refused"),
+}
+
+
+@pytest.mark.parametrize("name", FENCED_HISTORIES)
+def test_a_fenced_source_may_start_again_after_a_clean_shutdown(name: str) -> None:
+    links, expected = FENCED_HISTORIES[name]
+    assert outcome(RUNNING, *links, fenced=True) == expected
+
+
+@pytest.mark.parametrize(("state", "expected"), [("", "source_fenced"), ("standby", "source_read_only")])
+def test_a_fence_is_reported_with_its_remedy(state: str, expected: str) -> None:
+    config = ClusterConfig({"standby_cluster": {"host": "old", "fence": "create-1"}}, 1)
+    [problem] = findings.contribution(cluster("a", member("a", former_source=state), config=config), 0).problems
+    assert (problem.kind, problem.is_degrading) == (expected, True)
+    assert problem.remedy.endswith("--cancel")
 
 
 def test_a_shutdown_before_the_first_observation_is_refused() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Mapping
 from math import inf
@@ -11,7 +12,7 @@ from msgspec import ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
 from ....domain.model import Upstream
-from ....domain.values import parse_int
+from ....domain.timing import Deadline
 from ....loop.feature import Feature
 from ....loop.hooks import Hooks
 from ....loop.log import logged, logger
@@ -25,11 +26,17 @@ from ....rest.http import HttpRequest, Response, error_page, json_object, json_r
 from ....rest.schemas import OBJECT, described, object_of
 from ....rules.remote_cluster import remote
 from ....system.threads import try_start_thread
-from . import findings, probe
-from .messages import Request
+from . import fence, findings, probe
+from .messages import Link, Request
 
 _WATCH_SECONDS = 5.0
-_REQUEST = object_of({"timeline": described({"type": "integer"}, "the timeline of the shutdown checkpoint")})
+_ORDER_SECONDS = 10.0
+_REQUEST = object_of(
+    {
+        "timeline": described({"type": "integer"}, "the timeline of the shutdown checkpoint"),
+        "fence": described({"type": "string"}, "the value of `standby_cluster.fence`"),
+    }
+)
 ENDPOINTS = (
     Endpoint(
         "POST", "/source", lambda handlers, request: error_page(501), "Probe a standby cluster's source", OPERATION,
@@ -45,6 +52,7 @@ class SourceWatch:
 
     def __init__(self, server: ServerRuntime) -> None:
         self._server, self._due_at, self._found = server, -inf, ""
+        self._fence_lock = threading.Lock()
         self.hooks = Hooks(prepare=lambda plan: False)
         self.loop = Feature(
             start=self._start,
@@ -58,23 +66,52 @@ class SourceWatch:
 
     def _post(self, handlers: Handlers, request: HttpRequest) -> Response:
         try:
-            timeline = convert(json_object(request, required=False), Request).timeline
+            wanted = convert(json_object(request, required=False), Request)
         except ValidationError as error:
             refuse(400, f"The request is invalid: {error}")
-        obs = self._state.last
+        timeline, obs = wanted.timeline, self._state.last
         source = remote.member(obs) if obs else None
         if source is None or not source.conn_kwargs:
             refuse(409, "This cluster streams from no remote server")
+        if wanted.fence and not timeline:
+            return json_response(200, to_builtins(self._carry_out(wanted.fence, source)))
+        if wanted.fence:
+            self._require_order(wanted.fence, 0)
         try:
             link = probe.observe(self._server, source, timeline) if timeline else probe.check(self._server, source)
         except QueryError as error:
             refuse(409, f"PostgreSQL does not respond on this member: {error}")
         return json_response(200, to_builtins(link))
 
+    def _order(self) -> str:
+        return findings.fence_order(self._state.dynamic(self._state.view).standby_cluster)
+
+    def _require_order(self, order: str, seconds: float) -> None:
+        """Refuse the request unless the loop sees this order within `seconds`."""
+        deadline = Deadline(seconds)
+        while self._order() != order:
+            if deadline.passed:
+                refuse(409, "Another command has changed standby_cluster.fence, or the DCS does not respond")
+            self._state.wake()
+            time.sleep(0.1)
+
+    def _carry_out(self, order: str, source: Upstream) -> Link:
+        login, verb = probe.superuser_login(source, self._server.settings), order.partition("-")[0]
+        with self._fence_lock:  # The request of an interrupted command must not overtake a later one.
+            self._require_order(order, _ORDER_SECONDS)
+            try:
+                if verb == "create":
+                    fence.create(login)
+                else:
+                    fence.remove(login, promote=verb == "cancel")
+            except QueryError as error:
+                refuse(409, str(error))
+        return Link(probe.ask_source(source, self._server.settings), 0, 0)
+
     def _watch_if_due(self) -> None:
         view = self._state.view
         section = findings.watched(view, time.time())
-        if not section or view.leader_name != self._server.settings.name:
+        if not (section or self._order()) or view.leader_name != self._server.settings.name:
             self._found = ""
         elif time.monotonic() >= self._due_at:
             self._due_at = inf
@@ -83,17 +120,28 @@ class SourceWatch:
 
     def _watch(self, section: Mapping[str, Any]) -> None:
         with logged:
-            before, self._found = self._found, self._state_of(section)
+            before, self._found = self._found, self._state_of(section) if section else self._state_behind_fence()
             if self._found != before:
                 self._state.wake()
                 if self._found == "primary":
                     logger.error("The former source at %s is running as a primary again. Stop it", section["host"])
         self._due_at = time.monotonic() + _WATCH_SECONDS
 
+    def _state_behind_fence(self) -> str:
+        source = remote.member(self._state.last) if self._state.last else None
+        state = probe.ask_source(source, self._server.settings).state if source and source.conn_kwargs else ""
+        return state if state == "standby" else ""
+
     def _state_of(self, section: Mapping[str, Any]) -> str:
-        """Return the state to publish. The address may meanwhile lead to this cluster, which has a later timeline."""
+        """Return the state to publish. The address may meanwhile lead to this cluster.
+
+        The timeline does not show that, because a fenced source that is promoted chooses the same one."""
         conn = {key: str(section[key]) for key in ("host", "port", "sslmode", "sslrootcert") if section.get(key)}
-        found = probe.ask_source(Upstream(findings.KEY, conn, remote=True), self._server.settings)
-        identity = str(section.get("system_identifier")), parse_int(section.get("timeline"))
-        is_back = found.state == "primary" and (found.system_identifier, found.timeline) == identity
-        return found.state if is_back or found.state == "rejecting" else ""
+        source = Upstream(findings.KEY, conn, remote=True)
+        found = probe.ask_source(source, self._server.settings)
+        if found.state != "primary" or found.system_identifier != str(section.get("system_identifier")):
+            return found.state if found.state == "rejecting" else ""
+        try:
+            return "" if probe.is_local(self._server, source) else found.state
+        except QueryError:
+            return self._found

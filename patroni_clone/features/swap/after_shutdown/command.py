@@ -1,39 +1,46 @@
-"""The phases of `promote-cluster --after-shutdown`: check, wait for the shutdown, and promote."""
+"""The phases of `promote-cluster --after-shutdown`: check, fence, wait for the shutdown, and promote."""
 
 from __future__ import annotations
 
+import signal
+import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
 
 import click
-from msgspec import DecodeError, json
 
 from ....cli import standby
 from ....cli.members import dynamic, timestamp
 from ....cli.progress import Progress, notice_on_interrupt
-from ....cli.session import ApiError, Session, StoreUnreachable, explain_denial
+from ....cli.session import Session, StoreUnreachable
 from ....domain.cluster import ClusterConfig, Member
+from ....domain.dynamic import Dynamic
 from ....domain.timing import Deadline
 from ..handshake import Section
 from ..rules import WalEnd, missing_wal
 from ..side import Side
-from . import findings, rules
+from . import findings, orders, rules
 from .messages import Link, Source
 
 _WATCHED_DAYS = 7
 _GRACE_SECONDS = 1.5
-"""Longer than a restart keeps the port closed. Writes have stopped meanwhile."""
-_CHECK_SECONDS, _CATCH_UP_SECONDS = 120.0, 10.0
+"""Longer than a restart keeps the port closed. A fenced source needs none."""
+_CATCH_UP_SECONDS = 10.0
 _RUNNING_PAUSE, _STOPPING_PAUSE = 0.1, 0.05
-_UNCHANGED = "The cluster was not promoted, and nothing was changed"
+_SIGNALS = (signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT)
+_MAY_HAVE_BEGUN = "The promotion may have begun. Keep the source stopped, and run: patronictl status"
 _REMEDY = (
     "Make sure that the source is running and reachable, and repeat the command. If it is lost for good, promote "
     "without --after-shutdown, which loses the commits that have not arrived"
 )
 
 
-def run(session: Session, name: str | None, grace: float | None) -> None:
-    """Promote the cluster when its source has shut down cleanly, and has stayed down for `grace` seconds."""
+def run(session: Session, name: str | None, grace: float | None, accepted: Collection[str] = ()) -> None:
+    """Promote the cluster when its source has shut down cleanly, and has stayed down for `grace` seconds.
+
+    `accepted` has the keys of `Link.risks` that are no obstacles."""
     side = Side(session.own_store(name, None))
     cluster = side.store.read()
     section, leader = dynamic(cluster).standby_cluster, cluster.leader_member
@@ -45,18 +52,85 @@ def run(session: Session, name: str | None, grace: float | None) -> None:
     click.echo(side.store.table(cluster))
     promotion = _Promotion(side, leader, section)
     try:
-        with notice_on_interrupt(_UNCHANGED):
-            source = promotion.check()
-            config = promotion.wait_for_shutdown(source, grace or _GRACE_SECONDS)
+        link = promotion.check(accepted)
+        with _on_signals(signal.default_int_handler):
+            try:
+                promotion.fence(link.no_fence)
+                promotion.promote_after_shutdown(link.source, grace)
+            except BaseException:
+                with _on_signals(lambda *_: None):
+                    outcome = promotion.abandon()
+                with suppress(OSError):  # After a hangup, there is no terminal.
+                    click.echo(f"\n{outcome}", err=True)
+                raise
     except rules.Unsafe as error:
-        raise click.ClickException(f"{error}. {_UNCHANGED}.\n{_REMEDY}") from None
-    with notice_on_interrupt("The promotion may have begun. Keep the source stopped, and run: patronictl list"):
-        promotion.promote(config, source)
+        raise click.ClickException(f"{error}.\n{_REMEDY}") from None
+    with notice_on_interrupt(_MAY_HAVE_BEGUN):
         standby.wait_for_promotion(side.store, leader.name)
     click.echo(
         f"Send the applications to this cluster. For {_WATCHED_DAYS} days, patronictl status reports an error if the "
         "source runs as a primary again."
     )
+
+
+def cancel(session: Session, name: str | None) -> None:
+    """Remove the fence of a promotion that has not happened, so that the source accepts writes."""
+    side = Side(session.own_store(name, None))
+    section = Dynamic(side.read_config().data).standby_cluster
+    if section is None:
+        raise click.ClickException("This is a primary cluster, so its former source must stay read-only")
+    if not (order := findings.fence_order(section)):
+        click.echo("The source is not fenced, so there is nothing to cancel.")
+        return
+    try:
+        removed = orders.remove_fence(side, order, orders.new("cancel"))
+    except rules.Unsafe as error:
+        raise click.ClickException(
+            f"The fence remains. {error}\nRepeat the command when the source is running and reachable. If it accepts "
+            "no connections as a standby, first run pg_ctl promote there"
+        ) from None
+    if not removed:
+        raise click.ClickException("Another command has just changed standby_cluster. Run: patronictl status")
+    click.echo("The fence is removed, and the source is the primary.")
+
+
+def promote_at_once(session: Session, name: str | None, *, force: bool) -> None:
+    """Promote as Patroni does. Only a source with `remote_sslmode`, which Patroni lacks, is watched afterwards."""
+    side = Side(session.own_store(name, None))
+    before = side.store.read()
+    section, leader = dynamic(before).standby_cluster or {}, before.leader_member
+    try:
+        standby.promote(session, name, force=force)
+    finally:
+        if leader and section.get("remote_sslmode") and "," not in str(section.get("host")):
+            former = _former_source(section, before.initialize or "", leader.timeline or 0)
+            with suppress(StoreUnreachable):
+                while Dynamic((config := side.read_config()).data).standby_cluster is None:
+                    if side.write_config({**config.data, findings.KEY: former}, config.revision):
+                        break
+
+
+def _former_source(section: Section, system_identifier: str, timeline: int) -> dict[str, Any]:
+    return {
+        "host": section.get("host") or "localhost",
+        "port": section.get("port") or 5432,
+        **{key: value for key in ("sslmode", "sslrootcert") if (value := section.get(f"remote_{key}"))},
+        "system_identifier": system_identifier,
+        "timeline": timeline,
+        "until": int(time.time()) + _WATCHED_DAYS * 86400,
+    }
+
+
+@contextmanager
+def _on_signals(handler: Callable[..., object]) -> Iterator[None]:
+    """Handle the signals that would end the command, except for those that it ignores, as under nohup."""
+    numbers = _SIGNALS if threading.current_thread() is threading.main_thread() else ()
+    before = {each: signal.signal(each, handler) for each in numbers if signal.getsignal(each) != signal.SIG_IGN}
+    try:
+        yield
+    finally:
+        for number, previous in before.items():
+            signal.signal(number, previous)
 
 
 def _refuse(obstacles: Iterable[str]) -> None:
@@ -73,39 +147,69 @@ class _Promotion:
 
     def __init__(self, side: Side, leader: Member, section: Section) -> None:
         self._side, self._leader, self._section = side, leader, section
-        self._host, self._port = section.get("host") or "localhost", section.get("port") or 5432
+        self._source = f"the source at {section.get('host') or 'localhost'}, port {section.get('port') or 5432}"
+        self._order, self._may_have_begun = "", False
 
     def _ask(self, timeline: int, seconds: float | None = None) -> Link:
-        leader, session = self._leader, self._side.store.session
-        try:
-            answer = session.request(leader, "POST", "/source", {"timeline": timeline}, seconds)
-        except ApiError as error:
-            raise rules.Unsafe(f"{leader.name} cannot watch the source: {error}") from None
-        explain_denial(leader, answer)
-        if answer.status == 501:
-            _refuse([f"{leader.name} runs Patroni or an earlier release. Install the current patroni_clone there"])
-        try:
-            return json.decode(answer.text, type=Link)
-        except DecodeError:
-            raise rules.Unsafe(f"{leader.name} cannot watch the source: {answer.text}") from None
+        order = {findings.FENCE: self._order} if self._order else {}  # Release 1.4.0 rejects the field.
+        return orders.ask(self._side, self._leader, {"timeline": timeline, **order}, seconds)
 
-    def check(self) -> Source:
+    def check(self, accepted: Collection[str]) -> Link:
         """Wait briefly until the cluster has caught up, and print what it lacks. Raises ClickException."""
-        link = self._ask(0, _CHECK_SECONDS)
+        link = self._ask(0, orders.LONG_SECONDS)
+        if link.source.state != "primary" and findings.fence_order(self._section):
+            _refuse([f"An earlier command has fenced the source. {self._how_to_cancel()}"])
         deadline = Deadline(_CATCH_UP_SECONDS if link.source.state == "primary" and not link.obstacles else 0)
         while (found := list(rules.obstacles(self._side.look(), link.source))) and not deadline.passed:
             time.sleep(_RUNNING_PAUSE)
-        _refuse([*link.obstacles, *found])
+        risks = [f"{text}, or use --accept-{name}" for name, text in link.risks.items() if name not in accepted]
+        _refuse([*link.obstacles, *found, *risks])
         if link.left_behind:
             click.echo("\n  ".join(("The following is not carried over from the source:", *link.left_behind)))
-        return link.source
+        return link
 
-    def wait_for_shutdown(self, source: Source, grace: float) -> ClusterConfig:
-        """Return the configuration to replace, directly after a last look at the source. Raises Unsafe."""
-        shutdown, progress = rules.Shutdown(source, grace), Progress(_report)
+    def fence(self, why_not: str) -> None:
+        if why_not:
+            click.echo(
+                f"Warning: The source cannot be fenced, because {why_not}.\nWithout a fence, it becomes a second "
+                "primary if it starts again, so do not restart it.",
+                err=True,
+            )
+            return
+        click.echo(f"Fencing {self._source}. It keeps accepting writes, but is read-only after its next start.")
+        self._order = orders.new("create")
+        if not orders.record(self._side, findings.fence_order(self._section), self._order):
+            raise rules.Unsafe("Another command has changed standby_cluster")
+        self._section = {**self._section, findings.FENCE: self._order}
+        self._ask(0, orders.LONG_SECONDS)
+
+    def abandon(self) -> str:
+        """Remove the fence unless the promotion may have begun, and return a description of the result."""
+        if self._may_have_begun:
+            return _MAY_HAVE_BEGUN
+        if not self._order:
+            return "The cluster was not promoted, and nothing was changed."
+        try:
+            removed = orders.remove_fence(self._side, self._order, orders.new("remove"))
+        except (rules.Unsafe, click.ClickException) as error:
+            return (
+                f"The cluster was not promoted, but the fence could not be removed. {error}\n"
+                f"The fence makes the source read-only from its next start. {self._how_to_cancel()}"
+            )
+        if not removed:
+            return "This command has ended without a promotion. For the state of the fence, run: patronictl status"
+        return "The cluster was not promoted, and the fence was removed."
+
+    def _how_to_cancel(self) -> str:
+        return f"When the source is running and reachable, run: patronictl promote-cluster {self._side.name} --cancel"
+
+    def promote_after_shutdown(self, source: Source, grace: float | None) -> None:
+        """Remove `standby_cluster` directly after a last look at the source. Raises Unsafe."""
+        shutdown = rules.Shutdown(source, grace or (0 if self._order else _GRACE_SECONDS), fenced=bool(self._order))
+        progress = Progress(_report)
         shutdown.pending(self._ask(source.timeline), time.monotonic())
         click.echo(
-            f"The cluster has caught up. Keep the source at {self._host}, port {self._port}, from starting again, "
+            f"The cluster has caught up. Keep {self._source}, from starting again, "
             "and then stop it cleanly. Leave its machine running.\nWaiting for the source to shut down. Ctrl-C cancels."
         )
         config, checked_at = None, 0
@@ -115,7 +219,9 @@ class _Promotion:
             if not link.at_shutdown or link.replayed != checked_at:
                 config = None
             if pending is None and config is not None:
-                return config
+                if self._promote(config, source):
+                    return
+                config = None
             if link.at_shutdown and config is None:  # This overlaps with the grace period.
                 ready, checked_at = self._readiness(WalEnd(source.timeline, link.replayed, 0)), link.replayed
                 config, pending = (None, ready) if isinstance(ready, str) else (ready, pending)
@@ -134,21 +240,19 @@ class _Promotion:
             raise rules.Unsafe("Another command has paused the cluster or changed standby_cluster")
         return missing_wal(own, end) or config
 
-    def promote(self, config: ClusterConfig, source: Source) -> None:
-        former = {
-            "host": self._host,
-            "port": self._port,
-            **{key: value for key in ("sslmode", "sslrootcert") if (value := self._section.get(f"remote_{key}"))},
-            "system_identifier": source.system_identifier,
-            "timeline": source.timeline,
-            "until": int(time.time()) + _WATCHED_DAYS * 86400,
-        }
+    def _promote(self, config: ClusterConfig, source: Source) -> bool:
+        """Return False if the configuration has changed meanwhile."""
+        former = _former_source(self._section, source.system_identifier, source.timeline)
         data = {key: value for key, value in config.data.items() if key != "standby_cluster"}
-        advice = "Keep the source stopped. This cluster has all its commits, so run: patronictl promote-cluster"
+        self._may_have_begun = True
         try:
             written = self._side.write_config({**data, findings.KEY: former}, config.revision)
         except StoreUnreachable as error:
-            raise click.ClickException(f"{error.message}\nThe promotion may have begun. {advice}") from error
-        if not written:
-            raise click.ClickException(f"Another command has just changed the configuration. {advice}")
-        _report(f"promoting cluster {self._side.name}, which has all commits of the source")
+            advice = (
+                "This cluster has all commits of the source. If it stays a standby, run: patronictl promote-cluster"
+            )
+            raise click.ClickException(f"{error.message}\n{advice}") from error
+        self._may_have_begun = written
+        if written:
+            _report(f"promoting cluster {self._side.name}, which has all commits of the source")
+        return written

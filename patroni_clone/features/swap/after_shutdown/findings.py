@@ -1,4 +1,4 @@
-"""Reports a source that runs again after the promotion, from the keys in the DCS alone."""
+"""Reports a fence before the promotion, and a source that runs again after the promotion, from the DCS alone."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from ....domain.values import mapping_at, parse_int
 
 KEY = "former_source"
 """The section of the dynamic configuration that names the source, and the field of a member key with its state."""
+FENCE = "fence"
+"""The key of `standby_cluster` that exists while the source may be fenced. See `orders`."""
 _CHECK = "former source"
 _DISMISS = f"If it runs on purpose, run: patronictl edit-config CLUSTER -s {KEY}=null"
 
@@ -29,6 +31,25 @@ _FORMER_SOURCE_LISTENS = Topic(_CHECK).warning(
     f"Stop and disable that server. {_DISMISS}",
     "former_source",
 )
+_SOURCE_FENCED = Topic("source").warning(
+    "source_fenced",
+    Effect.NONE,
+    "the source at {host} is fenced for a promotion, so it is read-only after its next start",
+    "Unless promote-cluster is still waiting, run this while the source is up: patronictl promote-cluster CLUSTER "
+    "--cancel",
+    degrades=True,
+)
+_SOURCE_READ_ONLY = Topic("source").error(
+    "source_read_only",
+    Effect.NONE,
+    "the source at {host} has started with its fence, and this cluster was not promoted, so neither accepts writes",
+    "To return the writes to the source, run: patronictl promote-cluster CLUSTER --cancel",
+)
+
+
+def fence_order(section: Mapping[str, Any] | None) -> str:
+    """Return the order in a section `standby_cluster`, or an empty string."""
+    return str((section or {}).get(FENCE) or "")
 
 
 def watched(cluster: Cluster, now: float) -> Mapping[str, Any]:
@@ -40,6 +61,11 @@ def watched(cluster: Cluster, now: float) -> Mapping[str, Any]:
 
 
 def contribution(cluster: Cluster, now: float) -> Contribution:
+    followed = Dynamic(cluster.config.data).standby_cluster if cluster.config else None
+    if followed and fence_order(followed):
+        has_started = any(member.data.get(KEY) == "standby" for member in cluster.members)
+        finding = _SOURCE_READ_ONLY if has_started else _SOURCE_FENCED
+        return Contribution([finding(host=followed.get("host") or "localhost")])
     section = watched(cluster, now)
     states = [member.data.get(KEY) for member in cluster.members] if section else []
     host, port = section.get("host"), section.get("port")

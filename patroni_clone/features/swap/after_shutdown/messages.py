@@ -10,6 +10,8 @@ from msgspec import Meta, Struct
 class Request(Struct, frozen=True, forbid_unknown_fields=True):
     timeline: Annotated[int, Meta(ge=0, lt=2**32)] = 0
     """The source's timeline, on which to look for its shutdown checkpoint. 0 requests the initial checks instead."""
+    fence: str = ""
+    """The request is refused unless the DCS has this order. Without a timeline, the member carries the order out."""
 
 
 class Source(Struct, frozen=True):
@@ -34,3 +36,7 @@ class Link(Struct, frozen=True):
     """The last replayed record is a shutdown checkpoint, and no later WAL has been received."""
     obstacles: tuple[str, ...] = ()
     left_behind: tuple[str, ...] = ()
+    risks: dict[str, str] = {}
+    """The obstacles that the operator can accept, each under the NAME of its option `--accept-NAME`."""
+    no_fence: str = "the leader runs an earlier release. Install the current patroni_clone there"
+    """Why the source cannot be fenced, or an empty string. Only the initial checks set it."""

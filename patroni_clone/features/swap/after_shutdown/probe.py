@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import re
+import secrets
 import socket
+from contextlib import closing
 
 from ....domain.model import Upstream
 from ....domain.syncnames import standby_name
 from ....domain.values import format_lsn, parse_lsn
-from ....postgresql.copies.source_inventory import left_behind
+from ....postgresql.copies.source_inventory import Login, left_behind, query
 from ....postgresql.copies.source_sessions import address, open_session
 from ....postgresql.server import controldata
-from ....postgresql.server.connection import QueryError, run_once
+from ....postgresql.server.connection import Connection, QueryError, run_once
 from ....postgresql.server.runtime import ServerRuntime
 from ....postgresql.server.settings import PgSettings
 from ....system.addresses import resolve
+from . import fence
 from .messages import Link, Source
 
 _SECONDS = 3.0
@@ -26,6 +29,13 @@ SELECT COALESCE(pg_catalog.pg_last_wal_receive_lsn() - '0/0', 0)::bigint,
        COALESCE(pg_catalog.pg_last_wal_replay_lsn() - '0/0', 0)::bigint,
        pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size'))
 """
+_STANDBYS = """
+SELECT application_name, COALESCE(host(client_addr), 'localhost')
+FROM pg_stat_replication LEFT JOIN pg_replication_slots ON pid = active_pid
+WHERE replay_lsn IS NOT NULL AND slot_type IS DISTINCT FROM 'logical'
+ORDER BY client_addr IS DISTINCT FROM inet_client_addr(), 1
+"""
+"""Programs such as pg_receivewal report no replay position. Standbys at this member's address come first."""
 
 
 def ask_source(source: Upstream, settings: PgSettings) -> Source:
@@ -40,6 +50,16 @@ def ask_source(source: Upstream, settings: PgSettings) -> Source:
     except QueryError as error:
         return Source("rejecting", str(error))
     return Source("standby" if read_only == "on" else "primary", "", identifier, int(timeline), parse_lsn(position))
+
+
+def is_local(server: ServerRuntime, source: Upstream) -> bool:
+    """Return True if the source's address leads to this member's own server. Raises QueryError."""
+    name = f"Patroni {secrets.token_hex(8)}"
+    conn = address(source, server.settings.replication) | {"replication": "1"}
+    with closing(Connection(lambda: conn, name)) as session:
+        session.query("IDENTIFY_SYSTEM", timeout=_SECONDS)
+        sql = "SELECT 1 FROM pg_catalog.pg_stat_activity WHERE application_name = %s"
+        return bool(server.restapi.query(sql, (name,), timeout=server.query_seconds))
 
 
 def _try_port(host: str, port: str) -> Source | None:
@@ -64,7 +84,7 @@ def observe(server: ServerRuntime, source: Upstream, timeline: int) -> Link:
     """Return the state of both ends. Raises QueryError if the local server does not respond."""
     [(received, replayed, segment_size)] = server.restapi.query(_POSITIONS, timeout=server.query_seconds)
     found = ask_source(source, server.settings)
-    at_end = found.state == "stopped" and replayed >= received
+    at_end = found.state != "primary" and replayed >= received
     at_shutdown = at_end and _shutdown_ends_at(server.settings, timeline, replayed, segment_size)
     return Link(found, received, replayed, at_shutdown)
 
@@ -92,12 +112,33 @@ def check(server: ServerRuntime, source: Upstream) -> Link:
     if run_once(plain_login, "SHOW default_transaction_read_only", timeout=server.query_seconds) == [("on",)]:
         obstacles.append(f"default_transaction_read_only is on in {settings.name}, so writes would fail. Turn it off")
     found = ask_source(source, settings)
-    notes = _left_behind(source, settings) if found.state == "primary" else []
-    return Link(found, received, replayed, obstacles=tuple(obstacles), left_behind=tuple(notes))
+    if found.state != "primary":
+        return Link(found, received, replayed, obstacles=tuple(obstacles))
+    login, risks = superuser_login(source, settings), {}
+    try:
+        if others := _other_standbys(login, standby_name(settings.name)):
+            risks["standbys"] = (
+                f"Other standbys stream from the source: {', '.join(others)}. A failover manager could promote one of "
+                "them when the source stops. Stop them"
+            )
+        no_fence = fence.why_impossible(login)
+    except QueryError as error:
+        no_fence = f"the attempt as {settings.superuser.username} has failed: {error}"
+    notes = tuple(_left_behind(login, source, settings))
+    return Link(found, received, replayed, False, tuple(obstacles), notes, risks, no_fence)
 
 
-def _left_behind(source: Upstream, settings: PgSettings) -> list[str]:
-    login = {**address(source, settings.superuser), "dbname": settings.database}
+def superuser_login(source: Upstream, settings: PgSettings) -> Login:
+    return {**address(source, settings.superuser), "dbname": settings.database}
+
+
+def _other_standbys(login: Login, own_name: str) -> list[str]:
+    rows = query(login, _STANDBYS)
+    own = next((row for row in rows if row[0] == own_name), None)  # Another standby may have the same name.
+    return [" at ".join(row) for row in rows if row is not own]
+
+
+def _left_behind(login: Login, source: Upstream, settings: PgSettings) -> list[str]:
     try:
         return left_behind(login, source.slot_name or "", standby_name(settings.name))
     except QueryError as error:

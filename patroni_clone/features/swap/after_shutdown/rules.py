@@ -69,22 +69,23 @@ class Shutdown:
 
     A shutdown checkpoint does not prove by itself that the WAL ends there, because the source may have started again
     while the standby was disconnected. The checkpoint must therefore be later than the last position that the running
-    source has reported, and the source must have been watched ever since."""
+    source has reported, and the source must have been watched ever since. A fenced source may start again, because it
+    then writes no WAL."""
 
-    def __init__(self, source: Source, grace: float) -> None:
-        self._running, self._grace = source, grace
+    def __init__(self, source: Source, grace: float, *, fenced: bool = False) -> None:
+        self._running, self._grace, self._fenced = source, grace, fenced
         self._seen_at = self._progress_at = -inf
         self._stopped_at: float | None = None
         self._replayed = 0
-        self._may_have_run = False
+        self._may_have_run = self._has_stopped = False
 
     def pending(self, link: Link, now: float) -> str | None:
         """Return what has yet to happen, or None if the cluster may be promoted. Raises Unsafe."""
         source = link.source
         restarted = source.state != "stopped" and self._stopped_at is not None
-        self._may_have_run |= restarted or now - self._seen_at > _GAP_SECONDS
+        self._may_have_run |= (restarted and not self._fenced) or now - self._seen_at > _GAP_SECONDS
         self._seen_at = now
-        if source.state == "stopped":
+        if source.state == "stopped" or (self._fenced and self._is_behind_fence(link)):
             return self._while_stopped(link, now)
         self._stopped_at = None
         if source.state == "unreachable":
@@ -93,8 +94,19 @@ class Shutdown:
             return "the source is starting again" if self._may_have_run else "the source accepts no connections"
         if replace(source, position=self._running.position) != self._running:
             raise Unsafe("The server at the source's address has another role, timeline or system identifier now")
+        if self._fenced and self._has_stopped:
+            raise Unsafe("The source has started as a primary, so another program has removed the fence")
         self._running, self._may_have_run = source, False
         return "the source is running"
+
+    def _is_behind_fence(self, link: Link) -> bool:
+        """Return True if the source has stopped writing, although its port is open."""
+        if link.source.state == "rejecting":
+            return self._has_ended(link)
+        return replace(self._running, state="standby", position=link.source.position) == link.source
+
+    def _has_ended(self, link: Link) -> bool:
+        return link.at_shutdown and link.replayed > self._running.position and link.replayed >= link.source.position
 
     def _while_stopped(self, link: Link, now: float) -> str | None:
         if self._may_have_run:
@@ -102,12 +114,13 @@ class Shutdown:
         if self._stopped_at is None or link.replayed != self._replayed:
             self._replayed, self._progress_at = link.replayed, now
         if self._stopped_at is None:
-            self._stopped_at = now
-        if link.at_shutdown and link.replayed > self._running.position:
+            self._stopped_at, self._has_stopped = now, True
+        if self._has_ended(link):
             return None if now - self._stopped_at >= self._grace else "the source has shut down, and must stay down"
-        if now - self._progress_at > (_REPLAY_SECONDS if link.received > link.replayed else _STALLED_SECONDS):
+        is_behind = max(link.received, link.source.position) > link.replayed
+        if now - self._progress_at > (_REPLAY_SECONDS if is_behind else _STALLED_SECONDS):
             raise Unsafe(
-                "The source is down, but its shutdown checkpoint has not been replayed. If it has crashed or the "
+                "The source has stopped, but its shutdown checkpoint has not been replayed. If it has crashed or the "
                 "replication was interrupted, this cluster may lack commits"
             )
-        return "the source is down, but its shutdown checkpoint has not been replayed"
+        return "the source has stopped, but its shutdown checkpoint has not been replayed"
