@@ -1,13 +1,14 @@
-"""Warns about changes of the dynamic configuration that this machine's own file overrides."""
+"""Warns about changes of the dynamic configuration that this machine's own file overrides, or that override it."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import click
 
 from ..config import schema
+from ..config.redact import without_secrets
 from ..domain.values import mapping_at
 from .session import Store
 
@@ -31,11 +32,22 @@ def overridden(local: Mapping[str, Any], before: Mapping[str, Any], after: Mappi
     return [path for path, value in _overridable(after).items() if value not in (old.get(path), own.get(path, value))]
 
 
+def _replaced_defaults(local: Mapping[str, Any], before: Mapping[str, Any], after: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the local defaults that a change replaces, which its diff does not show."""
+    hidden, new = _overridable(local) | _overridable(before), _overridable(after)
+    for name, value in mapping_at(local, "postgresql.parameters_default").items():
+        path = f"postgresql.parameters.{str(name).lower()}"
+        if path not in hidden and str(new.get(path, value)) != str(value):
+            yield name if "." in str(name) else without_secrets(f"{name} = '{value}'")  # A custom value may be secret.
+
+
 def warn_of_overrides(store: Store, before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
-    """Print a warning for each change without effect on the member whose file patronictl has read."""
+    """Print a warning for each change that conflicts with the file that patronictl has read."""
     session = store.session
     member = session.config.get("name")
     if member and (store.name, store.group) == (session.scope, session.citus_group):
+        for default in _replaced_defaults(session.config, before, after):
+            click.echo(f"Note: this replaces {default} from postgresql.parameters_default of {member}.", err=True)
         for path in overridden(session.config, before, after):
             click.echo(
                 f"Warning: the configuration file of {member} overrides {path}, so this change has no effect there. "

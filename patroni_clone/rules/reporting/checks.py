@@ -17,7 +17,7 @@ from ...domain.dynamic import Dynamic
 from ...domain.health import CRASH_LOOP, DISKS, SCARCE
 from ...domain.member import shortened
 from ...domain.member_status import MemberStatus
-from ...domain.values import format_size, format_version, parse_int
+from ...domain.values import format_size, format_version, mapping_at, parse_int
 from ..replication import slot_limit
 from . import local_commits
 
@@ -214,11 +214,27 @@ def server_state(
         yield from _standby(cluster, leader, member, delay, status or MemberStatus())
     if member.data.get("pending_restart"):
         reasons = member.data.get("pending_restart_reason")
-        names = ", ".join(sorted(reasons)) if isinstance(reasons, Mapping) else "changed parameters"
+        names = _pending_changes(reasons) if isinstance(reasons, Mapping) else "changed parameters"
         yield _PENDING_RESTART(name, parameters=names)
     running, installed = (parse_int(member.data.get(key)) for key in ("server_version", "installed_version"))
     if running and installed:
         yield _MINOR_VERSION(name, running=format_version(running), installed=format_version(installed))
+
+
+def _pending_changes(reasons: Mapping[str, object]) -> str:
+    """Name the parameters that need a restart, and the libraries that the server would no longer load."""
+    preload = "shared_preload_libraries"
+    old, new = (
+        {
+            word.strip(' "').removeprefix("$libdir/")
+            for word in str(mapping_at(reasons, preload).get(key, "")).split(",")
+        }
+        for key in ("old_value", "new_value")
+    )
+    lost = ", ".join(sorted(old - new - {""}))
+    return ", ".join(
+        f"{name} (which no longer has {lost})" if lost and name == preload else name for name in sorted(reasons)
+    )
 
 
 def _standby(

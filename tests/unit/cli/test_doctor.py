@@ -584,6 +584,13 @@ def test_configuration(config: ClusterConfig | None, severity: str, check: str, 
         ({"xlog_location": 1}, ("WARNING", "members", "n2: lags by 95 MB, more than maximum_lag_on_failover")),
         ({"pending_restart": True}, ("WARNING", "members", "n2: needs a restart to apply changed parameters")),
         (
+            {
+                "pending_restart": True,
+                "pending_restart_reason": {"shared_preload_libraries": {"old_value": 'a, "b"', "new_value": "b,c"}},
+            },
+            ("WARNING", "members", "n2: needs a restart to apply shared_preload_libraries (which no longer has a)"),
+        ),
+        (
             {"server_version": 150018, "installed_version": 150019},
             ("WARNING", "members", "n2: runs PostgreSQL 15.18, but 15.19 is installed"),
         ),

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from patroni_clone.cli.overrides import overridden
+from patroni_clone.cli.overrides import overridden, warn_of_overrides
+from patroni_clone.cli.session import Session, Store
 from patroni_clone.config.merging import merge
 from patroni_clone.domain.timing import Timing
 
@@ -41,3 +44,16 @@ def test_a_change_is_reported_if_it_has_no_effect(change: dict[str, Any], paths:
 
 def test_the_value_that_the_file_has_is_not_reported() -> None:
     assert overridden(LOCAL, {}, LOCAL) == []
+
+
+def test_a_replaced_default_is_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    defaults = {"shared_preload_libraries": "pg_cron", "app.key": "k3y", "jit": "off"}
+    path = tmp_path / "patroni.yml"
+    path.write_text(json.dumps({"scope": "batman", "name": "db1", "postgresql": {"parameters_default": defaults}}))
+    store = Store("batman", None, None, Session(str(path), features=()))
+    after = {"postgresql": {"parameters": {"Shared_Preload_Libraries": "auto_explain", "app.key": "", "jit": "off"}}}
+    warn_of_overrides(store, {}, after)
+    warn_of_overrides(store, after, {**after, "ttl": 40})
+    libraries, key = capsys.readouterr().err.splitlines()
+    assert "replaces shared_preload_libraries = 'pg_cron'" in libraries
+    assert "replaces app.key from" in key
