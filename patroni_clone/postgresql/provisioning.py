@@ -91,7 +91,7 @@ class Provisioner:
                 self.settings, self.runtime.commands, self.runtime.set_progress, self.runtime.umask
             )
             try:
-                created = builder.create(source, basebackup_only=basebackup_only)
+                created = builder.create(source, basebackup_only=basebackup_only, creating=creating)
             except OSError as error:
                 logger.error("The replica could not be created: %s", error)
                 created = False

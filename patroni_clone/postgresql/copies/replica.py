@@ -32,6 +32,7 @@ from ..server.orphans import marker_environment
 from ..server.progress import ProgressReader, without_counts
 from ..server.settings import CONNECT_TIMEOUT, PgSettings
 from . import backup_history
+from .source_slot import prepare_slot
 from .source_watch import SourceWatch, keepalives
 from .tablespaces import TablespaceCopies, previous_locations, staged
 
@@ -76,11 +77,11 @@ class ReplicaBuilder:
             m != BASEBACKUP and self._settings.method(m).get("keep_data") for m in self._methods(source, False)[:1]
         )
 
-    def create(self, source: Upstream | None, *, basebackup_only: bool = False) -> bool:
+    def create(self, source: Upstream | None, *, basebackup_only: bool = False, creating: bool = False) -> bool:
         """Try the methods in order until one succeeds. A failed method is logged and its files are removed.
 
         Without `source`, only methods that need no leader are tried. A database cluster that exists, or appears in the
-        meantime, is never replaced; the caller must remove it first.
+        meantime, is never replaced; the caller must remove it first. `creating` marks a standby cluster's first clone.
         """
         data_dir = self._settings.data_dir
         with contextlib.suppress(OSError):
@@ -89,11 +90,17 @@ class ReplicaBuilder:
         if reuse.is_marked(data_dir):
             self._began = time.time(), time.monotonic()
             reuse.mark(data_dir)  # its pg_control now counts as created by this clone
-        for method in self._methods(source, basebackup_only):
+        methods = self._methods(source, basebackup_only)
+        # Otherwise the standby leader needs the slot, or a later method may need the WAL that it retains.
+        with_slot = creating and methods[-1:] == (BASEBACKUP,)
+        for method in methods:
             reused = os.path.exists(os.path.join(data_dir, "PG_VERSION"))
             if self._commands.cancelled or self._refused:
                 return False
-            done = self._basebackup(source) if method == BASEBACKUP else self._try_custom_method(method, source)
+            if method == BASEBACKUP:
+                done = self._basebackup(source, with_slot=with_slot)
+            else:
+                done = self._try_custom_method(method, source)
             if done and not major_version(self._settings.data_dir):
                 logger.error(
                     "%s succeeded, but there is no database cluster in %s (no readable PG_VERSION)",
@@ -167,7 +174,7 @@ class ReplicaBuilder:
 
     # -- pg_basebackup
 
-    def _basebackup(self, source: Upstream | None) -> bool:
+    def _basebackup(self, source: Upstream | None, *, with_slot: bool = False) -> bool:
         if source is None:
             return False
         if source.remote and not source.conn_kwargs.get("host"):
@@ -193,13 +200,18 @@ class ReplicaBuilder:
         spaces = TablespaceCopies(self._settings, source, arguments)
         what = f"pg_basebackup from {source.name}"
         watch = SourceWatch(self._settings, source, what)
+        has_slot_option = any("slot" in argument.partition("=")[0] for argument in arguments)
+        slot_failed = False
         for attempt in range(_TRIES):
             if attempt and not self._await_retry(watch):
                 break
             if not self._discard_attempt(spaces) or not spaces.prepare():
                 self._give_up(spaces)
                 return False
-            done = self._run_inside(argv, conn, what, watch)
+            slot = (
+                prepare_slot(self._settings, source) if with_slot and source.slot_name and not has_slot_option else []
+            )
+            done = self._run_inside(argv + slot, conn, what, watch)
             on_disk = not (done.ok and syncing) or self._flush(source)
             if done.ok and on_disk and not self._commands.cancelled:
                 unstage(self._settings.data_dir)
@@ -212,9 +224,11 @@ class ReplicaBuilder:
             if "No space left on device" in done.stderr:
                 spaces.make_room()
             logger.error("%s", self._explain_failure(source, done))
+            if slot_failed := bool(slot) and str(source.slot_name) in done.stderr:
+                break
         self._discard_attempt(spaces)
         self._give_up(spaces)
-        return False
+        return self._basebackup(source) if slot_failed else False
 
     def _await_retry(self, watch: SourceWatch) -> bool:
         """Wait before another attempt. Return False if the source is down, because the loop may know a better one."""
