@@ -88,6 +88,7 @@ ONLY_ON = {
     "test_last_copy_of_a_failover_slot_is_kept": ("18",),
     "test_a_failover_slot_is_not_replaced_once_a_promotion_has_begun": ("18",),
     "test_consumers_wait_for_standbys_from_the_moment_of_a_promotion": ("18",),
+    "test_an_invalidated_slot_fails_no_copy_and_a_move_replaces_it": ("18",),
     "test_a_copied_slot_needs_no_logical_wal_level": ("19",),
     "test_what_the_server_reports_in_other_words_changes_nothing": ("system", "19"),
 }

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.features.setup import certificates
 from patroni_clone.features.setup.configuration import Layout
+from patroni_clone.features.setup.follow.source import file_problems
 from patroni_clone.features.setup.installing import requirements
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.settings import validation
@@ -25,9 +26,14 @@ from tests.support.setup_directory import CREATE, DIRECTORY, USER, files, genera
 
 STATE = """
 SELECT a::text FROM pg_authid a UNION ALL SELECT slot_name FROM pg_replication_slots
-UNION ALL SELECT oid || proacl::text FROM pg_proc WHERE proacl IS NOT NULL ORDER BY 1
+UNION ALL SELECT oid || proacl::text FROM pg_proc WHERE proacl IS NOT NULL
+UNION ALL SELECT datname || datacl::text FROM pg_database ORDER BY 1
 """
-PROGRAMS = Path(postgres.bin_dir() or os.path.dirname(shutil.which("postgres") or ""))
+REPLICATOR = "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'rep-pass'"
+
+
+def programs() -> Path:
+    return Path(postgres.bin_dir() or os.path.dirname(shutil.which("postgres") or ""))
 
 
 class Source:
@@ -41,11 +47,11 @@ class Source:
             "local all all trust\nhost all postgres 127.0.0.1/32 trust\nhost all,replication all 127.0.0.1/32 md5\n"
         )
 
-    def restart(self, settings: str = "", rules: str = "") -> None:
+    def restart(self, settings: str = "", rules: str = "", options: str = "") -> None:
         for name, text in (("postgresql.conf", settings), ("pg_hba.conf", rules)):
             (self.data / name).write_text(f"{(self.data / name).read_text()}{text}\n")
-        options = f"-h 127.0.0.1 -p {self.port} -k {self.data.parent} -F"
-        command = [PROGRAMS / "pg_ctl", "restart", "-D", self.data, "-l", self.data.parent / "log", "-o", options]
+        options = f"-h 127.0.0.1 -p {self.port} -k {self.data.parent} -F {options}"
+        command = [programs() / "pg_ctl", "restart", "-D", self.data, "-l", self.data.parent / "log", "-o", options]
         subprocess.run(command, check=True, capture_output=True)
 
     def sql(self, *statements: str) -> list[tuple[object, ...]]:
@@ -55,7 +61,7 @@ class Source:
         return run(*CREATE, "--follow", self.conninfo, *options, code=code).output
 
     def script(self, name: str, code: int = 0) -> str:
-        command = [PROGRAMS / "psql", "-X", self.conninfo, "-f", DIRECTORY / f"{name}-source.sql"]
+        command = [programs() / "psql", "-X", self.conninfo, "-f", DIRECTORY / f"{name}-source.sql"]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == code, done.stderr
         return done.stderr
@@ -64,7 +70,7 @@ class Source:
 @pytest.fixture
 def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Source]:
     monkeypatch.chdir(tmp_path)
-    with requirements.empty_server(PROGRAMS, USER) as login:
+    with requirements.empty_server(programs(), USER) as login:
         yield Source(Path(login["host"]))
 
 
@@ -73,7 +79,7 @@ def check_machine() -> None:
     members = tuple(replace(member, host="127.0.0.1", ip="127.0.0.1") for member in bundle.plan.members)
     ports = replace(bundle.plan.ports, rest=free_ports(1)[0])
     plan = replace(bundle.plan, members=members, ports=ports, follow=replace(bundle.plan.follow, host="127.0.0.1"))
-    layout = Layout("etc", os.path.abspath("data"), str(PROGRAMS), "", USER.pw_name)
+    layout = Layout("etc", os.path.abspath("data"), str(programs()), "", USER.pw_name)
     requirements.check(replace(bundle, plan=plan), layout, USER, print, force=False)
 
 
@@ -267,3 +273,93 @@ def test_a_member_on_the_machine_of_the_source_is_not_told_to_move_its_files(sou
     source.sql(f"CREATE TABLESPACE ssd LOCATION '{tmp_path / 'ssd'}'")
     [problem] = requirements.storage_problems(source._login, tmp_path / "data", USER)
     assert "leave them in place" in problem
+
+
+def test_hidden_and_pending_parameters_and_outgoing_logins_are_carried_over_or_named(source: Source) -> None:
+    options = "-c statement_timeout=30s --lock-timeout=9s -capp.motto='a \"b\" c' -c cron.use_background_workers=off"
+    source.restart("statement_timeout = 1h\nmax_connections = 50", options=options)
+    source.sql(
+        "ALTER ROLE postgres SET lock_timeout = 0",
+        "ALTER SYSTEM SET shared_preload_libraries = auto_explain",
+        "ALTER SYSTEM SET random_page_cost = 2",
+        "CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER cave FOREIGN DATA WRAPPER wrapper",
+    )
+    output = source.create()
+    carried = validation.parse(read("db1").secrets["settings"]).data["postgresql"]["parameters_default"]
+    assert carried.items() >= {"statement_timeout": "30s", "lock_timeout": "9s", "app.motto": 'a "b" c'}.items()
+    assert "random_page_cost, shared_preload_libraries (changed" in output
+    for text in ("max_connections", "pg_cron", "postgres.cave"):
+        assert text in output
+
+
+def test_the_move_admits_further_clients_only_on_request(source: Source) -> None:
+    source.restart(rules="hostssl all all all md5\nhostnossl all joker all reject\nhost all all 10.1.0.0/16 trust")
+    output = source.create()
+    assert read("db1").plan.clients == ()
+    guard = "host all patroni,replicator,rewind_user 10.1.0.0/16 scram-sha-256"
+    rules = validation.parse(read("db1").secrets["settings"]).data["postgresql"]["pg_hba"]
+    assert rules == ["host all joker all reject", guard, "host all all 10.1.0.0/16 trust"]
+    assert "hostssl all all all md5" in output
+    assert guard in output.partition("at the top of the source's")[2]
+
+    source.create("--clients", "samenet", "--force")
+    source.create()
+    assert read("db1").plan.clients == ("samenet",)
+
+
+def test_the_rewind_role_connects_although_public_may_not(source: Source) -> None:
+    source.restart()
+    before = source.sql("REVOKE ALL ON DATABASE postgres FROM PUBLIC", STATE)
+    source.create()
+    source.script("prepare")
+    assert run_once({**source._login, "user": "rewind_user"}, "SELECT 1", timeout=60) == [(1,)]
+    source.script("release")
+    assert source.sql(STATE) == before
+
+
+def test_files_that_would_fail_the_copy_are_named_before_it(source: Source) -> None:
+    source.restart()
+    source.create()
+    source.script("prepare")
+    for name in ("pg_hba.conf.bak", "base/1/notes", "pg_wal/not_copied"):
+        (source.data / name).write_text("text")
+        (source.data / name).chmod(0)
+    (source.data / "lost+found").mkdir(0)
+    os.mkfifo(source.data / "pipe")
+    with pytest.raises(SetupError, match=r"cannot read base/1/notes, lost\+found, pg_hba.conf.bak in"):
+        check_machine()
+    assert not list(file_problems(source._login, print, force=True))
+
+
+def clone_through_slot(source: Source, where: Path, *, moving: bool, creating: bool = True, **options: str) -> bool:
+    """Clone the source, and return True if its slot `feed` has followed the base backup."""
+    where.mkdir()
+    config = postgres.member_config(where, plain=True, basebackup={"checkpoint": "fast", **options})
+    member = postgres.Member.of(config, {"standby_cluster": {"port": source.port, "discard_configuration": moving}})
+    link = {"host": "127.0.0.1", "port": source.port}
+    [(begin,)] = source.sql("SELECT pg_current_wal_lsn()")
+    try:
+        upstream = replace(member.upstream, conn_kwargs=link, remote=True, slot_name="feed")
+        assert member.server.clone(upstream, creating=creating)
+    finally:
+        member.end()
+    return bool(source.sql(f"SELECT 1 FROM pg_replication_slots WHERE slot_name = 'feed' AND restart_lsn >= '{begin}'"))
+
+
+def test_only_the_first_copy_advances_the_slot(source: Source, tmp_path: Path) -> None:
+    source.restart()
+    source.sql(
+        REPLICATOR, "SELECT pg_create_physical_replication_slot(name, true) FROM unnest('{feed,own}'::name[]) name"
+    )
+    assert not clone_through_slot(source, tmp_path / "a", moving=False, creating=False)
+    assert not clone_through_slot(source, tmp_path / "b", moving=False, slot="own")
+    assert clone_through_slot(source, tmp_path / "c", moving=False)
+
+
+def test_an_invalidated_slot_fails_no_copy_and_a_move_replaces_it(source: Source, tmp_path: Path) -> None:
+    source.restart("max_slot_wal_keep_size = 32MB")
+    source.sql(REPLICATOR, "SELECT pg_create_physical_replication_slot('feed', true)")
+    source.sql(*["SELECT pg_logical_emit_message(true, '', ''), pg_switch_wal()"] * 4)
+    assert not clone_through_slot(source, tmp_path / "a", moving=False)
+    assert source.sql("SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'feed'") == [("lost",)]
+    assert clone_through_slot(source, tmp_path / "b", moving=True)

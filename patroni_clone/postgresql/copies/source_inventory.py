@@ -17,6 +17,10 @@ _PATRONI = (
     "A daemon of Patroni seems to manage the source. It drops unknown slots, and restarts or replaces a stopped "
     "primary, so list the cluster's slot in its ignore_slots, and stop all its daemons to complete the move"
 )
+_PG_CRON = (
+    "The jobs of pg_cron log in on the server's own machine, which the members may not admit. Let them run without a "
+    "login, by setting cron.use_background_workers to on in the cluster"
+)
 
 
 def query(login: Login, sql: str, *arguments: object) -> list[tuple[Any, ...]]:
@@ -56,16 +60,23 @@ def left_behind(login: Login, own_slot: str = "", own_name: str = "") -> list[st
         own_slot,
     )
     subscriptions = column(login, "SELECT subname FROM pg_subscription ORDER BY 1")
+    foreign = in_all_databases(login, "SELECT current_database() || '.' || srvname FROM pg_foreign_server ORDER BY 1")
+    [cron_logs_in] = column(login, "SELECT current_setting('cron.use_background_workers', true) = 'off'")
     [has_patroni] = column(login, "SELECT (pg_stat_file('patroni.dynamic.json', true)).size IS NOT NULL")
     kinds = (
         ("These logical slots are not copied, so set up their consumers again", logical),
         ("These unlogged tables and sequences are reset by the promotion", [name for (name,) in unlogged]),
         ("These standbys of the source do not follow the new cluster", standbys),
         ("These subscriptions move with the promotion, so their publishers must admit the members", subscriptions),
+        (
+            "These foreign servers must admit the members, and localhost then means a member",
+            [row[0] for row in foreign],
+        ),
     )
     archive = "The source's WAL archive and backups" if settings["archive_mode"] != "off" else "Backups of the source"
     return [
         *(f"{text}: {_some(names)}" for text, names in kinds if names),
+        *([_PG_CRON] if cron_logs_in else []),
         *([_PATRONI] if has_patroni else []),
         f"{archive} end with the move, so the new cluster needs its own",
     ]

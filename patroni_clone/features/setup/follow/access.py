@@ -28,6 +28,8 @@ class Access:
     pg_hba: list[str] = field(default_factory=list)
     pg_ident: list[str] = field(default_factory=list)
     notes: dict[str, list[str]] = field(default_factory=dict)
+    guards: list[str] = field(default_factory=list)
+    """The added rules that demand a password of the daemon's new roles. The source needs them too."""
 
 
 def fields(line: str) -> list[str]:
@@ -40,8 +42,9 @@ def obstacles(login: Login) -> list[str]:
 
 
 def read(login: Login, plan: Plan) -> Access:
-    access = carry_over(_hba_rules(login, plan.version), plan)
-    if any("map=" in rule for rule in access.pg_hba):
+    rules = _hba_rules(login, plan.version)
+    access = carry_over(rules, plan, tls=column(login, "SHOW ssl") == ["on"])
+    if any("map=" in word for rule in rules for word in rule):
         access.pg_ident = _ident_rules(login, plan.version)
     [owner] = column(login, "SELECT rolname FROM pg_roles WHERE oid = 10")
     if owner != "postgres":  # pg_upgrade logs in as the original superuser, whose password the daemon does not have.
@@ -82,15 +85,18 @@ def _ident_rules(login: Login, version: int) -> list[str]:
     return [" ".join(rule) for rule in map(fields, text.split("\n")) if rule]
 
 
-def carry_over(rules: Iterable[Sequence[str]], plan: Plan) -> Access:
-    """Return the rules for applications on other machines, in their order."""
-    access, own = Access(), for_source(plan)
-    for rule in rules:
+def carry_over(rules: Iterable[Sequence[str]], plan: Plan, *, tls: bool = True) -> Access:
+    """Return the rules for clients on other machines, in their order. `tls` is the source's parameter `ssl`."""
+    access, roles = Access(), ",".join(astuple(plan.roles))
+    for kind, *rest in rules:
+        rule = ["host" if kind == "hostnossl" and not tls else kind, *rest]  # It has matched every client so far.
         text = " ".join(rule)
-        if text in own or rule[1] == "replication":
+        if rule[2] == roles:  # An earlier run has printed this rule.
             continue
         if rule[0] == "local" or _is_same_machine(rule[3]):
             headings = ["These rules are not carried over, because they admit clients on the source's own machine"]
+        elif kind == "hostssl" and not tls:
+            headings = ["These rules are not carried over, because they match no client of a source without TLS"]
         else:
             position = 5 if is_ip(rule[3]) else 4
             method, options = rule[position].strip('"'), " ".join(rule[position + 1 :])
@@ -100,6 +106,9 @@ def carry_over(rules: Iterable[Sequence[str]], plan: Plan) -> Access:
                 access.pg_hba.append(" ".join([*rule[:position], "reject"]))
             else:
                 headings = _concerns(rule[0], rule[3], method)
+                if method in ("trust", "ident") and re.search(r'(^|,)\s*(all(,|$)|"?/)', rule[2]):
+                    access.guards.append(" ".join([*rule[:2], roles, *rule[3:position], "scram-sha-256"]))
+                    access.pg_hba.append(access.guards[-1])
                 access.pg_hba.append(text)
         for heading in headings:
             access.notes.setdefault(heading, []).append(text)

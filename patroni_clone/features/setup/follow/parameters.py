@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from ....config import schema
 from ....config.keys.server import CONTROLLED_BY_NAME
 from ....postgresql.configuration.recovery import RECOVERY_PARAMETERS
-from ....postgresql.copies.source_inventory import Login, query
+from ....postgresql.copies.source_inventory import Login, column, query
 from ..host import sizing
 from ..plan import Plan
 
@@ -18,13 +18,21 @@ SELECT lower(f.name), f.setting FROM pg_file_settings f LEFT JOIN pg_settings s 
  WHERE f.applied AND s.source IS DISTINCT FROM 'default' ORDER BY seqno
 """
 _IN_EFFECT = """
-SELECT lower(name), current_setting(name) FROM pg_settings WHERE source IN ('configuration file', 'command line')
+SELECT lower(name), current_setting(name) FROM pg_settings
+ WHERE source IN ('configuration file', 'command line', 'environment variable')
 """
+_PENDING = """
+SELECT DISTINCT lower(f.name) FROM pg_file_settings f LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name)
+ WHERE f.name IS NOT NULL AND (f.error IS NOT NULL OR s.source = 'default' AND f.setting <> s.setting) ORDER BY 1
+"""
+# postmaster.opts has each argument between double quotes, and escapes nothing.
+_OPTION = re.compile(r' "(?:-c" "|-c|--)([\w.-]+)=(.*?)"(?= "-|$)', re.DOTALL)
 _OMITTED = {
     "paths and addresses": (
         r".*_(file|keyfile|directory|directories|dir)|unix_socket_.*|listen_addresses|port|cluster_name"
     ),
     "TLS and passwords": r"ssl|ssl_passphrase_.*|password_encryption",
+    "the members log to the systemd journal": r"logging_collector",
     "archiving": r"archive_.*",
     "replication": (
         r"hot_standby|wal_log_hints|wal_keep_.*|max_slot_wal_keep_size|wal_(sender|receiver)_.*|"
@@ -37,7 +45,15 @@ _OMITTED = {
 
 def configured(login: Login) -> dict[str, str]:
     """Return the parameters that the source's files, ALTER SYSTEM and command line set."""
-    return dict(sorted((dict(query(login, _FROM_FILES)) | dict(query(login, _IN_EFFECT))).items()))
+    [command] = column(login, "SELECT pg_read_binary_file('postmaster.opts', 0, 1000000, true)")
+    options = _OPTION.findall(bytes(command or b"").decode(errors="replace"))
+    given = {name.lower().replace("-", "_"): value for name, value in options}
+    return dict(sorted((dict(query(login, _FROM_FILES)) | given | dict(query(login, _IN_EFFECT))).items()))
+
+
+def pending(login: Login) -> list[str]:
+    """Return the parameters whose values in the source's files have not taken effect."""
+    return column(login, _PENDING)
 
 
 def shared(settings: Mapping[str, str]) -> dict[str, str]:
@@ -60,6 +76,8 @@ def divide(parameters: Mapping[str, str], plan: Plan) -> tuple[dict[str, str], d
             omitted.setdefault(reason, []).append(name)
         elif name not in schema.CONTROLLED_PARAMETERS:
             carried[name] = value
+        elif plan.follow and name not in dict(plan.follow.parameters):
+            omitted.setdefault("the cluster's default is at least as high", []).append(name)
     return carried, omitted
 
 

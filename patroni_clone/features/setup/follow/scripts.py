@@ -41,11 +41,21 @@ _CREATE_ROLE = """\
 _DROP_ROLE = """\
     IF EXISTS (SELECT FROM pg_authid WHERE rolname = {name} AND rolpassword = {verifier}) THEN
         REVOKE EXECUTE ON FUNCTION {functions} FROM {role};
+        IF (SELECT datacl IS NOT NULL FROM pg_database WHERE datname = 'postgres') THEN
+            REVOKE ALL ON DATABASE postgres FROM {role};
+        END IF;
         DROP ROLE {role};
     END IF;"""
 # The slot comes last, because a rollback does not undo its creation or removal.
 _CREATE_SLOT = """\
     GRANT EXECUTE ON FUNCTION {functions} TO {rewind};
+    IF NOT has_database_privilege('public', 'postgres', 'CONNECT') THEN
+        GRANT CONNECT ON DATABASE postgres TO {rewind};
+    END IF;
+    IF NOT has_database_privilege('public', 'postgres', 'TEMPORARY')
+        AND current_setting('server_version_num')::int < 140000 THEN
+        GRANT TEMPORARY ON DATABASE postgres TO {rewind};
+    END IF;
     PERFORM pg_drop_replication_slot(slot_name) FROM pg_replication_slots
         WHERE slot_name = {slot} AND restart_lsn IS NULL;
     IF NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {slot}) THEN

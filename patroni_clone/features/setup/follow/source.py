@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from typing import Any
 
@@ -13,12 +13,37 @@ from psycopg2.extensions import parse_dsn
 
 from ....domain.syncnames import parse_standby_names, standby_name
 from ....postgresql.copies.source_inventory import Login, column, current_settings, query
+from ....postgresql.server.connection import QueryError
 from ..plan import Plan, SetupError
 
 OLDEST_VERSION = 11
 """Earlier versions can neither show their pg_hba.conf to a client, nor let an ordinary role run pg_rewind."""
 _EXAMPLE = "for example: --follow 'host=10.0.0.9 user=postgres'"
 _RESTART = "and restart the source"
+# This omits what a base backup omits, and the files of relations. It opens no empty file, because a pipe would block.
+_UNREADABLE = """
+DO $$ DECLARE paths text[] := ARRAY(SELECT pg_ls_dir('.')); denied text[] := '{}'; n int := 1; file record; name text;
+BEGIN
+    WHILE n <= cardinality(paths) AND clock_timestamp() < now() + interval '20 s' LOOP
+        BEGIN
+            file := pg_stat_file(paths[n]);
+            IF file.isdir AND paths[n] !~ '^pg_(wal|dynshmem|notify|replslot|serial|snapshots|stat_tmp|subtrans)$' THEN
+                FOR name IN SELECT path FROM pg_ls_dir(paths[n]) entry, concat(paths[n], '/', entry) path
+                    WHERE path !~ '/pgsql_tmp|^pg_tblspc/[0-9]+/(?!PG_)|/[0-9]+/t?[0-9_.]+(fsm|vm|init)?$'
+                LOOP
+                    paths := paths || name;
+                END LOOP;
+            ELSIF NOT file.isdir AND file.size > 0 THEN
+                PERFORM pg_read_binary_file(paths[n], 0, 1);
+            END IF;
+        EXCEPTION WHEN insufficient_privilege THEN denied := denied || paths[n]; WHEN OTHERS THEN NULL;
+        END;
+        n := n + 1;
+    END LOOP;
+    PERFORM set_config('patroni.denied', denied::text, false);
+END $$;
+SELECT unnest(current_setting('patroni.denied')::text[]) ORDER BY 1 LIMIT 10
+"""
 
 
 def log_in(conninfo: str) -> dict[str, Any]:
@@ -87,6 +112,21 @@ def obstacles(login: Login, plan: Plan, slot: str) -> Iterator[str]:
         yield (
             f"synchronous_standby_names is '{settings['synchronous_standby_names']}', so commits could wait for a new "
             "member. List only the source's own standbys there, or give the members other names"
+        )
+
+
+def file_problems(login: Login, warn: Callable[[str], None], *, force: bool) -> Iterator[str]:
+    """Name the files at which a base backup would fail. `force` accepts them, because SQL cannot recognize a link."""
+    try:
+        paths = [] if force else column(login, _UNREADABLE)
+    except QueryError as error:
+        warn(f"The files in the source's data directory could not be checked: {error}")
+        return
+    if paths:
+        yield (
+            f"The source cannot read {', '.join(paths)} in its data directory, so a base backup would fail. Move them "
+            "elsewhere, or give them to its OS user. If they are behind symbolic links, which are not copied, "
+            "add --force"
         )
 
 

@@ -45,7 +45,7 @@ SELECT collprovider, max(pg_collation_actual_version(oid)) FROM pg_collation
 
 
 def check(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, warn: Callable[[str], None], *, force: bool) -> None:
-    """Raise SetupError with everything that an empty machine lacks. `force` accepts other collation versions."""
+    """Raise SetupError with everything that an empty machine lacks. `force` accepts the uncertain ones."""
     plan, follow = bundle.plan, bundle.plan.pending_follow
     if follow is None or not follow.system_identifier:
         return
@@ -66,6 +66,7 @@ def check(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, warn: Callabl
             }
             problems = [
                 *_source_problems(login, bundle, follow),
+                *source.file_problems(login, warn, force=force),
                 *storage_problems(login, Path(layout.data_dir), user),
                 *missing_software(login, local, configured),
                 *collation_problems(login, local, warn, force=force),

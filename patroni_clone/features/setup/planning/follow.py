@@ -75,7 +75,7 @@ def _examine(login: Login, plan: Plan, stored: Plan | None) -> _Move:
     settings = current_settings(login)
     version = source.major_version(settings)
     roles, slot = (stored.roles, stored.follow.slot) if stored and stored.follow else _unused_names(login, plan)
-    plan = replace(plan, roles=roles, version=version)
+    plan = replace(plan, roles=roles, version=version, clients=plan.clients or (stored.clients if stored else ()))
     obstacles = [*_address_obstacles(login, plan), *source.obstacles(login, plan, slot), *_missing_programs(plan)]
     if column(login, "SHOW is_superuser") != ["on"]:
         obstacles.append("The user of --follow is not a superuser. Name one, such as user=postgres")
@@ -98,6 +98,8 @@ def _examine(login: Login, plan: Plan, stored: Plan | None) -> _Move:
         raise SetupError("The setup directory was created for another source. Name a new one with --directory")
     plan = replace(plan, follow=follow)
     carried, omitted = parameters.divide(parameters.configured(login), plan)
+    if pending := parameters.pending(login):
+        omitted["changed in the source's files, but not in effect"] = pending
     return _Move(plan, settings, carried, omitted, access.read(login, plan), left_behind(login, slot))
 
 
@@ -179,9 +181,10 @@ def _show_carried(move: _Move, path: Path, *, kept: bool) -> None:
     _show("These rules of pg_hba are carried over into the same file", move.rules.pg_hba)
     for heading, rules in move.rules.notes.items():
         _show(heading, rules)
+    networks = ", ".join(("its own members", *move.plan.clients))
     click.echo(
-        f"Warning: the cluster also admits every role with TLS and a password from {', '.join(move.plan.clients)}. "
-        "--clients narrows that.\n"
+        f"The cluster also admits every role with its password from {networks}. To admit more clients, add rules to "
+        "that file, or run: patronictl setup add-clients NETWORK\n"
     )
 
 
@@ -209,7 +212,8 @@ def _write_scripts(move: _Move, directory: Path, conninfo: str) -> None:
     for name, text in scripts.render(plan.follow, move.settings["data_directory"], plan.roles, passwords).items():
         changes.file(directory / name, text)
     changes.make()
-    _show(f"First, add these lines at the top of the source's {move.settings['hba_file']}", access.for_source(plan))
+    rules = [*access.for_source(plan), *move.rules.guards]
+    _show(f"First, add these lines at the top of the source's {move.settings['hba_file']}", rules)
     _show(
         f"Then create the roles {', '.join(astuple(plan.roles))} and the slot there, and reload its configuration",
         [shlex.join(["psql", conninfo, "-f", str(directory / scripts.PREPARE)])],

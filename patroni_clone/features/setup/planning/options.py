@@ -49,13 +49,14 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
     if address is None and options.get("no_keepalived"):
         raise SetupError("--no-keepalived needs --virtual-ip")
     keepalived = not options.get("no_keepalived")
+    default_clients = [] if options.get("follow") else ["samenet"]  # The source determines who has access.
     return Plan(
         cluster=plans.check_name(options["cluster_name"], "cluster name"),
         members=members,
         witness=witnesses[0] if witnesses else None,
         dcs=dcs,
         failover_time=int(options["failover_time"] or FOR_NEW_CLUSTERS),
-        clients=tuple(map(plans.parse_clients, _words(options["clients"]) or ["samenet"])),
+        clients=tuple(map(plans.parse_clients, _words(options["clients"]) or default_clients)),
         alt_names=tuple(plans.parse_host(name, "--alt-name") for name in _words(options["alt_name"])),
         ports=Ports(*(options[f"{kind}port"] for kind in ("", "rest_", "raft_", "etcd_", "etcd_peer_"))),
         etcd_urls=tuple(map(plans.parse_etcd_url, _words(options["etcd_url"]))),
@@ -137,9 +138,8 @@ def ask(given: Mapping[str, Any]) -> dict[str, Any]:
             default="sync" if options.get("witness") and len(members) == 2 else "quorum-strict",
         )
     question = "Networks of the applications (samenet means those of the members)"
-    options["clients"] = options["clients"] or [
-        _ask(question, lambda text: [*map(plans.parse_clients, _words([text]))], "samenet")
-    ]
+    if not options["clients"] and not options.get("follow"):
+        options["clients"] = [_ask(question, lambda text: [*map(plans.parse_clients, _words([text]))], "samenet")]
     return options
 
 

@@ -125,7 +125,7 @@ def _show_inherited(plan: Plan, first: Plan, *, settings: bool) -> None:
     click.echo(
         f"{plan.cluster} becomes the second site of {first.cluster}:\n"
         f"    Replication within the site: {plan.replication}\n"
-        f"    Clients: {', '.join(plan.clients)}\n"
+        f"    Clients: {', '.join(plan.clients) or f'those of {validation.FILE}'}\n"
         f"    Backups while it has the primary: {backups}\n"
         f"    Copied parameters: {', '.join(name for name, _ in plan.follow.parameters) or 'none'}\n"
         f"    Copied {validation.FILE}: {'yes' if settings else 'no'}\n"

@@ -64,14 +64,20 @@ def test_an_unusable_source_changes_nothing(text: str, error: str) -> None:
     ("rule", "result", "note"),
     [
         ("hostssl shop shop 10.0.0.0/8 scram-sha-256", None, ""),
-        ("host all all 10.0.0.0 255.0.0.0 trust", None, "weak"),
+        ("host all shop 10.0.0.0 255.0.0.0 trust", None, "weak"),
         ('hostssl "a #b", c all all ldap ldapprefix="cn= "', None, "services of the machine"),
         ("host all all all reject", None, "add-clients"),
         ("hostssl all all all cert map=staff", ["hostssl all all all reject"], "ssl_ca_file"),
         ("hostssl all all all trust clientcert=verify-full", ["hostssl all all all reject"], "ssl_ca_file"),
         ("local all all peer", [], "own machine"),
         ("host all all ::1/128 trust", [], "own machine"),
-        ("host replication all all trust", [], ""),
+        ("hostssl replication barman 10.0.0.7/32 scram-sha-256", None, ""),
+        ("local replication all peer", [], "own machine"),
+        (
+            "host all all all trust",
+            ["host all patroni,replicator,rewind_user all scram-sha-256", "host all all all trust"],
+            "weak",
+        ),
         (access.for_source(PLAN)[0], [], ""),
     ],
 )
@@ -85,7 +91,8 @@ def test_parameters_that_would_harm_the_cluster_are_omitted() -> None:
     optional = {"synchronous_commit": "off", "work_mem": "1GB"}
     kept = {"timezone": "UTC", "log_line_prefix": "%m", "max_logical_replication_workers": "9"}
     harmful = dict.fromkeys(
-        ("archive_library", "restore_command", "hba_file", "fsync", "synchronous_standby_names"), ""
+        ("archive_library", "restore_command", "hba_file", "logging_collector", "fsync", "synchronous_standby_names"),
+        "",
     )
     assert parameters.divide(kept | optional | harmful, PLAN)[0] == kept
     assert parameters.divide(optional, replace(PLAN, replication="async", memory="off"))[0] == optional
