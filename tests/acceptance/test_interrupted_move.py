@@ -96,7 +96,7 @@ def test_one_side_accepts_writes_or_status_names_the_repair(move: Move, step: st
     needs_repair = f"patronictl {CANCEL}" in move.status()
     if needs_repair:
         move.new.ctl(*CANCEL.split())
-    assert "fence" not in move.new.stored("config").value.get("standby_cluster", {})
+    assert "fence" not in move.new.stored("config").value
     [primary] = move.new.wait(move.primaries, 60, "a primary")
     move.pg_ctl("restart")
     assert move.primaries() == [primary]

@@ -54,6 +54,7 @@ ON_EVERY_VERSION = {
         "test_xmin_of_a_slot_nobody_uses_here",
     },
     "test_slots_logical": {"test_client_goes_on_after_a_failover"},
+    "test_source_fence": {"test_a_source_starts_read_only_until_its_fence_is_removed"},
     "test_standby_leader": {
         "test_the_segment_of_the_shutdown_checkpoint_is_archived",
         "test_a_standby_becomes_standby_leader_of_a_remote_server_in_place",

@@ -134,7 +134,9 @@ def test_giving_up_leaves_the_source_as_it_was(source: Source) -> None:
     assert source.sql(STATE) == prepared != before
     assert files() == written
 
+    (source.data / "standby.signal").touch()
     source.script("release")
+    assert not (source.data / "standby.signal").exists()
     source.script("release")
     assert source.sql(STATE) == before
 
@@ -142,6 +144,11 @@ def test_giving_up_leaves_the_source_as_it_was(source: Source) -> None:
     assert "Another role is named rewind_user" in source.script("prepare", 3)
     source.script("release")
     assert source.sql(STATE) == taken
+
+    (source.data / "standby.signal").touch()
+    source.restart()
+    assert "never promoted" in source.script("release", 3)
+    assert (source.data / "standby.signal").exists()
 
 
 def test_all_obstacles_are_reported_at_once(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -51,6 +51,7 @@ class MovedCluster(Cluster):
         self.prepare_source(self.plan_move(dcs, OPTIONS))
         self.follow(PAGE, "3. Copy the data")
         self.complete_move()
+        self.source.run("sync --file-system /")
         self._point_application_at(VIRTUAL_IP)
 
     def start_source(self) -> None:
@@ -82,14 +83,22 @@ class MovedCluster(Cluster):
         self.source.run(f"cat - {HBA_FILE} >/root/rules; cp /root/rules {HBA_FILE}", stdin="\n".join([*rules, ""]))
         self.follow(PAGE, "2. Prepare the source", "10.0.0.9", self.source.address)
 
-    def complete_move(self) -> None:
-        """Promote the cluster, and print how long the writes have stopped."""
+    def begin_promotion(self) -> None:
+        """Run the command in the unit `promotion`, until it waits for the shutdown."""
         self.note(self.wait_for("patronictl status"))
-        promote, stop = blocks(PAGE, "4. Complete the move")
-        self.home.run(f"systemd-run sh -c '{promote} >/root/promotion 2>&1; echo $? >/root/promoted'")
+        promote = blocks(PAGE, "4. Complete the move")[0]
+        self.home.run("rm -f /root/promotion /root/promoted")
+        self.home.run(
+            f"systemd-run --collect -u promotion sh -c '{promote} >/root/promotion 2>&1; echo $? >/root/promoted'"
+        )
         self.home.wait_for("cat /root/promotion; test -e /root/promoted || grep -q 'Ctrl-C cancels' /root/promotion")
         self.home.run("cat /root/promotion; test ! -e /root/promoted")
-        self._point_application_at(",".join(member.address for member in self.members.values()))
+
+    def complete_move(self, stop: str = "") -> None:
+        """Promote the cluster, and print how long the writes have stopped. `stop` replaces the manual's command."""
+        self.begin_promotion()
+        stop = stop or blocks(PAGE, "4. Complete the move")[1]
+        self._point_application_at(",".join(machine.address for machine in (self.source, *self.members.values())))
         begun, ended = map(float, self.source.run(f"date +%s.%N; {stop} 2>/dev/null; date +%s.%N").split())
         self.application.await_commits()
         self.home.wait_for("test -s /root/promoted")
@@ -97,14 +106,31 @@ class MovedCluster(Cluster):
         times = [row.acknowledged for row in self.application.ledger.rows() if row.acknowledged]
         pause = max(later - earlier for earlier, later in itertools.pairwise(times) if later > begun)
         self.note(
-            f"Writes stopped for {pause:.1f} s. The source's shutdown took {self._shutdown_seconds():.1f} s, and the "
-            f"whole systemctl command {ended - begun:.1f} s."
+            f"Writes stopped for {pause:.1f} s. The source's shutdown took {self._shutdown_seconds(begun):.1f} s, "
+            f"and the whole systemctl command {ended - begun:.1f} s."
         )
-        self.source.run("sync --file-system /")
 
-    def _shutdown_seconds(self) -> float:
+    def move_back(self) -> None:
+        """Make the fenced source follow the cluster, and return the writes to it."""
+        start, configure, restart = blocks(PAGE, "Make the source follow")
+        rule = "hostssl replication replicator 10.0.0.9/32 scram-sha-256"
+        self.home.run(f"sed -i '/^  pg_hba:/a\\  - {rule}' patroni-setup/settings.yml")
+        password = self.home.run("cat patroni-setup/secrets/replication")
+        self.source.write("/var/lib/postgresql/.pgpass", f"*:*:*:replicator:{password}\n", "postgres:postgres", "600")
+        self.source.run(start)
+        self.note(output := self.home.run(configure, 900))
+        assert "ERROR" not in output
+        self.source.run(restart)
+        self.source.wait_for(f"{self.psql()} -c 'SELECT status FROM pg_stat_wal_receiver' | grep streaming")
+        self.note(self.wait_for("patronictl status"))
+        assert "Warning" not in self.run("\n".join(blocks(PAGE, "Return the writes")), "y\n")
+        self.application.await_commits()
+
+    def _shutdown_seconds(self, since: float) -> float:
         """Return the time between systemd's messages that it is stopping the server, and that it has stopped it."""
-        lines = self.source.run("journalctl -q -o short-unix -u 'postgresql@*' JOB_TYPE=stop").splitlines()
+        lines = self.source.run(
+            f"journalctl -q -S @{int(since)} -o short-unix -u 'postgresql@*' JOB_TYPE=stop"
+        ).splitlines()
         return float(lines[-1].split()[0]) - float(lines[0].split()[0])
 
     def assert_independent(self) -> None:

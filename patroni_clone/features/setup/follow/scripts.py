@@ -26,6 +26,8 @@ DO $script$ BEGIN
     IF (SELECT system_identifier::text FROM pg_control_system()) <> {identifier}
         OR current_setting('data_directory') <> {data_directory} THEN
         RAISE 'This server is not the source. Connect to %.', {host};
+    ELSIF pg_is_in_recovery() THEN
+        RAISE 'The source is read-only. If the cluster was never promoted, run pg_ctl promote, and repeat the command.';
     END IF;
 {body}
 END $script$;
@@ -64,6 +66,10 @@ _CREATE_SLOT = """\
 _DROP_SLOT = """\
     IF EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {slot} AND active) THEN
         RAISE 'The new cluster still follows this server. Stop its members, and repeat the command.';
+    END IF;
+    -- The fence of an interrupted promotion would make this server read-only at its next start.
+    IF EXISTS (SELECT FROM pg_ls_dir('.') AS name WHERE name IN ('standby.signal', 'recovery.conf')) THEN
+        COPY (SELECT WHERE false) TO PROGRAM 'rm -f standby.signal recovery.conf && sync .';
     END IF;
     PERFORM pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {slot};"""
 
