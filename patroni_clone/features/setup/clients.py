@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from functools import partial
 from pathlib import Path
 
 import click
@@ -67,6 +68,33 @@ listen replicas
     default-server inter 1s fall 2 rise 1 on-marked-down shutdown-sessions
 {servers}
 """
+_POOLED_PORT = 5002
+_HAPROXY_POOLERS = """
+# Port {port} routes to the pooler on the primary's machine.
+# There is no shutdown-sessions, because the clients of a pooler stay connected during a switchover.
+listen pooler
+    bind *:{port}
+    use_backend any_pooler if {{ nbsrv(pooler) eq 0 }}
+{primary}
+
+# While there is no primary, or its pooler is down, logins go to the pooler of a member that can read the DCS.
+backend any_pooler
+{others}
+"""
+_POOLER_BACKEND = """\
+    balance first
+    option redispatch 1
+    option srvtcpka
+    srvtcpka-idle 1s
+    srvtcpka-intvl 1s
+    option httpchk
+    http-check connect default
+    http-check send meth GET uri {uri}
+    http-check expect status 200
+    http-check connect port {port} linger
+    default-server inter 1s fastinter 100ms fall {fall} rise 1 tcp-ut {timeout}ms
+    default-server observe layer4 error-limit 1 on-error fastinter
+{servers}"""
 
 
 def _timing(plan: Plan) -> Timing:
@@ -75,17 +103,27 @@ def _timing(plan: Plan) -> Timing:
 
 def haproxy(plan: Plan) -> str:
     ca = f"/etc/haproxy/{plan.cluster}-ca.pem"
-    servers = [
-        f"default-server check-ssl verify required ca-file {ca}",
-        *(f"server {m.name} {m.ip}:{plan.ports.postgresql} check port {plan.ports.rest}" for m in plan.members),
-    ]
-    return _HAPROXY.format(
+    text = _HAPROXY.format(
         cluster=plan.cluster,
         ca=ca,
         seconds=plan.failover_time,
         check=client_timeouts.haproxy_check(_timing(plan)),
-        servers="\n".join(f"    {line}" for line in servers),
+        servers=_servers(plan, ca, plan.ports.postgresql),
     )
+    if plan.pooler is None:
+        return text
+    port, timeout = plan.pooler.port, client_timeouts.libpq(_timing(plan))["tcp_user_timeout"]
+    backend = partial(_POOLER_BACKEND.format, port=port, timeout=timeout, servers=_servers(plan, ca, port))
+    primary, others = backend(uri="/primary", fall=4), backend(uri="/cluster", fall=2)
+    return text + _HAPROXY_POOLERS.format(port=_POOLED_PORT, primary=primary, others=others)
+
+
+def _servers(plan: Plan, ca: str, port: int) -> str:
+    lines = [
+        f"default-server check-ssl verify required ca-file {ca}",
+        *(f"server {m.name} {m.ip}:{port} check port {plan.ports.rest}" for m in plan.members),
+    ]
+    return "\n".join(f"    {line}" for line in lines)
 
 
 def password_file(secret: str, superuser: str = SUPERUSER) -> str:
@@ -126,7 +164,10 @@ def show_pooler(plan: Plan, ca: Path) -> None:
         "connect_timeout": 10,  # A login waits during a switchover.
     }
     click.echo(
-        "\nEach member needs PgBouncer. Applications reach the pooler with their dbname, user and password at:\n\n"
+        "\nEach member needs PgBouncer. Run HAProxy with the new haproxy.cfg on each application's machine.\n"
+        "Applications then reach a working pooler with their dbname, user and password at:\n\n"
+        f"    {public_conninfo({**parameters, 'host': 'localhost', 'port': _POOLED_PORT})}\n\n"
+        "This address needs no HAProxy, but logins are slow or fail while the first machine has a fault:\n\n"
         f"    {public_conninfo(parameters)}\n\n"
         "Each transaction may get another server connection, so these need PostgreSQL's own port: SET without LOCAL,\n"
         "LISTEN, PREPARE, WITH HOLD cursors, session-level advisory locks, temporary tables that outlast a\n"

@@ -58,3 +58,13 @@ def test_the_operators_list_of_poolers_is_not_replaced() -> None:
     CONFIG.write_text(CONFIG.read_text() + "poolers: {list: [{name: own, conn: port=6432}]}\n")
     with pytest.raises(SetupError, match=r"patroni\.yml has your own poolers\.list"):
         member._check_own_entries(read("db1"), record)
+
+
+def test_haproxy_serves_the_first_printed_address_only_while_there_is_a_pooler() -> None:
+    run(*CREATE)
+    printed, file = run("set-pooler", "--pooler-port", "7432").output, Path("patroni-setup/haproxy.cfg")
+    assert printed.index("host=localhost port=5002") < printed.index("port=7432")
+    assert "bind *:5002" in file.read_text()
+    assert "http-check connect port 7432" in file.read_text()
+    run("remove-pooler")
+    assert "5002" not in file.read_text()
