@@ -13,7 +13,6 @@ import psutil
 from ...domain.timing import Deadline
 from ...loop.log import logged
 from ...postgresql.server.connection import Connection, QueryError
-from ...system.files import replace_file
 from ...system.log_once import LogOnce
 from ...system.threads import Thread, try_start_thread
 from .access_rules import Rule, as_network, translate
@@ -22,6 +21,7 @@ from .fallback import Fallback
 from .pgbouncer import APPLICATION, Console
 from .probe import Address, member_addresses
 from .settings import Pooler
+from .target import rewrite
 
 _INTERVAL_SECONDS = _QUERY_SECONDS = 5.0
 _RULES = "SELECT type, database, user_name, address, netmask, auth_method, options FROM pg_catalog.pg_hba_file_rules"
@@ -96,7 +96,7 @@ class AccessFiles:
         with suppress(FileNotFoundError):
             present = Path(pooler.hba_file).read_bytes()
         if present != content:
-            replace_file(pooler.hba_file, content, mode=0o640)
+            rewrite(pooler.hba_file, content, 0o640)
             self._loaded.pop(pooler, None)
         if self._loaded.get(pooler) != content and not self._fallback.holds_target:
             with closing(Console(pooler, self._context.settings().passfile)) as console:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import stat
@@ -53,5 +54,22 @@ def write(target: Target, primary: Address) -> bool:
         return False
     content, file = _content(target, primary), os.path.realpath(target.file)
     mode = stat.S_IMODE(os.stat(target.template).st_mode)
-    replace_file(file, content, mode=mode)
+    rewrite(file, content, mode)
     return True
+
+
+def rewrite(path: str, content: bytes, mode: int) -> None:
+    """Replace a file of PgBouncer. On a full disk, overwrite it instead, which needs no new block. Raises OSError."""
+    try:
+        replace_file(path, content, mode=mode)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not os.path.exists(path):
+            raise
+        with open(path, "r+b", buffering=0) as file:
+            size = os.fstat(file.fileno()).st_size
+            try:
+                os.posix_fallocate(file.fileno(), 0, len(content))  # Otherwise only a part might be written.
+                file.write(content.ljust(size, b"\n"))
+                size = len(content)
+            finally:
+                file.truncate(size)
