@@ -541,7 +541,7 @@ def promote_cluster(
 ) -> None:
     from .features.swap.after_shutdown import command
 
-    accepted = [option.removeprefix("accept_") for option, given in accept.items() if given]
+    accepted = [option.removeprefix("accept_").replace("_", "-") for option, given in accept.items() if given]
     if cancel:
         command.cancel(session, cluster_name)
     elif after_shutdown or grace or accepted:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from msgspec import ValidationError, convert
+from msgspec.structs import astuple
 
 from ..domain.diagnosis import WITHOUT_STANDBY, CheckResult, Effect, Topic
+from ..domain.values import mapping_at
+from ..postgresql.copies import sort_order
 from ..postgresql.health import collations
 from ..postgresql.server.connection import Connection, QueryError, Unreachable
-from .logins import SECONDS
+from .logins import SECONDS, Logins
 
 _EXPIRED_ROLES = """
 WITH logins AS (SELECT oid, rolname, rolvaliduntil, rolpassword IS NOT NULL AND rolvaliduntil < now() AS expired
@@ -32,6 +38,14 @@ _COLLATION = Topic("collations").warning(
     "miss rows",
     "Give all members the same C library and ICU. Then run REINDEX DATABASE and ALTER DATABASE ... REFRESH COLLATION "
     "VERSION in each database that is still reported",
+)
+_OUTDATED_INDEXES = Topic("collations").error(
+    "pending_reindex",
+    Effect.NONE,
+    "database {subject} has indexes in the sort order of the former source ({count} left), so queries can miss rows",
+    "Run REINDEX DATABASE there. If that does not end this report, remove pending_reindex from the dynamic "
+    "configuration",
+    latent=True,
 )
 _AT_LIMIT = """
 WITH clients AS (SELECT datid, usesysid FROM pg_catalog.pg_stat_activity
@@ -79,3 +93,20 @@ def find_changed_collations(session: Connection) -> Iterator[CheckResult]:
         names = [row[0] for row in rows if row[1:] == rows[0][1:]]
         databases = ", ".join(names[:_SHOWN]) + " and others" * (len(names) > _SHOWN)
         yield _COLLATION(databases=databases, recorded=rows[0][1], actual=rows[0][2])
+
+
+def find_outdated_indexes(logins: Logins, dynamic: Mapping[str, Any]) -> Iterator[CheckResult]:
+    """Report the databases that still need REINDEX after a move with another sort order. Raises QueryError."""
+    if not (pending := mapping_at(dynamic, sort_order.PENDING_REINDEX)):
+        return
+    with logins.session() as session:
+        databases = session.query(sort_order.DATABASES, timeout=SECONDS)
+    for oid, name in databases:
+        try:
+            outdated = convert(pending[oid], sort_order.Outdated)
+        except (KeyError, ValidationError):
+            continue
+        with logins.session(logins.runtime.conn_kwargs() | {"dbname": name}) as session:
+            [(count,)] = session.query(sort_order.COUNT_OUTDATED, astuple(outdated), timeout=SECONDS)
+        if count:
+            yield _OUTDATED_INDEXES(subject=name, count=count)

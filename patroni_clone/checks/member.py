@@ -141,5 +141,6 @@ def examine_configuration(
         if status.server.primary:
             results += catalogs.find_expired_roles(session, own_roles)
             results += catalogs.find_reached_limits(session)
+            results += catalogs.find_outdated_indexes(logins, status.dynamic.data)
     results += client_programs.find_older_pg_dump(logins.runtime.known_major, config.port)
     return Inspection(findings=tuple(map(encode_finding, results)), fingerprint=fingerprint)

@@ -18,6 +18,7 @@ promote_options = combined(
         "otherwise 1.5). Implies --after-shutdown.",
     ),
     flag("--accept-standbys", help="Proceed although other standbys stream from the source. Implies --after-shutdown."),
+    flag("--accept-sort-order", help="Proceed although the source sorts text differently. Implies --after-shutdown."),
     flag("--cancel", help="Remove the fence that --after-shutdown has left, so that the source accepts writes."),
 )
 swap_options = combined(

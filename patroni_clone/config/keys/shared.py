@@ -110,10 +110,13 @@ _BACKUP = (
 
 _FORMER_SOURCE = Key("former_source", "mapping", None, "the server that `promote-cluster --after-shutdown` has "
     "replaced, and the time until which the leader watches it", "dynamic", open=True, privileged=True)  # fmt: skip
+_PENDING_REINDEX = Key("pending_reindex", "mapping", None, "set by `promote-cluster --accept-sort-order`: the "
+    "indexes that `status` reports until they are rebuilt", "dynamic", open=True, privileged=False)  # fmt: skip
 
 KEYS = (
     *chain.from_iterable((key, *_INSIDE.get(key.path, ())) for key in dynamic.KEYS),
     *_POOLERS,
     *_BACKUP,
     _FORMER_SOURCE,
+    _PENDING_REINDEX,
 )

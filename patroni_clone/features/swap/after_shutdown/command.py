@@ -18,6 +18,7 @@ from ....cli.session import Session, StoreUnreachable
 from ....domain.cluster import ClusterConfig, Member
 from ....domain.dynamic import Dynamic
 from ....domain.timing import Deadline
+from ....postgresql.copies.sort_order import PENDING_REINDEX
 from ..handshake import Section
 from ..rules import WalEnd, missing_wal
 from ..side import Side
@@ -53,6 +54,8 @@ def run(session: Session, name: str | None, grace: float | None, accepted: Colle
     promotion = _Promotion(side, leader, section)
     try:
         link = promotion.check(accepted)
+        if link.pending_reindex:
+            _record_pending_reindex(side, link)
         with _on_signals(signal.default_int_handler):
             try:
                 promotion.fence(link.no_fence)
@@ -67,10 +70,21 @@ def run(session: Session, name: str | None, grace: float | None, accepted: Colle
         raise click.ClickException(f"{error}.\n{_REMEDY}") from None
     with notice_on_interrupt(_MAY_HAVE_BEGUN):
         standby.wait_for_promotion(side.store, leader.name)
+    if link.pending_reindex:
+        click.echo("Before any application connects, run REINDEX DATABASE wherever patronictl status asks for it.")
     click.echo(
         f"Send the applications to this cluster. For {_WATCHED_DAYS} days, patronictl status reports an error if the "
         "source runs as a primary again."
     )
+
+
+def _record_pending_reindex(side: Side, link: Link) -> None:
+    """Record the accepted sort order at once, so that it is reported even if another command promotes the cluster."""
+    written = False
+    while not written:
+        config = side.read_config()
+        written = side.write_config({**config.data, PENDING_REINDEX: link.pending_reindex}, config.revision)
+    click.echo("Keep the applications away from the promoted cluster until you have run REINDEX DATABASE there.")
 
 
 def cancel(session: Session, name: str | None) -> None:
@@ -188,7 +202,7 @@ class _Promotion:
         if self._may_have_begun:
             return _MAY_HAVE_BEGUN
         if not self._order:
-            return "The cluster was not promoted, and nothing was changed."
+            return "The cluster was not promoted, and nothing was changed on the source."
         try:
             removed = orders.remove_fence(self._side, self._order, orders.new("remove"))
         except (rules.Unsafe, click.ClickException) as error:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
@@ -40,3 +40,5 @@ class Link(Struct, frozen=True):
     """The obstacles that the operator can accept, each under the NAME of its option `--accept-NAME`."""
     no_fence: str = "the leader runs an earlier release. Install the current patroni_clone there"
     """Why the source cannot be fenced, or an empty string. Only the initial checks set it."""
+    pending_reindex: dict[str, Any] = {}
+    """The section for the dynamic configuration if the operator accepts another sort order."""

@@ -10,6 +10,7 @@ from contextlib import closing
 from ....domain.model import Upstream
 from ....domain.syncnames import standby_name
 from ....domain.values import format_lsn, parse_lsn
+from ....postgresql.copies import sort_order
 from ....postgresql.copies.source_inventory import Login, left_behind, query
 from ....postgresql.copies.source_sessions import address, open_session
 from ....postgresql.server import controldata
@@ -125,7 +126,16 @@ def check(server: ServerRuntime, source: Upstream) -> Link:
     except QueryError as error:
         no_fence = f"the attempt as {settings.superuser.username} has failed: {error}"
     notes = tuple(_left_behind(login, source, settings))
-    return Link(found, received, replayed, False, tuple(obstacles), notes, risks, no_fence)
+    sorting = sort_order.compare(login, server.conn_kwargs())
+    if sorting.error:
+        notes += (f"Possibly the sort order of text, which could not be compared: {sorting.error}",)
+    if sorting.differences:
+        risks["sort-order"] = (
+            f"The source and {settings.name} sort text differently in these collations: "
+            f"{', '.join(sorting.differences)}. Indexes would miss rows and accept duplicates until you run REINDEX. "
+            "Give the members the source's C library and ICU"
+        )
+    return Link(found, received, replayed, False, tuple(obstacles), notes, risks, no_fence, sorting.outdated)
 
 
 def superuser_login(source: Upstream, settings: PgSettings) -> Login:
