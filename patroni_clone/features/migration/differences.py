@@ -471,6 +471,7 @@ DIFFERENCES = (
     ),
     Difference("`no_params: false`", "A replica method does not get the argument --no_params=False."),
     Difference("itself archives WAL", "The daemon runs archive_command in the data directory.", _archives),
+    Difference("first base backup", "The base backup that creates a standby cluster uses its slot.", _standby_cluster),
     Difference(
         "names no methods",
         "If pg_basebackup fails and standby_cluster names no methods, postgresql.create_replica_methods is tried.",
