@@ -23,7 +23,7 @@ from ..rules.replication import slot_copies
 from . import replay_progress, sites
 from .explain import show_dry_run
 from .members import dynamic, timestamp, trouble
-from .selection import check_group, confirm, example_time, parse_schedule
+from .selection import check_group, confirm, example_time, parse_schedule, warn_of_clones
 from .session import REQUEST_SECONDS, ApiError, Session, Store, explain_denial, with_group
 
 logger = logging.getLogger(__name__)
@@ -96,6 +96,7 @@ def run(
             _warn_if_unhealthy(cluster, candidate)
         possible = show_dry_run(dcs, action, leader, candidate, site, replay_wait)
         _warn_of_lost_slots(session, cluster, candidate, site, err=False)
+        warn_of_clones(cluster, cluster.leader_name, err=False)
         sys.exit(0 if possible else 1)
     click.echo("Current cluster topology")
     groups = dcs.read_all()
@@ -119,6 +120,7 @@ def run(
         if not force:
             _confirm_asynchronous(cluster, plan)
     _warn_of_lost_slots(session, cluster, plan.candidate, plan.site, err=True)
+    warn_of_clones(cluster, cluster.leader_name)
     _confirm(dcs, cluster, plan, force)
     if _send_request(dcs, cluster, plan):
         dcs.show_outcome()

@@ -21,7 +21,16 @@ from ..rules.failover import readiness
 from ..system.httpclient import Response
 from .members import dynamic, scheduled_restart, timestamp
 from .progress import Progress, notice_on_interrupt
-from .selection import Target, check_version, choose_targets, confirm, confirm_members, example_time, parse_schedule
+from .selection import (
+    Target,
+    check_version,
+    choose_targets,
+    confirm,
+    confirm_members,
+    example_time,
+    parse_schedule,
+    warn_of_clones,
+)
 from .session import RESTART_SECONDS, ApiError, Session, Store, explain_denial, loop_seconds
 
 logger = logging.getLogger(__name__)
@@ -88,6 +97,8 @@ def restart(
             return
     if any_one:
         chosen = [random.choice(chosen)]
+    for target in chosen:
+        warn_of_clones(target.cluster, target.name)
     _confirm_restart(chosen, when, pending, force)
     if version is None and not force:
         question = "Restart if the PostgreSQL version is less than provided (e.g. 9.5.2) "

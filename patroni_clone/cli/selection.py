@@ -99,6 +99,15 @@ def reachable_members(groups: Groups, role: str | None, name: str | None) -> lis
     return []
 
 
+def warn_of_clones(cluster: Cluster, stopped: str | None, *, err: bool = True) -> None:
+    """Warn that a stop of this member's server aborts the base backups that it may be serving."""
+    source = cluster.member(stopped)
+    if source is None or not (stopped == cluster.leader_name or source.tags.clonefrom):
+        return
+    for name in (m.name for m in cluster.members if m.state == "creating replica" and m.name != stopped):
+        click.echo(f"Warning: {name} is being cloned. If it copies from {stopped}, it will have to start over", err=err)
+
+
 def confirm_members(action: str, members: Sequence[Member | Target], force: bool) -> None:
     """Ask for confirmation of an action on the members. `action` is a verb."""
     shown = ", ".join(m.name for m in members)

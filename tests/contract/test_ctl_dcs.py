@@ -209,6 +209,21 @@ def test_failover_to_a_member_that_cannot_be_promoted_is_warned_of(batman: Clust
     assert "Warning" not in batman.run("failover", "--candidate", "n1", typed="n\n", code=1)
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        "switchover --leader n0 --candidate n1 --scheduled now",
+        "failover --candidate n1",
+        "restart {} n0 --scheduled now",
+    ],
+)
+def test_a_stop_of_the_leader_warns_of_a_running_clone(batman: Cluster3, command: str) -> None:
+    command = command.format(batman.name)
+    assert "Warning" not in batman.run(*command.split(), typed="n\n", code=1)
+    batman.publish("n2", state="creating replica")
+    assert "Warning: n2 is being cloned. If it copies from n0," in batman.run(*command.split(), typed="n\n", code=1)
+
+
 def test_failover_falls_back_to_the_dcs(batman: Cluster3) -> None:
     batman.unreachable("n0")
     out = batman.run("failover", "--candidate", "n1", "--force")
