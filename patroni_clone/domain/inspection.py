@@ -165,6 +165,7 @@ class DcsServer(Struct, frozen=True):
     disconnected: tuple[str, ...] | None = None
     """The running servers to which this one has no connection. It is None if the server does not report them."""
     learner: bool = False
+    never_compacted: bool = False
 
 
 class Finding(Struct, frozen=True):

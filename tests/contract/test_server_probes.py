@@ -42,6 +42,15 @@ def test_expiry_is_read_from_etcd_and_from_the_files(tmp_path: Path) -> None:
     assert server.certificate_expires == ends["etcd3.cert"] > time.time()
 
 
+def test_a_server_reports_whether_it_was_ever_compacted(tmp_path: Path) -> None:
+    with EtcdCluster(tmp_path, 1) as etcd:
+        servers = Servers(EtcdSettings.parse({"hosts": etcd.hosts}), 60)
+        etcdctl(etcd.servers[0], "put", "key", "value")
+        assert probe_servers(servers, 60)[0].never_compacted
+        etcdctl(etcd.servers[0], "compact", "2")
+        assert not probe_servers(servers, 60)[0].never_compacted
+
+
 def test_an_alarm_is_reported_until_it_is_disarmed(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path, 1, ["--quota-backend-bytes=100000"]) as etcd:
         servers = Servers(EtcdSettings.parse({"hosts": etcd.hosts}), 60)

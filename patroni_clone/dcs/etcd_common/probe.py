@@ -104,6 +104,7 @@ def _probe(endpoint: Endpoint, settings: EtcdSettings, seconds: float) -> _Answe
     size, quota = _value(metrics, "mvcc_db_total_size_in_bytes"), _value(metrics, "server_quota_backend_bytes")
     learner = bool(_value(metrics, "server_is_learner"))
     server = DcsServer(endpoint.address, error, tuple(sorted(hosts)), size, quota, expires, learner=learner)
+    server = replace(server, never_compacted="\netcd_debugging_mvcc_compact_revision -1\n" in metrics)
     peers = frozenset(re.findall(r'\netcd_network_active_peers\S+Remote="(\w+)"} [1-9]', metrics))
     return _Answer(identity[1], server, peers) if identity else _Answer(endpoint.address, server)
 

@@ -17,6 +17,7 @@ from .situation import Situation
 
 _CERTIFICATE_SECONDS = 14 * 86400
 _QUOTA_SHARE = 0.8
+_UNCOMPACTED_SHARE = 0.25
 _RELOAD = "and run: patronictl reload CLUSTER"
 RENEW = f"In a cluster from patronictl setup, use patronictl setup renew. Otherwise replace the file, {_RELOAD}"
 
@@ -105,6 +106,12 @@ _DCS_QUOTA = Topic("store").warning(
     "Compact and defragment etcd, and set its auto-compaction-retention. A full etcd refuses writes",
     degrades=True,
 )
+_DCS_NOT_COMPACTED = Topic("store").warning(
+    "dcs_not_compacted",
+    Effect.NONE,
+    "the DCS server {subject} has never been compacted, and uses {percent}% of its quota",
+    "Set etcd's auto-compaction-retention, for example to 1h. A full etcd refuses writes",
+)
 
 
 def spare_servers(servers: Sequence[DcsServer]) -> int:
@@ -145,6 +152,8 @@ def dcs_servers(facts: Sequence[MemberFacts], down: Set[str] = frozenset()) -> I
         size, quota = max((server.size, server.quota) for _, server in seen)
         if quota and size >= _QUOTA_SHARE * quota:
             yield _DCS_QUOTA(subject=address, percent=size * 100 // quota, quota=format_size(quota))
+        elif quota and size >= _UNCOMPACTED_SHARE * quota and any(server.never_compacted for _, server in seen):
+            yield _DCS_NOT_COMPACTED(subject=address, percent=size * 100 // quota)
 
 
 _UNFENCED = Topic("watchdog").warning(

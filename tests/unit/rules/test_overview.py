@@ -127,6 +127,12 @@ def test_state_and_reason(result: Overview, state: str, reason: str) -> None:
         assert troubleshooting_section(problem.message), f"the manual does not explain: {problem.message}"
 
 
+@pytest.mark.parametrize(("size", "never", "warns"), [(25, True, True), (24, True, False), (25, False, False)])
+def test_a_growing_etcd_without_compaction_is_reported_early(size: int, never: bool, warns: bool) -> None:
+    result = found_on_primary(dcs_servers=(DcsServer("a", size=size, quota=100, never_compacted=never),))
+    assert (result.state, "has never been compacted" in str(result)) == ("healthy", warns)
+
+
 def test_member_rows() -> None:
     cluster = view(NAMES[:2], SYNC, sync=SyncState("db1", ("db2",)))
     assert [(m.name, m.role, m.state, m.ok, m.lag) for m in seen(cluster, db2=standby(3, 4)).members] == [

@@ -49,8 +49,9 @@ def kept_pair(bundle: Bundle, layout: Layout) -> str:
 
 
 def _changes_cas(bundle: Bundle, layout: Layout) -> bool:
+    """An extended CA counts too, because etcd would refuse all clients when its own copy expires."""
     installed = read_text(layout.ca)
-    old, new = ({*map(certificates.ca_identity, certificates.split(text))} for text in (installed or "", bundle.ca))
+    old, new = (set(certificates.split(text)) for text in (installed or "", bundle.ca))
     return bundle.plan.runs_etcd(bundle.member) and installed is not None and old != new
 
 

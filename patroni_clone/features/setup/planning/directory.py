@@ -95,6 +95,11 @@ def create(
 def _show_first_steps(directory: Path, plan: Plan) -> None:
     show_next_steps(directory, plan)
     two_members.show_advice(plan, exists=False)
+    if plan.dcs == "etcd":
+        click.echo(
+            "\nWarning: etcd keeps all old values by default, so the members can fill its quota within weeks. Check "
+            "that each etcd server has a setting such as auto-compaction-retention: 1h."
+        )
     if any(url.startswith("http:") for url in plan.etcd_urls):
         click.echo("\nWarning: the traffic to etcd will not be encrypted, because --etcd-url uses http.")
     if not plan.version and (not plan.bin_dir or "{version}" in plan.bin_dir):
@@ -278,8 +283,11 @@ def renew(directory: Path, *, days: int, dry_run: bool) -> None:
             "The members get certificates from the new CA with patronictl setup apply, or by hand with: "
             "patronictl setup continue"
         )
+    ca, order = read_text(directory / _CA), "The order does not matter, and nothing is restarted."
     if publish(directory, plan, plan, days, dry_run=dry_run, renewal=True):
-        show_next_steps(directory, plan, "The order does not matter, and nothing is restarted.")
+        if plan.dcs == "new-etcd" and read_text(directory / _CA) != ca:
+            order = "Install one bundle at a time, because each etcd server is restarted to load the extended CA."
+        show_next_steps(directory, plan, order)
 
 
 def read_plan(directory: Path) -> Plan | None:
@@ -427,10 +435,9 @@ def _ca(
     if ca is not None and renewal:
         end = certificates.validity(ca)[1]
         if end < datetime.now(UTC) + timedelta(days=days) + _CA_RESERVE:
-            restart = " and restart the etcd servers one at a time" if plan.dcs == "new-etcd" else ""
             click.echo(
                 f"The CA certificate expires on {end:%Y-%m-%d}, so it is extended too. Before that day, give the new "
-                f"{directory / _CA} to your applications and to HAProxy{restart}.\n"
+                f"{directory / _CA} to your applications and to HAProxy.\n"
             )
             own = ""
     ca = own or certificates.issue_ca(plan.cluster, key, len(plan.former_cas))

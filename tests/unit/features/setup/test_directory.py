@@ -21,9 +21,10 @@ from msgspec.structs import replace
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.python310 import UTC
 from patroni_clone.features.setup import bundle, certificates, configuration
+from patroni_clone.features.setup.installing import trust
 from patroni_clone.features.setup.plan import SetupError
 from tests.support.book import TOP
-from tests.support.setup_directory import CREATE, DIRECTORY, MEMBERS, files, read, run, secrets
+from tests.support.setup_directory import CREATE, DIRECTORY, MEMBERS, files, install_files, read, run, secrets
 
 
 @pytest.fixture(autouse=True)
@@ -129,6 +130,22 @@ def test_a_renewal_keeps_the_keys_and_the_ca() -> None:
     run("renew")
     assert (secrets(), read("db1").ca) == (before, ca)
     assert certificates.validity(read("db1").certificate)[1] > datetime.now(UTC) + timedelta(days=700)
+
+
+def test_only_an_extended_ca_makes_an_installation_restart_etcd(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "CA_DAYS", 2000)
+        run(*CREATE, "--dcs", "new-etcd")
+    record = install_files()
+    for days, restarts in (("365", False), ("3000", True)):
+        output = run("renew", "--days", days).output
+        record = install_files(before=record)
+        assert trust.awaits_etcd_restart(record.layout) == restarts
+        assert ("nothing is restarted" in output) != restarts
+
+
+def test_an_existing_etcd_is_said_to_need_compaction() -> None:
+    assert "auto-compaction-retention" in run(*CREATE, "--etcd-url", "https://127.0.0.1:1").output
 
 
 def test_a_renewal_extends_a_ca_that_would_expire(monkeypatch: pytest.MonkeyPatch) -> None:
