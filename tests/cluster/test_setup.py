@@ -81,12 +81,16 @@ def test_a_cluster_that_renews_its_certificates_and_grows_under_a_writer(site: S
     settings = site.where / "patroni-setup/settings.yml"
     settings.write_text("postgresql: {pg_hba: [host all postgres all trust unknown=1]}")
     site.run("db1", *CTL, "setup", "renew")
-    assert "PostgreSQL cannot read entry" in site.install("db1", code=1)
+    assert "PostgreSQL would not start" in site.install("db1", code=1)
+    assert "PostgreSQL cannot read entry" in site.install("db1", "--force", code=1)
     settings.write_text("postgresql: {pg_hba: [host all postgres all trust]}")
     site.run("db1", *CTL, "setup", "add-member", "db4=10.77.0.4")
     for name in NAMES[:3]:
         assert "Reloaded the daemon" in site.install(name)
-    site.install("db4")
+    site.sql("ALTER SYSTEM SET shared_preload_libraries = absent")
+    assert "The library absent is missing" in site.install("db4", code=1)
+    site.sql("ALTER SYSTEM RESET shared_preload_libraries")
+    assert "could not be" not in site.install("db4")
     site.start_daemon("db4")
     site.await_standbys(3)
     for name in NAMES:

@@ -49,7 +49,8 @@ _option_force_bundle = click.option(
     "--force",
     is_flag=True,
     help="Undo a change that was installed from another copy of the setup directory, accept other collation "
-    "versions than the source's, or restart a witness's voter that raft needs for its majority.",
+    "versions than the source's, missing software or settings that fail on this machine, "
+    "or restart a witness's voter that raft needs for its majority.",
 )
 _describes_source = combined(
     click.option("--source-stanza", metavar="NAME", help="Create a copy from the backups of this cluster."),

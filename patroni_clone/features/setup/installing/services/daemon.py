@@ -16,7 +16,7 @@ from ...host import machine, service
 from ...host.running import is_primary
 from ...plan import DAEMON, Plan, SetupError
 from ...record import Record, parse_config
-from .. import etcd_move, founding, pgbackrest_file, requirements, roles, settings, sites, supersede
+from .. import etcd_move, founding, joining, pgbackrest_file, requirements, roles, settings, sites, supersede, trial
 from ..checks import HOMES
 from ..etcd_servers import EtcdServers
 from . import witness
@@ -68,8 +68,12 @@ class Daemon(Service):
             if job.check_source:
                 requirements.check(job.bundle, layout, job.user, job.warn, force=job.force)
                 sites.check_first_copy(job.bundle, layout, job.user, job.warn, force=job.force)
+            # `apply` repeats this, because during its dry run the members may not have admitted this address.
+            joining.check(job, job.warn if job.check_source else lambda text: click.echo(f"Warning: {text}."))
         for warning in settings.check(job.bundle, job.before, job.record):
             job.warn(warning)
+        if job.check_source:
+            trial.check(job)
         pgbackrest_file.check(job.bundle, job.before, job.user)
 
     def before_files(self) -> Iterator[Action]:
