@@ -23,7 +23,11 @@ def test_indexes_in_a_collation_that_sorts_differently_are_reported_until_they_a
     with primary(member_config(tmp_path / "a")) as source, primary(member_config(tmp_path / "b")) as member:
         there, here = (each.server.runtime.conn_kwargs() | {"options": ""} for each in (source, member))
         for login, locale in ((there, "sv"), (here, "de")):
-            run_once(login, "CREATE DATABASE latin TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'", timeout=60)
+            run_once(
+                login,
+                "CREATE DATABASE latin TEMPLATE template0 ENCODING LATIN1 LC_COLLATE 'C' LC_CTYPE 'C'",
+                timeout=60,
+            )
             for database in ("latin", "postgres"):
                 run_once(login | {"dbname": database}, SCHEMA.format(locale), timeout=60)
         assert sort_order.compare(here, here) == sort_order.Comparison()

@@ -49,7 +49,7 @@ _option_force_bundle = click.option(
     "--force",
     is_flag=True,
     help="Undo a change that was installed from another copy of the setup directory, accept other collation "
-    "versions than the source's, missing software or settings that fail on this machine, "
+    "versions than the source's and its unreadable files, missing software or settings that fail on this machine, "
     "or restart a witness's voter that raft needs for its majority.",
 )
 _describes_source = combined(
@@ -142,7 +142,8 @@ COMMANDS = _setup.commands
     "--clients",
     multiple=True,
     metavar="NETWORK",
-    help="Admit applications from this network, from all, or from samenet (default). This option can be repeated.",
+    help="Admit applications from this network, from all, or from samenet (the default without --follow). "
+    "This option can be repeated.",
 )
 @click.option(
     "--alt-name",
