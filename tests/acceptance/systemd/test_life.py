@@ -18,7 +18,7 @@ from tests.support.life.move import HBA_FILE, LOCALE, MovedCluster
 from tests.support.life.plan import Plan
 from tests.support.systemd import Machine, Machines
 
-LONG_LIVES = os.environ.get("PATRONI_TEST_LIVES") or "new-etcd:2:16 raft:6:16"
+LONG_LIVES = os.environ.get("PATRONI_TEST_LIVES") or "new-etcd:2:16 raft:3:16"
 """Together, these two seeds choose every operation."""
 ROUTINE = re.compile("no action|Lock owner|(postgres|patroni)@shop (LOG|DETAIL|STATEMENT|ANWEISUNG)")
 
@@ -29,14 +29,14 @@ def template() -> Iterator[Machine]:
         yield build_template(machines)
 
 
-def live(template: Machine, text: str, *releases: str) -> None:
+def live(template: Machine, text: str, *releases: str, no_failover_after: str = "") -> None:
     plan = Plan.parse(text)
     if missing := missing_programs(*releases):
         pytest.skip(f"scripts/test has not fetched {', '.join(missing)}")
     with Machines() as machines:
         cluster = (MovedCluster if plan.moved else Cluster)(machines, template, plan.seed, witness=plan.witness)
         try:
-            plan.live(cluster)
+            plan.live(cluster, no_failover_after=no_failover_after)
         except BaseException:
             cluster.collect_logs()
             for path in sorted(cluster.logs.glob("*.log")):
@@ -50,7 +50,8 @@ def live(template: Machine, text: str, *releases: str) -> None:
 
 @pytest.mark.timeout(2400)  # A busy host takes several times as long.
 def test_a_short_life(template: Machine) -> None:
-    live(template, "new-etcd:1:major_upgrade,total_loss", "18")
+    """CI has time for only one power failure."""
+    live(template, "new-etcd:1:major_upgrade,total_loss", "18", no_failover_after="total_loss")
 
 
 @pytest.mark.timeout(2400)

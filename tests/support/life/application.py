@@ -1,4 +1,4 @@
-"""The client's machine, with an application that is no superuser, and a logical subscriber."""
+"""The client's machine, with a Django application that is no superuser, and a logical subscriber."""
 
 from __future__ import annotations
 
@@ -11,12 +11,14 @@ from tests.support.life.ledger import Ledger
 from tests.support.systemd import Machine
 
 CLIENT, VIRTUAL_IP, SLOT = "10.0.0.100", "10.0.0.10", "orders_cdc"
+DEBIAN_CLUSTER = "$(ls /usr/lib/postgresql) main"
 ROWS = "SELECT id FROM orders WHERE details -> 'item' = 'bat'"
 TABLE = "CREATE EXTENSION hstore; CREATE TABLE orders (id bigint PRIMARY KEY, details hstore)"
 TIMEOUTS = (
     "connect_timeout=10 target_session_attrs=read-write tcp_user_timeout=7000 keepalives_idle=1 keepalives_interval=1"
 )
-_SERVER = f"host={VIRTUAL_IP} dbname=shop password=robin sslmode=verify-full sslrootcert=/share/ca.pem {TIMEOUTS}"
+_LOGIN = "dbname=shop password=robin sslrootcert=/share/ca.pem"
+_SERVER = f"host={VIRTUAL_IP} sslmode=verify-full {_LOGIN} {TIMEOUTS}"
 _PSQL = "/usr/lib/postgresql/*/bin/psql -XAtq -v ON_ERROR_STOP=1"
 
 
@@ -30,12 +32,22 @@ class Application:
         self.ledger = Ledger(share / "ledger")
         (share / "ledger").touch()
         shutil.copy(Path(__file__).with_name("writer.py"), share)
-        machine.run("pg_createcluster --start -o wal_retrieve_retry_interval=2s $(ls /usr/lib/postgresql) subscriber")
+        machine.run(f"pg_conftool set wal_retrieve_retry_interval 2s; pg_ctlcluster {DEBIAN_CLUSTER} start")
         self._on_subscriber(TABLE)
 
-    def start(self) -> None:
+    def start(self, printed: str = "") -> None:
+        """Start the writer, with a connection string that `setup` has printed, or else with `server`."""
+        server = f"{printed} {_LOGIN}" if printed else self.server
         output = "-p StandardOutput=append:/share/ledger -p StandardError=journal"
-        self.machine.run(f"systemd-run -u writer {output} python3 /share/writer.py '{self.server} user=shop'")
+        self.machine.run(f"systemd-run -u writer {output} python3 /share/writer.py '{server} user=shop'")
+
+    def start_long_query(self) -> None:
+        """Start a query without any timeout, whose client waits until the server closes the connection."""
+        login = f"{self.server.replace(TIMEOUTS, '')} user=shop"
+        self.machine.run(f"systemd-run --collect -u long-query {_PSQL} '{login}' -c 'SELECT pg_sleep(86400)'")
+
+    def await_end_of_long_query(self) -> None:
+        self.machine.wait_for("! systemctl is-active long-query", 60)
 
     def await_commits(self) -> None:
         now = time.time()

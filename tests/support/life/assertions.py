@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import json
+import re
 
 from tests.support.life.application import ROWS, SLOT, VIRTUAL_IP, numbers
 from tests.support.life.cluster import Cluster, in_parallel
 from tests.support.life.move import MovedCluster
 
 _FILES = "find /etc/patroni /etc/pgbackrest /etc/systemd/system -type f | sort | xargs md5sum"
+_RUN_CRON_JOB = """
+rm -f /run/crond.reboot /run/dumped
+systemctl restart cron
+until [ -s /run/dumped ]; do sleep 0.1; done
+cat /run/dump.log
+exit $(cat /run/dumped)
+"""
+"""The job is scheduled for the first start of cron, so that the test does not have to wait for a full minute."""
 
 
 def assert_intact(cluster: Cluster) -> None:
@@ -17,7 +26,9 @@ def assert_intact(cluster: Cluster) -> None:
     _assert_replicated(cluster, rows)
     _assert_subscribed(cluster, rows)
     _assert_pooled(cluster, rows)
+    _assert_locale_and_library(cluster)
     _assert_healthy(cluster)
+    _assert_dumped(cluster, rows)
     if isinstance(cluster, MovedCluster):
         cluster.assert_independent()
     in_parallel(lambda check: check(cluster), [_assert_new_backup_verifies, _assert_nothing_to_apply])
@@ -25,6 +36,17 @@ def assert_intact(cluster: Cluster) -> None:
     for path in cluster.logs.glob("*.log"):
         before, found, after = path.read_text(errors="replace").partition("Traceback")
         assert not found, f"{before[-500:]}{found}{after[:5000]}"
+
+
+def assert_fails_over(cluster: Cluster) -> None:
+    """Cut the primary's power as soon as `status` reports `healthy`. Another member must continue with all rows.
+
+    The loss of a standby would prove less, because commits continue for a while even if the DCS has no majority."""
+    _assert_healthy(cluster)
+    cluster.application.await_commits()
+    with cluster.without_power(cluster.members[cluster.primary()]):
+        cluster.application.await_commits()
+        _assert_exact_ledger(cluster)
 
 
 def _assert_exact_ledger(cluster: Cluster) -> set[int]:
@@ -62,6 +84,18 @@ def _assert_pooled(cluster: Cluster, rows: set[int]) -> None:
     if json.loads(cluster.home.run("cat patroni-setup/plan.json")).get("pooler"):
         for name, machine in cluster.members.items():
             assert rows <= cluster.application.rows_through_pooler(machine.address), f"The pooler of {name} lacks rows"
+
+
+def _assert_locale_and_library(cluster: Cluster) -> None:
+    query = "SELECT 'a' < 'Z' AND 'Z' < 'ä', count(*) > 0 FROM pg_stat_statements"
+    assert set(cluster.on_all(f'{cluster.psql()} -c "{query}"')) == {"t|t"}
+
+
+def _assert_dumped(cluster: Cluster, rows: set[int]) -> None:
+    cluster.on_all(_RUN_CRON_JOB)
+    for name, script in zip(cluster.members, cluster.on_all("pg_restore -f - /run/dump"), strict=True):
+        dumped = set(map(int, re.findall(r'^(\d+)\t"item"=>"bat"$', script, re.MULTILINE)))
+        assert rows <= dumped, f"The dump of {name} lacks the rows {sorted(rows - dumped)}"
 
 
 def _assert_healthy(cluster: Cluster) -> None:

@@ -1,4 +1,7 @@
-"""The cluster of start.md, with backups, a virtual address, poolers, a tablespace, an extension and a pg_hba rule."""
+"""The cluster of start.md, with backups, a virtual address and poolers.
+
+Its application has a tablespace, a locale, two extensions of which one is preloaded, a pg_hba rule and a cron job.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +12,15 @@ import random
 import re
 import shutil
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
 from tests.support.book import shell_blocks
-from tests.support.life.application import CLIENT, SLOT, TABLE, VIRTUAL_IP, Application
-from tests.support.systemd import INSTALL, INSTALL_SSH, Machine, Machines, on_all
+from tests.support.life.application import CLIENT, DEBIAN_CLUSTER, SLOT, TABLE, VIRTUAL_IP, Application
+from tests.support.systemd import INSTALL_SSH, PACKAGE, Machine, Machines, on_all
 
 _Item, _Result = TypeVar("_Item"), TypeVar("_Result")
 
@@ -28,9 +32,11 @@ WITNESS = "small"
 RELEASES = [name for name in ("18.4", "18") if (_SERVERS / name).exists()]
 """The directories of the minor releases of the new major version. Only the long lives need the older one."""
 
-_TEMPLATE = f"""{INSTALL}{INSTALL_SSH}
-apt-get install -y etcd-server keepalived pgbackrest pgbouncer
-systemctl disable --now postgresql etcd
+_TEMPLATE = f"""{INSTALL_SSH}
+apt-get install -y postgresql etcd-server {PACKAGE} keepalived pgbackrest pgbouncer cron sudo python3-django
+systemctl disable --now postgresql etcd cron
+localedef -i sv_SE -f UTF-8 sv_SE.UTF-8
+echo '@reboot root sudo -u postgres pg_dump -Fc shop >/run/dump 2>/run/dump.log; echo $? >/run/dumped' >/etc/cron.d/dump
 ln -sf {_PGBACKREST} /usr/bin/pgbackrest
 install -d -o postgres -g postgres -m 700 /backup /srv/ssd
 echo '/share/backup /backup none bind' >>/etc/fstab
@@ -38,12 +44,14 @@ echo '/share/backup /backup none bind' >>/etc/fstab
 OPTIONS = f"--repository /backup --virtual-ip {VIRTUAL_IP} --clients 10.1.0.0/16 --memory 512MB"
 _SETTINGS = f"postgresql:\n  pg_hba:\n  - hostssl shop shop,cdc {CLIENT}/32 scram-sha-256\n"
 """Only this rule admits the client, which is outside the network of `--clients`."""
+_PARAMETERS = "-p wal_level=logical -p shared_preload_libraries=pg_stat_statements"
 SCHEMA = f"""
 CREATE ROLE shop LOGIN PASSWORD 'robin';
 CREATE ROLE cdc LOGIN REPLICATION PASSWORD 'robin';
 CREATE TABLESPACE ssd OWNER shop LOCATION '/srv/ssd/shop';
-CREATE DATABASE shop OWNER shop;
+CREATE DATABASE shop OWNER shop TEMPLATE template0 LOCALE 'sv_SE.UTF-8';
 \\connect shop
+CREATE EXTENSION pg_stat_statements;
 SET ROLE shop;
 {TABLE} TABLESPACE ssd;
 GRANT SELECT ON orders TO cdc;
@@ -81,6 +89,7 @@ class Cluster:
         self.logs.mkdir()
         self._serials = itertools.count(1)
         self._template = template
+        self._provisioning: list[str] = []
         (machines.share / "backup").mkdir()
         self.release: str | None = None
         """Which of `RELEASES` is installed."""
@@ -109,17 +118,17 @@ class Cluster:
         [create] = blocks("start.md", "2. Create the bundles")
         if self.witness:
             create = blocks("replication.md", "A witness for two database machines")[0].splitlines()[0]
-        self.run(f"{create.replace('new-etcd', dcs)} {OPTIONS} --pooler")
+        output = self.run(f"{create.replace('new-etcd', dcs)} {OPTIONS} --pooler")
         self.home.run("cd patroni-setup; cat >settings.yml; sync settings.yml; install ca.pem /share", stdin=_SETTINGS)
-        self.follow("start.md", "3. Install the bundles")
+        output += self.follow("start.md", "3. Install the bundles")
         self.on_all("install -d -o postgres -g postgres -m 700 /srv/ssd/shop")
         self.sql(self.members[self.primary()], SCHEMA, "postgres")
-        self.application.start()
+        self.application.start(re.findall(f"host={VIRTUAL_IP} port=5432 [^'\n]*", output)[-1])
 
     def set_up(self, dcs: str) -> None:
         self.create(dcs)
         # The smaller amounts of WAL save the host's memory.
-        self.run("patronictl edit-config --force -p wal_level=logical -p min_wal_size=32MB -p max_wal_size=128MB")
+        self.run(f"patronictl edit-config --force {_PARAMETERS} -p min_wal_size=32MB -p max_wal_size=128MB")
         self.wait_for(f"[ $(patronictl list | grep -c 'wal_level: ') = {len(self.members)} ]")
         self.run("patronictl upgrade --pending", "y\n")
         self.run(
@@ -183,8 +192,11 @@ class Cluster:
         return f"10.0.0.{100 + next(self._serials)}"
 
     def boot(self, name: str, address: str) -> Machine:
+        """Boot a new machine. As in start.md, that of a member keeps Debian's unused cluster."""
         machine = self.machines.boot_with_disk(f"{name}-{next(self._serials)}", address, self._template)
         machine.wait_for("systemctl is-active ssh")
+        if not name.startswith("db"):
+            machine.run(f"pg_dropcluster {DEBIAN_CLUSTER}")
         return machine
 
     def boot_new(self, addresses: dict[str, str]) -> None:
@@ -193,11 +205,34 @@ class Cluster:
         self.members.update(zip(addresses, booted, strict=True))
         if self.release:
             self.install_postgresql(self.release, addresses)
+        for command in self._provisioning:
+            on_all(booted, command)
+
+    def provision(self, command: str) -> None:
+        """Run a command on the machines of all current and future members."""
+        self._provisioning.append(f"{command}; sync --file-system /")
+        self.on_all(self._provisioning[-1])
 
     def install_postgresql(self, release: str, names: Iterable[str]) -> None:
         self.release = release
         link = f"cd /usr/lib/postgresql; ln -sfn {_SERVERS / release} {NEW_MAJOR}; sync ."
         on_all([self.members[name] for name in names], link)
+
+    @contextmanager
+    def without_power(self, *machines: Machine) -> Iterator[None]:
+        """Cut the power of these machines, and restore it at the end of the block."""
+
+        def cut(machine: Machine) -> None:
+            machine.run("rm -f /root/*flushed; echo 1 >/root/flushed; sync /root/flushed; echo 2 >/root/unflushed")
+            machine.unplug()
+
+        self.collect_logs()
+        in_parallel(cut, machines)
+        self.note(f"The power is cut on {', '.join(machine.name for machine in machines)}.")
+        yield
+        in_parallel(Machine.boot, machines)
+        for machine in machines:
+            assert machine.run("cat /root/*flushed").strip("\0\n") == "1", "The disk must keep only the flushed write"
 
     def destroy(self, *names: str) -> None:
         self.collect_logs()

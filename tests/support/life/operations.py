@@ -11,25 +11,37 @@ from datetime import datetime, timezone
 
 from dateutil.parser import isoparse
 
+from tests.support.life.assertions import assert_fails_over
 from tests.support.life.cluster import NEW_MAJOR, RELEASES, WITNESS, Cluster, blocks, in_parallel
 from tests.support.life.move import MovedCluster
 from tests.support.systemd import MAIN_PID, PACKAGE, Machine, on_all
 
 _Procedure = Callable[[Cluster], None]
+_LENGTHEN_ETCD_LOG = """
+systemctl is-active etcd-patroni || exit 0
+cd /etc/patroni/tls
+curl -sSf --fail-early --parallel --cacert ca.pem --cert member.pem --key member.key \\
+    -d '{"key": "YWdl", "value": "'$(openssl rand -hex 256)'"}' "https://$address:2379/v3/kv/put?[1-12000]" >/dev/null
+"""
+"""Writes as many entries as a cluster does in an hour, so that a new etcd server answers while it replays them."""
 
 
 @dataclass(frozen=True)
 class Operation:
     run: _Procedure
     is_possible: Callable[[Cluster], bool]
+    is_change: bool
+    """It changes members, credentials or versions, so a power failure follows it."""
 
 
 OPERATIONS: dict[str, Operation] = {}
 
 
-def _operation(when: Callable[[Cluster], bool] = lambda _: True) -> Callable[[_Procedure], _Procedure]:
+def _operation(
+    when: Callable[[Cluster], bool] = lambda _: True, *, is_change: bool = False
+) -> Callable[[_Procedure], _Procedure]:
     def register(procedure: _Procedure) -> _Procedure:
-        OPERATIONS[procedure.__name__] = Operation(procedure, when)
+        OPERATIONS[procedure.__name__] = Operation(procedure, when, is_change)
         return procedure
 
     return register
@@ -57,28 +69,21 @@ def switchover(cluster: Cluster) -> None:
     assert cluster.primary() == candidate
 
 
-def _cut_power(cluster: Cluster, machines: list[Machine]) -> None:
-    def cut(machine: Machine) -> None:
-        machine.run("rm -f /root/*flushed; echo 1 >/root/flushed; sync /root/flushed; echo 2 >/root/unflushed")
-        machine.unplug()
-
-    cluster.collect_logs()
-    in_parallel(cut, machines)
-
-
-def _restore_power(machines: list[Machine]) -> None:
-    in_parallel(Machine.boot, machines)
-    for machine in machines:
-        assert machine.run("cat /root/*flushed").strip("\0\n") == "1", "The disk must keep only the flushed write"
+@_operation()
+def power_failure(cluster: Cluster) -> None:
+    assert_fails_over(cluster)
 
 
 @_operation()
-def power_failure(cluster: Cluster) -> None:
-    """The primary's machine returns when another member accepts writes."""
-    machines = [cluster.members[cluster.primary()]]
-    _cut_power(cluster, machines)
-    cluster.application.await_commits()
-    _restore_power(machines)
+def reboot_of_primary(cluster: Cluster) -> None:
+    """Reboot without a switchover. A running query must end with an error, although its client has no timeout."""
+    machine, boot_id = cluster.members[cluster.primary()], "cat /proc/sys/kernel/random/boot_id"
+    before = machine.run(boot_id)
+    cluster.application.start_long_query()
+    machine.wait_for(f"{cluster.psql()} -c 'SELECT usename, wait_event FROM pg_stat_activity' | grep 'shop|PgSleep'")
+    machine.attempt("systemctl reboot")
+    machine.wait_for(f"[ $({boot_id}) != {before} ]; systemctl is-active ssh")
+    cluster.application.await_end_of_long_query()
 
 
 @_operation(when=lambda cluster: isinstance(cluster, MovedCluster))
@@ -100,9 +105,8 @@ def rewind(cluster: Cluster) -> None:
 
 @_operation()
 def power_failure_of_all(cluster: Cluster) -> None:
-    machines = cluster.servers
-    _cut_power(cluster, machines)
-    _restore_power(machines)
+    with cluster.without_power(*cluster.servers):
+        pass
 
 
 @_operation()
@@ -127,7 +131,7 @@ def reinit(cluster: Cluster) -> None:
     cluster.members[name].wait_for(f"test ! -e {marker}")
 
 
-@_operation(when=lambda cluster: len(cluster.servers) == 3)
+@_operation(when=lambda cluster: len(cluster.servers) == 3, is_change=True)
 def add_member(cluster: Cluster) -> None:
     name = min({"db1", "db2", "db3", "db4"} - cluster.members.keys())
     address = cluster.new_address()
@@ -135,25 +139,23 @@ def add_member(cluster: Cluster) -> None:
     cluster.follow("maintenance.md", "Add a member", "db4=10.0.0.4", f"{name}={address}")
 
 
-def _choose_leaving_member(cluster: Cluster) -> str:
-    """Choose any member. If its machine has the setup directory, the operator continues on another one."""
-    name, other = cluster.random.sample(sorted(cluster.members), 2)
+def _vacate(cluster: Cluster, name: str) -> None:
+    """If this member's machine has the setup directory, continue on another one."""
     if cluster.members[name] is cluster.home:
-        cluster.move_home(other)
-    return name
+        cluster.move_home(cluster.random.choice(sorted(cluster.members.keys() - {name})))
 
 
-@_operation(when=lambda cluster: len(cluster.servers) > 3)
+@_operation(when=lambda cluster: len(cluster.servers) > 3, is_change=True)
 def remove_member(cluster: Cluster) -> None:
-    name = _choose_leaving_member(cluster)
+    name = cluster.random.choice(sorted(cluster.members))
+    _vacate(cluster, name)
     cluster.follow("maintenance.md", "Remove a member", "db4", name)
     cluster.members[name].run("! pgrep -x postgres")
     cluster.destroy(name)
 
 
-@_operation()
-def replace_member(cluster: Cluster) -> None:
-    name = _choose_leaving_member(cluster)
+def _replace(cluster: Cluster, name: str) -> None:
+    _vacate(cluster, name)
     address = cluster.random.choice([cluster.members[name].address, cluster.new_address()])
     cluster.destroy(name)
     cluster.boot_new({name: address})
@@ -161,7 +163,19 @@ def replace_member(cluster: Cluster) -> None:
     cluster.follow("incidents.md", "Replace a lost machine", "db3=10.0.0.4", f"{name}={address}")
 
 
-@_operation(when=lambda cluster: cluster.witness is not None)
+@_operation(is_change=True)
+def replace_member(cluster: Cluster) -> None:
+    _replace(cluster, cluster.random.choice(sorted(cluster.members.keys() - {"db1"})))
+
+
+@_operation(when=lambda cluster: "db1" in cluster.members, is_change=True)
+def replace_db1(cluster: Cluster) -> None:
+    """This member is the first in every list of servers."""
+    cluster.home.run(_LENGTHEN_ETCD_LOG)
+    _replace(cluster, "db1")
+
+
+@_operation(when=lambda cluster: cluster.witness is not None, is_change=True)
 def replace_witness(cluster: Cluster) -> None:
     assert cluster.witness is not None
     address = cluster.random.choice([cluster.witness.address, cluster.new_address()])
@@ -178,12 +192,12 @@ def _change_without_restart(cluster: Cluster, section: str, show: str) -> None:
     assert _start_times(cluster) == servers, "A server was restarted"
 
 
-@_operation()
+@_operation(is_change=True)
 def new_passwords(cluster: Cluster) -> None:
     _change_without_restart(cluster, "Change the passwords", "md5sum /etc/patroni/secrets/replication")
 
 
-@_operation()
+@_operation(is_change=True)
 def new_certificates(cluster: Cluster) -> None:
     serial = "openssl s_client -starttls postgres -connect $address:5432 2>/dev/null | openssl x509 -noout -serial"
     _change_without_restart(cluster, "Renew the certificates", serial)
@@ -222,7 +236,7 @@ def undo_restore(cluster: Cluster) -> None:
     _restore_to(cluster, "Undo a restore", cluster.undo_target)
 
 
-@_operation()
+@_operation(is_change=True)
 def minor_upgrade(cluster: Cluster) -> None:
     """Debian has only one release of the first major version, so the members restart with that one."""
     servers, versions = _start_times(cluster), _ask_all(cluster, "SHOW server_version")
@@ -240,7 +254,9 @@ def _upgrade(cluster: Cluster, with_one_standby: str) -> None:
     application = cluster.application
     cluster.install_postgresql(RELEASES[0], cluster.members)
     option = with_one_standby if len(cluster.members) == 2 else "--accept slots"
-    cluster.run(f"patronictl upgrade --to {NEW_MAJOR} {option}", "y\n")
+    output = cluster.run(f"patronictl upgrade --to {NEW_MAJOR} {option}", "y\n")
+    for command in re.findall("run as root on each member: (.*)", output):
+        cluster.provision(command)
     cluster.forget_restore_targets()
     cluster.rolled_back = False
     application.await_commits()
@@ -249,7 +265,7 @@ def _upgrade(cluster: Cluster, with_one_standby: str) -> None:
     application.unsubscribe()
 
 
-@_operation(when=lambda cluster: cluster.major < NEW_MAJOR)
+@_operation(when=lambda cluster: cluster.major < NEW_MAJOR, is_change=True)
 def major_upgrade(cluster: Cluster) -> None:
     _upgrade(cluster, "--accept slots,keep")
     cluster.major = NEW_MAJOR
@@ -258,7 +274,7 @@ def major_upgrade(cluster: Cluster) -> None:
         cluster.run("patronictl upgrade --finish", "y\n")
 
 
-@_operation(when=lambda cluster: cluster.major < NEW_MAJOR)
+@_operation(when=lambda cluster: cluster.major < NEW_MAJOR, is_change=True)
 def major_upgrade_and_rollback(cluster: Cluster) -> None:
     start, ledger = time.time(), cluster.application.ledger
     _upgrade(cluster, "--accept slots --keep replica")
@@ -271,7 +287,7 @@ def major_upgrade_and_rollback(cluster: Cluster) -> None:
     ledger.record_return(at=discarded[-1], to=math.nextafter(discarded[0], 0))
 
 
-@_operation()
+@_operation(is_change=True)
 def package_upgrade(cluster: Cluster) -> None:
     """Install the package over itself, for which dpkg takes the steps of an upgrade."""
     pause, _, restart, show, resume = blocks("maintenance.md", "Upgrade patroni_clone")
@@ -298,7 +314,7 @@ def _archive_wal(cluster: Cluster) -> set[int]:
     return rows
 
 
-@_operation()
+@_operation(is_change=True)
 def total_loss(cluster: Cluster) -> None:
     """Only the repository, the copy of the setup directory and any witness survive."""
     application = cluster.application
@@ -320,7 +336,7 @@ def total_loss(cluster: Cluster) -> None:
     cluster.note(f"All {len(archived)} archived rows are restored.")
     last = max(row.sent for row in application.ledger.rows() if row.number in stored and row.sent < lost_at)
     application.ledger.record_return(at=lost_at, to=last)
-    cluster.wait_for("patronictl list | grep 'Leader.*wal_level: '")
+    cluster.wait_for("patronictl list | grep -E 'Leader.*(wal_level|shared_preload_libraries): '")
     cluster.wait_for(f"[ $(patronictl list | grep -c streaming) = {len(addresses) - 1} ]")
     cluster.run("patronictl upgrade --pending", "y\n")
     _resubscribe(cluster)

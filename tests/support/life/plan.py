@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from tests.support.life.assertions import assert_intact
+from tests.support.life.assertions import assert_fails_over, assert_intact
 from tests.support.life.cluster import Cluster
 from tests.support.life.operations import OPERATIONS
 
@@ -37,13 +37,15 @@ class Plan:
                     return cls(kind.partition("+")[0], int(seed), tuple(names), "+witness" in kind, "+move" in kind)
         raise ValueError(f"Write {text} like raft:7:10 or new-etcd:7:restore,reinit, with {', '.join(OPERATIONS)}.")
 
-    def live(self, cluster: Cluster) -> None:
+    def live(self, cluster: Cluster, *, no_failover_after: str = "") -> None:
         cluster.set_up(self.dcs)
         _conclude(cluster)
         for number, name in enumerate(self._choose(cluster), 1):
             cluster.note(f"=== Operation {number} of {len(self.operations)}: {name}")
             assert OPERATIONS[name].is_possible(cluster), f"{name} is not possible at this point"
             OPERATIONS[name].run(cluster)
+            if OPERATIONS[name].is_change and name != no_failover_after:
+                assert_fails_over(cluster)
             _conclude(cluster)
 
     def _choose(self, cluster: Cluster) -> Iterator[str]:
