@@ -29,3 +29,15 @@ fetch_drivers() {
         "$venv/bin/python" -m pip --disable-pip-version-check --no-input install --target root/python 'asyncpg>=0.30,<1' &&
         npm install --ignore-scripts --no-audit --no-fund --prefix root pg@8
 }
+
+need_default_clients() { # Adds the remaining clients of tests/support/default_clients.py.
+    local target=$cache/drivers/django
+    need_drivers
+    need_postgresql
+    php --ri pdo_pgsql >/dev/null 2>&1 || apt_install php-cli php-pgsql
+    [ -e "$target/.complete" ] ||
+        "$venv/bin/python" -m pip --disable-pip-version-check --no-input install --upgrade --target "$target" \
+            'Django>=5.2,<6' 'psycopg[binary]>=3.2,<4' >"$target.log" 2>&1 </dev/null ||
+        die "pip could not install Django and psycopg (log: $target.log)"
+    touch "$target/.complete"
+}

@@ -95,6 +95,22 @@ _POOLER_BACKEND = """\
     default-server inter 1s fastinter 100ms fall {fall} rise 1 tcp-ut {timeout}ms
     default-server observe layer4 error-limit 1 on-error fastinter
 {servers}"""
+POOLING_WARNING = """\
+Warning: connect each application directly, unless you have checked that it supports transaction pooling.
+Through the pooler, these give wrong results without an error:
+
+* PDO (PHP) reports commits that were rolled back. Set PDO::PGSQL_ATTR_DISABLE_PREPARES => true.
+* SET without LOCAL ends with its transaction, so later ones use the wrong schema or role. Use SET LOCAL.
+* pg_dump omits the rows that row-level security hides, instead of failing. Connect directly.
+* Session-level advisory locks are released early, and LISTEN receives nothing. Connect directly.
+
+These get errors:
+
+* Django needs "DISABLE_SERVER_SIDE_CURSORS": True, and pg_restore needs --single-transaction.
+* Before PgBouncer 1.24, psycopg 3 needs prepare_threshold=None, asyncpg needs statement_cache_size=0,
+  and JDBC needs prepareThreshold=0. Turn off the prepared statements of other drivers too.
+* A search_path in the connection string is refused, or very slow before PostgreSQL 18. Use SET LOCAL.
+* PREPARE, cursors and temporary tables end with their transaction. Replication must connect directly."""
 
 
 def _timing(plan: Plan) -> Timing:
@@ -152,7 +168,7 @@ def show_connection(plan: Plan, ca: Path, passfile: Path) -> None:
 
 
 def show_pooler(plan: Plan, ca: Path) -> None:
-    """Print how applications reach the pooler, if the plan has one, and what they cannot do there."""
+    """Print how applications reach the pooler, if the plan has one."""
     if plan.pooler is None:
         return
     parameters = {
@@ -168,10 +184,7 @@ def show_pooler(plan: Plan, ca: Path) -> None:
         "Applications then reach a working pooler with their dbname, user and password at:\n\n"
         f"    {public_conninfo({**parameters, 'host': 'localhost', 'port': _POOLED_PORT})}\n\n"
         "This address needs no HAProxy, but logins are slow or fail while the first machine has a fault:\n\n"
-        f"    {public_conninfo(parameters)}\n\n"
-        "Each transaction may get another server connection, so these need PostgreSQL's own port: SET without LOCAL,\n"
-        "LISTEN, PREPARE, WITH HOLD cursors, session-level advisory locks, temporary tables that outlast a\n"
-        "transaction, pg_dump and replication. Before PgBouncer 1.24, also turn off the driver's prepared statements."
+        f"    {public_conninfo(parameters)}"
     )
     if plan.follow and plan.follow.md5:
         click.echo(

@@ -118,6 +118,8 @@ def _show_first_steps(directory: Path, plan: Plan) -> None:
     click.echo(f"\nA matching HAProxy configuration is in {directory / 'haproxy.cfg'}.")
     click.echo("When the members are running, this command connects to the primary:")
     clients.show_connection(plan, directory / _CA, directory / "secrets" / "pgpass")
+    if plan.pooler:
+        click.echo(f"\n{clients.POOLING_WARNING}")
     clients.show_pooler(plan, directory / _CA)
 
 

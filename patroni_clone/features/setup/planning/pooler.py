@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import click
 from msgspec.structs import replace
 
 from .. import clients
@@ -16,9 +17,12 @@ def set_pooler(directory: Path, port: int | None, pool_size: int | None, *, dry_
     stored = require_plan(directory)
     before = stored.pooler or Pooler()
     plan = replace(stored, pooler=Pooler(port or before.port, pool_size or before.pool_size))
+    click.echo(f"{clients.POOLING_WARNING}\n")
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
         moves = stored.pooler is not None and port not in (None, before.port)
         show_next_steps(directory, plan, "PgBouncer is restarted, which disconnects its clients." if moves else "")
+        click.echo("\nThe direct address remains the recommended one. This command uses it:")
+        clients.show_connection(plan, directory / "ca.pem", directory / "secrets" / "pgpass")
         clients.show_pooler(plan, directory / "ca.pem")
 
 
