@@ -9,6 +9,7 @@ import itertools
 import sys
 import time
 
+import psycopg2
 from psycopg2.extensions import parse_dsn
 
 
@@ -40,7 +41,7 @@ def _write(conninfo: str) -> None:
             print("acknowledged", number, time.time(), flush=True)
             [order] = Order.objects.filter(id=number).iterator()  # This declares a cursor WITH HOLD.
             assert order.details == {"item": "bat"}
-        except Error as error:
+        except (Error, psycopg2.Error) as error:  # Django does not wrap the error of closing a cursor.
             print(error, file=sys.stderr, flush=True)
             connection.close()
         time.sleep(0.2)
