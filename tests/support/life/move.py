@@ -123,7 +123,10 @@ class MovedCluster(Cluster):
         self.source.run(restart)
         self.source.wait_for(f"{self.psql()} -c 'SELECT status FROM pg_stat_wal_receiver' | grep streaming")
         self.note(self.wait_for("patronictl status"))
-        assert "Warning" not in self.run("\n".join(blocks(PAGE, "Return the writes")), "y\n")
+        prepare, demote, promote = "\n".join(blocks(PAGE, "Return the writes")).splitlines()
+        self.run(prepare)
+        assert "Warning" not in self.run(demote, "y\n")
+        self.run(promote)
         self.application.await_commits()
 
     def _shutdown_seconds(self, since: float) -> float:
