@@ -10,10 +10,10 @@ import time
 
 from ....domain.timing import Deadline
 from ....postgresql.copies.source_inventory import Login, column, query
-from ....postgresql.server.connection import QueryError
+from ....postgresql.server.connection import QueryError, run_once
 
 _TRIGGER = "fence.promote"
-_PROMOTION_SECONDS = 60.0
+_LOGIN_SECONDS, _PROMOTION_SECONDS = 10.0, 60.0
 _NEXT_SETTINGS = """
 SELECT lower(name), setting FROM (
     SELECT name, setting, seqno FROM pg_file_settings
@@ -72,7 +72,7 @@ def _exists(login: Login, path: str) -> bool:
 
 
 def _in_recovery(login: Login) -> bool:
-    return column(login, "SELECT pg_is_in_recovery()") == [True]
+    return run_once(login, "SELECT pg_is_in_recovery()", timeout=_LOGIN_SECONDS) == [(True,)]
 
 
 def _uses_signal_files(login: Login) -> bool:
