@@ -29,8 +29,6 @@ from .domain.cluster import Cluster
 from .domain.model import DataDir, Role, StopMode
 from .domain.node import NodeStatus
 from .domain.parameter import Catalogue
-from .features.upgrade import rest as upgrade_rest
-from .features.upgrade.attachments import UPGRADE
 from .ha import HaLoop
 from .inspector import switchover
 from .loop.known_peers import KnownPeers
@@ -218,9 +216,9 @@ class _Daemon:
             try:
                 view = self._dcs.get_cluster()
                 if view.initialize is None and self._dcs.settings.group is not None:
-                    from .features.citus.conversion import reason_not_to_create
+                    from .feature_list import reason_not_to_create_group
 
-                    if reason := reason_not_to_create(self._dcs):
+                    if reason := reason_not_to_create_group(self._dcs):
                         raise Fatal(reason)
                 return view
             except DcsError as error:
@@ -238,9 +236,10 @@ class _Daemon:
         self._dcs.set_timing(self._config.timing)
 
     def _choose_version(self, view: Cluster) -> None:
-        from .features.upgrade.versions import choose_version
+        from .feature_list import version_feature
 
-        choose_version(self._config, view, self._first_view)
+        self._versions = version_feature(self._config, self._follow_data_directory, self._reload)
+        self._versions.choose(view, self._first_view)
 
     def _make_parts(self, view: Cluster) -> None:
         """Create the parts that need the dynamic configuration."""
@@ -255,12 +254,11 @@ class _Daemon:
     def _make_server(self, view: Cluster) -> None:
         """Create the local server's port. Raises Fatal, ValueError or OSError."""
         from .feature_list import member_features, server_features
-        from .features.upgrade.versions import settings_after_upgrade
         from .postgresql import Postgresql
         from .postgresql.server.commands import missing_program
         from .startup_guard import runs_as_primary
 
-        settings = settings_after_upgrade(self._config, self._dcs, view)
+        settings = self._versions.first_settings(self._dcs, view)
         for program in map(settings.program, PROGRAMS):
             if shutil.which(program) is None:
                 raise Fatal(missing_program(program))
@@ -272,7 +270,7 @@ class _Daemon:
             place_of=self._config.place_of_parameter,
             features=server_features(self._config),
         )
-        self._features = member_features(self._config, self._server)
+        self._features = [self._versions, *member_features(self._config, self._server)]
         if runs_as_primary(settings):
             self._dcs.inherit_lock()
         previous = view.member(self._config.effective["name"])
@@ -304,13 +302,11 @@ class _Daemon:
         )
 
     def _make_loop(self) -> None:
-        from .features.upgrade.versions import VersionSwitch
         from .postgresql.directory.election_file import ElectionFile
         from .postgresql.directory.kept_verdict import NotedVerdict
 
         config = self._config
         self._election_note = ElectionFile(lambda: self._server.settings.data_dir, str(config.effective["scope"]))
-        self._versions = VersionSwitch(config, self._follow_data_directory, self._reload)
         self._survey = Survey(config.effective, str(config.effective["scope"]))
         self._check_switchover = partial(switchover.refusal, self._survey, str(config.effective["scope"]))
         parts = Parts(
@@ -334,7 +330,7 @@ class _Daemon:
         )
         self._loop = HaLoop(
             parts,
-            features=(UPGRADE, *(feature.loop for feature in self._features)),
+            features=tuple(feature.loop for feature in self._features),
             on_reload=self._reload,
             on_cycle=self._after_cycle,
             on_decision=self._recorder.decided,
@@ -346,7 +342,7 @@ class _Daemon:
         from .inspector import configuration_file
         from .inspector.collector import Inspector
 
-        server, checks = self._server, [feature.checks for feature in self._features if hasattr(feature, "checks")]
+        server, checks = self._server, [feature.checks for feature in self._features]
         checks.append(partial(configuration_file.checks, self._config))
         self._inspector = Inspector(
             self._loop, self._config, self._dcs, server.runtime, self._watchdog, server.configuration, checks
@@ -356,7 +352,7 @@ class _Daemon:
         def addresses() -> Mapping[str, str]:
             return {**self._known_peers.addresses, effective["name"]: self._api_url}
 
-        features = (upgrade_rest.UPGRADE, *(feature.rest for feature in self._features))
+        features = tuple(feature.rest for feature in self._features)
         contributors = [feature.overview for feature in features]
         self._reporter = Reporter(
             self._loop,

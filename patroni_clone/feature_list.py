@@ -5,29 +5,67 @@ A feature that needs a section of the local configuration is imported only if th
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from .config import Config
+from .dcs import Dcs
+from .domain.cluster import Cluster
+from .domain.node import NodeStatus
 from .features.backup import server as backup_server
 from .features.backup.attachments import Backups
 from .features.backup.restore.member import Restores
 from .features.backup.verify.attachments import Verifications
 from .features.poolers.attachments import Poolers
 from .features.swap.after_shutdown.attachments import SourceWatch
-from .features.upgrade.postgresql import remove_expired
+from .features.upgrade.postgresql import Upgrader, remove_expired
+from .features.upgrade.versions import VersionSwitch
+from .inspector.schedule import Check
 from .loop.feature import Feature
 from .loop.hooks import Hooks
-from .postgresql import Postgresql
+from .postgresql import PgSettings, Postgresql
 from .postgresql.feature import ServerFeature
 from .rest.feature import RestFeature
 
 
 class MemberFeature(Protocol):
-    """A feature that has state of its own on each member. It may also have `checks` for the inspector."""
+    """A feature that has state of its own on each member."""
 
     hooks: Hooks
     loop: Feature
     rest: RestFeature
+
+    @property
+    def checks(self) -> Callable[[NodeStatus], Iterable[Check]]:
+        """Returns the inspector's checks that apply to a status, without I/O."""
+
+
+class VersionFeature(MemberFeature, Protocol):
+    """The feature that determines the major version. It exists before the server does."""
+
+    def choose(self, view: Cluster, read_view: Callable[[], Cluster]) -> None:
+        """Resolve `{version}` in the configuration."""
+
+    def first_settings(self, dcs: Dcs, view: Cluster) -> PgSettings:
+        """Finish what the previous daemon has left undone, and return the server's settings."""
+
+    def upgrader(self, server: Postgresql) -> Upgrader:
+        """Return the value of `Parts.upgrader`."""
+
+    def follow_late_volume(self) -> None:
+        """Adopt the version of a data directory that has appeared since the start."""
+
+
+def version_feature(config: Config, on_move: Callable[[], None], reload: Callable[[bool], None]) -> VersionFeature:
+    """`on_move` is called when the data directory may have changed. `reload` is the `on_reload` of `HaLoop`."""
+    return VersionSwitch(config, on_move, reload)
+
+
+def reason_not_to_create_group(dcs: Dcs) -> str:
+    """Return why this member's group, which the DCS lacks, must not be created, or an empty string."""
+    from .features.citus.conversion import reason_not_to_create
+
+    return reason_not_to_create(dcs)
 
 
 def server_features(config: Config) -> list[ServerFeature]:

@@ -148,3 +148,8 @@ def _confirmed(result: Inspection, earlier: set[str]) -> Inspection:
     """Return the result of a second attempt, in which only the probes that have failed before count as failed."""
     probes = (p.skip(p.detail) if p.failed and p.need not in earlier else p for p in result.probes)
     return replace(result, probes=tuple(probes))
+
+
+def no_checks(_status: object) -> tuple[Check, ...]:
+    """The value of `checks` for a feature that has none."""
+    return ()

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from ...config import Config
 from ...domain.timing import Deadline
+from ...inspector.schedule import no_checks
 from ...loop.feature import Feature
 from ...loop.hooks import Hooks
 from ...loop.long_action import LongAction
@@ -33,6 +34,8 @@ def server_feature(config: Config) -> ServerFeature:
 
 class CitusMember:
     """The feature on one member. The daemon passes on `hooks`, `loop` and `rest`."""
+
+    checks = staticmethod(no_checks)
 
     def __init__(self, config: Config, runtime: ServerRuntime) -> None:
         """Raises ValueError if the extension is not installed."""

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ...config import Config
 from ...dcs.errors import DcsConfigError
 from ...domain.values import mapping_at
+from ...inspector.schedule import no_checks
 from ...loop.feature import Feature
 from ...loop.hooks import Hooks
 from ...loop.log import logged
@@ -29,6 +30,8 @@ _SURVEYS_PER_PERIOD = 4
 
 class EtcdLeader:
     """The feature on one member. It follows the cluster in each cycle, and surveys etcd a few times in each period."""
+
+    checks = staticmethod(no_checks)
 
     def __init__(self, config: Config) -> None:
         self._config = config

@@ -11,9 +11,12 @@ from ...dcs import Dcs, DcsError
 from ...domain.cluster import Cluster, Member
 from ...domain.upgrading import Upgrade
 from ...domain.values import format_version, mapping_at
+from ...inspector.schedule import no_checks
+from ...loop.hooks import Hooks
 from ...postgresql import PgSettings, Postgresql
 from ...postgresql.server.controldata import read_head
 from ...system.peers import cluster_version
+from . import attachments, rest
 from .postgresql import Upgrader, settle, unsettled
 from .primary import settle_key
 
@@ -77,12 +80,21 @@ def _settled_upgrade(dcs: Dcs, name: str) -> Upgrade | None:
 
 
 class VersionSwitch:
-    """Changes the version of a running daemon.
+    """The feature on one member. It chooses the daemon's version, and changes it in an upgrade.
 
     `on_move` is called when the data directory may have changed. `reload` is the `on_reload` of `HaLoop`."""
 
+    checks = staticmethod(no_checks)
+
     def __init__(self, config: Config, on_move: Callable[[], None], reload: Callable[[bool], None]) -> None:
         self._config, self._on_move, self._reload = config, on_move, reload
+        self.hooks, self.loop, self.rest = Hooks(prepare=lambda plan: False), attachments.UPGRADE, rest.UPGRADE
+
+    def choose(self, view: Cluster, read_view: Callable[[], Cluster]) -> None:
+        choose_version(self._config, view, read_view)
+
+    def first_settings(self, dcs: Dcs, view: Cluster) -> PgSettings:
+        return settings_after_upgrade(self._config, dcs, view)
 
     def upgrader(self, server: Postgresql) -> Upgrader:
         return Upgrader(server.runtime, self._config.for_version, self._switch, server.manages_slot, self._hold_wal)

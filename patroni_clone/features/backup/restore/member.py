@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from ....config import Config
 from ....domain.values import mapping_at
+from ....inspector.schedule import no_checks
 from ....loop.hooks import Hooks
 from ....loop.long_action import LongAction
 from ....loop.state import LoopState
@@ -20,6 +21,8 @@ from .restorer import PgBackRestRestorer
 
 class Restores:
     """The feature on one member. The daemon passes on `hooks`, `loop` and `rest`."""
+
+    checks = staticmethod(no_checks)
 
     def __init__(self, config: Config, server: Postgresql) -> None:
         self._restorer = PgBackRestRestorer(config, server)

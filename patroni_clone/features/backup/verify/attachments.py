@@ -9,6 +9,7 @@ from msgspec import Meta, Struct, ValidationError, convert, to_builtins
 from msgspec.structs import replace
 
 from ....config import Config
+from ....inspector.schedule import no_checks
 from ....loop.feature import Feature
 from ....loop.hooks import Hooks
 from ....loop.state import LoopState
@@ -61,6 +62,8 @@ ENDPOINTS = (
 
 class Verifications:
     """The feature on one member. The daemon passes on `hooks`, `loop` and `rest`."""
+
+    checks = staticmethod(no_checks)
 
     def __init__(self, config: Config, runtime: ServerRuntime, on_damage: Callable[[str], None]) -> None:
         self._context = Context(config, runtime)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ....domain.model import Upstream
 from ....domain.timing import Deadline
+from ....inspector.schedule import no_checks
 from ....loop.feature import Feature
 from ....loop.hooks import Hooks
 from ....loop.log import logged, logger
@@ -49,6 +50,8 @@ ENDPOINTS = (
 
 class SourceWatch:
     """The feature on one member. The daemon passes on `hooks`, `loop` and `rest`."""
+
+    checks = staticmethod(no_checks)
 
     def __init__(self, server: ServerRuntime) -> None:
         self._server, self._due_at, self._found = server, -inf, ""
