@@ -216,12 +216,14 @@ def frozen_primary(cluster: TestCluster, pooler: p.PgBouncer) -> float:
     p.until_routed(cluster, pooler)
     with ExitStack() as warm:  # open all 20 server connections, so that each of them gets stuck
         for _ in range(20):
-            warm.enter_context(closing(psycopg2.connect(**p.LOGIN, port=pooler.port))).cursor().execute("SELECT 1")
+            session = warm.enter_context(closing(psycopg2.connect(**p.LOGIN, port=pooler.port)))
+            warm.callback(session.commit)  # PgBouncer closes a server connection that is left in a transaction.
+            session.cursor().execute("SELECT 1")
     with _reconnecting_writers(pooler.port, 50) as commits:
         cluster.wait(lambda: len(commits) > 1500, 120, "1500 commits")
         usual = round(0.8 * 0.5 * 1000 / (commits[1499] - commits[499]))
         with p.frozen(lambda: p.machine_of(old)):
-            cluster.wait(lambda: any(pool["sv_active"] == 20 for pool in pooler.admin("SHOW POOLS")), 60, "a full pool")
+            cluster.wait(lambda: any(pool["maxwait"] for pool in pooler.admin("SHOW POOLS")), 60, "a full pool")
             promoted = promotion(cluster, old)
 
             def recovered() -> float | None:
