@@ -6,14 +6,20 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import psycopg2
 import pytest
 
+from patroni_clone.features.poolers import pool_limits
+from patroni_clone.features.poolers.pgbouncer import Console
+from patroni_clone.features.poolers.settings import Pooler
 from patroni_clone.features.setup.pooler import files
+from patroni_clone.postgresql.server.connection import failure_of
 from tests.support.etcd import release
-from tests.support.postgres import SUPERUSER, Member, eventually, member_config, primary, short_directory
+from tests.support.postgres import SUPERUSER, Member, connect, eventually, member_config, primary, short_directory
 
 CONFIG = """\
 [databases]
@@ -21,6 +27,8 @@ postgres = host=127.0.0.1 port={port}
 [pgbouncer]
 unix_socket_dir = {directory}
 pool_mode = transaction
+default_pool_size = 20
+server_login_retry = 0.2
 auth_type = scram-sha-256
 auth_file = {directory}/users
 auth_user = {user}
@@ -64,3 +72,30 @@ def test_a_disabled_role_is_refused_with_every_password(server: Member, socket_d
     assert list(filter(admits, ("md5", "wren", ""))) == []
     server.query("ALTER ROLE app LOGIN PASSWORD 'lark' VALID UNTIL '2999-01-01'")
     assert admits("lark")
+
+
+@pytest.mark.parametrize("socket_directory", ["pgbouncer"], indirect=True)
+def test_a_client_with_an_outdated_password_is_disconnected_unless_the_pooler_is_paused(
+    server: Member, socket_directory: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pool_limits, "_STALLED_SECONDS", 1)
+    server.query("DROP ROLE IF EXISTS app; CREATE ROLE app LOGIN PASSWORD 'wren'")
+    console = Console(Pooler("setup", conn=f"host={socket_directory} user=pgbouncer"), "/nonexistent")
+    eventually(lambda: not failure_of(console.version))
+    limits, settings = pool_limits.PoolLimits(console), console.show("CONFIG")
+    client = connect(server.settings, host=socket_directory, port=6432, user="app", password="wren")
+    with closing(console), closing(client), ThreadPoolExecutor() as threads:
+        server.query("ALTER ROLE app PASSWORD 'wren'")
+        console.pause("postgres", 30)
+        query = threads.submit(client.cursor().execute, "SELECT 1")
+        try:
+            eventually(lambda: any(pool.maxwait for pool in console.show("POOLS")))
+            for _ in range(2):
+                limits.adjust(1, 97, 1)
+            assert not query.done()
+            console.resume("postgres")
+            eventually(lambda: limits.adjust(1, 97, 1) or query.done(), 20)
+        finally:
+            console.kill("postgres")
+        assert isinstance(query.exception(), psycopg2.Error)
+        assert console.show("CONFIG") == settings

@@ -1,4 +1,7 @@
-"""Keeps the `hba_file` of each pooler in step with the access rules of the primary."""
+"""Keeps the `hba_file` of each pooler in step with the access rules of the primary.
+
+The same session and schedule serve `pool_limits`.
+"""
 
 from __future__ import annotations
 
@@ -13,17 +16,20 @@ import psutil
 from ...domain.timing import Deadline
 from ...loop.log import logged
 from ...postgresql.server.connection import Connection, QueryError
+from ...postgresql.server.status import CONNECTIONS_QUERY
 from ...system.log_once import LogOnce
 from ...system.threads import Thread, try_start_thread
 from .access_rules import Rule, as_network, translate
 from .context import Context, logger
 from .fallback import Fallback
 from .pgbouncer import APPLICATION, Console
+from .pool_limits import PoolLimits
 from .probe import Address, member_addresses
 from .settings import Pooler
 from .target import rewrite
 
 _INTERVAL_SECONDS = _QUERY_SECONDS = 5.0
+_SETUP_POOLER = "setup"
 _RULES = "SELECT type, database, user_name, address, netmask, auth_method, options FROM pg_catalog.pg_hba_file_rules"
 _MEMBERSHIPS = (
     "SELECT pg_catalog.pg_get_userbyid(roleid), pg_catalog.pg_get_userbyid(member) FROM pg_catalog.pg_auth_members"
@@ -40,6 +46,7 @@ class AccessFiles:
         self._thread: Thread | None = None
         self._next = Deadline(0)
         self._loaded: dict[Pooler, bytes] = {}
+        self._limits: PoolLimits | None = None
         self._log = LogOnce(logger)
         self.failures: dict[str, str] = {}
         """Why the rules of a pooler may be outdated, by its name."""
@@ -63,10 +70,29 @@ class AccessFiles:
             primary = member_addresses(view).get(leader.name) if poolers and leader and leader.running else None
             if primary != self._primary:
                 self._connection.close()
+                self._close_limits()
                 self._primary = primary
             if primary is not None:
                 self._next = Deadline(_INTERVAL_SECONDS)
                 self.failures = {pooler.name: failure for pooler in poolers if (failure := self._try_update(pooler))}
+                for pooler in poolers:
+                    if pooler.name == _SETUP_POOLER and not self._fallback.holds_target:
+                        self._adjust_limits(pooler, len(view.members))
+
+    def _adjust_limits(self, pooler: Pooler, members: int) -> None:
+        """The console's session stays open, because PgBouncer logs each login."""
+        self._limits = self._limits or PoolLimits(Console(pooler, self._context.settings().passfile))
+        try:
+            [(used, limit)] = self._connection.query(CONNECTIONS_QUERY, timeout=_QUERY_SECONDS, connect=False)
+            self._limits.adjust(used, limit, members)
+        except (OSError, QueryError) as error:  # The readiness probe reports a pooler that does not work.
+            logger.debug("The limits of pooler %s could not be adjusted: %s", pooler.name, error)
+            self._close_limits()
+
+    def _close_limits(self) -> None:
+        if self._limits is not None:
+            self._limits.console.close()
+        self._limits = None
 
     def _try_update(self, pooler: Pooler) -> str:
         """Return what has failed, or ''."""

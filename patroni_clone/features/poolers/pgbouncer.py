@@ -197,6 +197,10 @@ class Console:
         """Repeat `resume` for up to `seconds`. Return why it has failed, or ''."""
         return repeat_until(Deadline(seconds), lambda: failure_of(partial(self.resume, database)))
 
+    def set(self, name: str, value: str) -> None:
+        """Change a numeric setting until the next reload."""
+        self._connection.query(f"SET {name} = '{value}'", timeout=TIMEOUT)
+
     def reload(self) -> None:
         self._connection.query("RELOAD", timeout=TIMEOUT)
 

@@ -1,0 +1,88 @@
+"""Makes up for two limits that the PgBouncer of `setup` lacks, by changing its settings in the admin console.
+
+PgBouncer limits each pool, but not their sum, so many busy roles would take the connections that the members need.
+Older versions also let a connected client wait for `query_wait_timeout` while the server refuses its role's login.
+A reload undoes all changes.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from . import target
+from .context import logger
+from .pgbouncer import WHOLE, Console
+
+_RESERVE = 10
+"""The connections that stay free for pg_rewind, the probes and direct logins."""
+_SHORT_LIFETIME, _DEFAULT_LIFETIME = "5", "3600"
+_STALLED_SECONDS = 5
+_MAINTENANCE_SECONDS = 0.5
+"""PgBouncer applies its timeouts three times a second."""
+
+
+class PoolLimits:
+    """Watches one PgBouncer while it routes to one primary."""
+
+    def __init__(self, console: Console) -> None:
+        self.console = console
+        self._stalled: set[tuple[str, str]] = set()
+
+    def adjust(self, used: int, limit: int, members: int) -> None:
+        """Apply both limits. The primary has `used` of its `limit` of connections. Raises OSError or QueryError."""
+        current = {row.key: row.value for row in self.console.show("CONFIG")}
+        configured = {key: value.strip() for key, value in target.definitions(current["conffile"]).items()}
+        if not configured.get("default_pool_size", "").isdecimal():
+            return  # The operator has replaced the file.
+        pools = [pool for pool in self.console.show("POOLS") if pool.database != "pgbouncer"]
+        before, full = int(current["default_pool_size"]), int(configured["default_pool_size"])
+        if (size := _pool_size(pools, before, full, used, limit, members)) != before:
+            self.console.set("default_pool_size", str(size))
+            if before == full:
+                text = "The pools were reduced to %d connections each, because %d of the primary's %d are in use. %s"
+                logger.warning(text, size, used, limit, "Raise max_connections, or lower --pool-size")
+        # A pool closes only its idle surplus, and a busy one has none. RECONNECT could disconnect waiting clients.
+        surplus = size < full and any(_connections(pool) > size for pool in pools)
+        if surplus != (current["server_lifetime"] == _SHORT_LIFETIME):
+            usual = configured.get("server_lifetime", _DEFAULT_LIFETIME)
+            self.console.set("server_lifetime", _SHORT_LIFETIME if surplus else usual)
+        self._end_stalls(pools if used < limit else (), current["query_wait_timeout"])
+
+    def _end_stalls(self, pools: Sequence[Any], usual_timeout: str) -> None:
+        """Disconnect the clients of pools that have had no server connection in two consecutive calls.
+
+        The timeout applies to all pools, so it is set above the longest wait in the others."""
+        waits = {(pool.database, pool.user): pool.maxwait for pool in pools}
+        earlier = self._stalled
+        self._stalled = {(pool.database, pool.user) for pool in pools if pool.cl_waiting and not _connections(pool)}
+        stalled = earlier & self._stalled
+        timeout = _STALLED_SECONDS + max((wait for key, wait in waits.items() if key not in stalled), default=0)
+        if not (overdue := [key for key in stalled if waits[key] >= timeout]):
+            return
+        if any(row.paused for row in self.console.databases().values()) or self.console.is_paused(WHOLE):
+            return
+        for database, user in overdue:
+            text = "The pooler gets no server connection for role %s in database %s, and disconnects its clients"
+            logger.warning(text, user, database)
+        try:
+            self.console.set("query_wait_timeout", str(timeout))
+            time.sleep(_MAINTENANCE_SECONDS)
+        finally:
+            self.console.set("query_wait_timeout", usual_timeout)
+
+
+def _connections(pool: Any) -> int:
+    return int(pool.sv_active + pool.sv_idle + pool.sv_used + pool.sv_tested)
+
+
+def _pool_size(pools: Sequence[Any], current: int, full: int, used: int, limit: int, members: int) -> int:
+    """Return the largest size up to `full` that leaves the reserve free.
+
+    All poolers share the spare connections. Direct clients cannot push a pooler below its equal share."""
+    spare = limit - _RESERVE - used
+    budget = max(sum(map(_connections, pools)) + min(spare, spare // members), (limit - _RESERVE) // members)
+    demands = [_connections(pool) + pool.cl_waiting for pool in pools]
+    size = next((size for size in range(full, 1, -1) if sum(min(size, demand) for demand in demands) <= budget), 1)
+    return min(full, max(size, current)) if spare >= 0 else min(full, size, current)
