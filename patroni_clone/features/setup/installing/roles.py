@@ -1,16 +1,17 @@
-"""Gives the database roles the passwords of a bundle. Only SCRAM verifiers reach the server, so it can log none."""
+"""Gives the database roles the passwords of a bundle. No statement contains one, so the server can log none."""
 
 from __future__ import annotations
 
 import pwd
 from collections.abc import Callable
 from contextlib import closing
+from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any
 
 import click
 import psycopg2
-from msgspec.structs import asdict, astuple
+from msgspec.structs import asdict, astuple, replace
 from psycopg2.extensions import encrypt_password
 
 from ....domain.values import lookup
@@ -22,9 +23,11 @@ from ..changes import Action, read_text
 from ..configuration import ROLES
 from ..host import machine
 from ..plan import Member, NeedsOtherMembers, Plan, SetupError
+from ..pooler import files
 from ..record import Record, parse_config
 
 _UNCHANGED = "No password was changed"
+_NEW_USERS = "convert_from(decode(current_setting('setup.pooler_users'), 'hex'), 'UTF8')"
 
 
 def check_sources(before: Record) -> None:
@@ -46,18 +49,23 @@ def plan_change(bundle: Bundle, before: Record, user: pwd.struct_passwd) -> Acti
             f"The bundle has new passwords, which need exactly one running primary. See: patronictl list. {_UNCHANGED}"
         )
 
-    def on_primary(verb: str, work: Callable[[Any], None]) -> None:
+    def on_primary(verb: str, work: Callable[[Any, str], None]) -> None:
         with NamedTemporaryFile("w") as ca:  # A member that was down may not trust the present CA yet.
             ca.write(bundle.ca)
             ca.flush()
             with closing(_connect(bundle, before, primaries[0], user, ca.name)) as connection:
-                work(connection)
+                work(connection, ca.name)
         names = ", ".join(astuple(bundle.plan.roles))
         click.echo(f"{verb} the passwords of {names} on the primary, {primaries[0].name}.")
 
+    def change(connection: Any, ca_file: str) -> None:
+        _alter_roles(connection, bundle)
+        for member in dict.fromkeys((*primaries, *statuses)):
+            _update_pooler(bundle, before, member, user, ca_file)
+
     return Action(
-        show=lambda: on_primary("Would change", lambda _: None),  # It tries the login.
-        make=lambda: on_primary("Changed", lambda connection: _alter_roles(connection, bundle)),
+        show=lambda: on_primary("Would change", lambda *_: None),  # It tries the login.
+        make=lambda: on_primary("Changed", change),
     )
 
 
@@ -85,14 +93,16 @@ def _tls(member: Member, ca_file: str) -> dict[str, str]:
     return {"host": member.ip, "sslmode": "verify-full", "sslrootcert": ca_file}
 
 
-def _log_in(plan: Plan, role: str, secret: str, address: dict[str, Any]) -> Any:
+def _log_in(plan: Plan, role: str, secret: str, address: dict[str, Any], options: str = SAFE_OPTIONS) -> Any:
     port, password = plan.ports.postgresql, _first_line(secret)
     return psycopg2.connect(
-        **address, port=port, dbname="postgres", user=role, password=password, connect_timeout=10, options=SAFE_OPTIONS
+        **address, port=port, dbname="postgres", user=role, password=password, connect_timeout=10, options=options
     )
 
 
-def _connect(bundle: Bundle, before: Record, primary: Member, user: pwd.struct_passwd, ca_file: str) -> Any:
+def _connect(
+    bundle: Bundle, before: Record, primary: Member, user: pwd.struct_passwd, ca_file: str, options: str = SAFE_OPTIONS
+) -> Any:
     """Log in with the previous or the new password. On the primary's machine, peer authentication needs neither."""
     layout, local = before.layout, primary.name == bundle.name
     address = {"host": layout.socket_dir} if local else _tls(primary, ca_file)
@@ -100,12 +110,40 @@ def _connect(bundle: Bundle, before: Record, primary: Member, user: pwd.struct_p
     for secret in (read_text(layout.secret("superuser")) or "", bundle.secrets["superuser"]):
         try:
             with machine.as_user(user if local else None):
-                return _log_in(bundle.plan, bundle.plan.roles.superuser, secret, address)
+                return _log_in(bundle.plan, bundle.plan.roles.superuser, secret, address, options)
         except psycopg2.Error as error:
             failure = " ".join(str(error).split())
     remedy = "Correct that" if local else f"Install the bundle of {primary.name} first"
     kind = SetupError if local else NeedsOtherMembers
     raise kind(f"The login to the primary has failed: {failure}. {remedy}, and repeat the command. {_UNCHANGED}")
+
+
+def _update_pooler(bundle: Bundle, before: Record, member: Member, user: pwd.struct_passwd, ca_file: str) -> None:
+    """Have a member's server write the new `auth_file`, and reload its PgBouncer.
+
+    The pooler looks up passwords as the superuser, so it would admit no client until the member has its bundle."""
+    if (pooler := before.plan.pooler) is None:
+        return
+    line = files.users(bundle.plan.roles.superuser, bundle.secrets["superuser"]).rstrip("\n")
+    options = f"{SAFE_OPTIONS} -c setup.pooler_users={line.encode().hex()}"
+    try:
+        with closing(_connect(bundle, before, member, user, ca_file, options)) as connection:
+            cursor = connection.cursor()
+            cursor.execute("SHOW ssl_key_file")  # Each member may have another configuration directory.
+            layout = replace(before.layout, config_dir=str(Path(cursor.fetchone()[0]).parent.parent))
+            path = str(layout.secret("pgbouncer"))
+            # This fails for a missing file, which COPY would create readable for all.
+            cursor.execute(f"SELECT pg_read_file(%s) = {_NEW_USERS} || chr(10)", (path,))
+            if cursor.fetchone()[0]:
+                return
+            cursor.execute(f"COPY (SELECT {_NEW_USERS}) TO %s CSV DELIMITER %s QUOTE %s", (path, "\1", "\2"))
+        login: dict[str, Any] = {**_tls(member, ca_file), "port": pooler.port, "user": bundle.plan.roles.superuser}
+        previous = _first_line(read_text(before.layout.secret("superuser")) or "")
+        with closing(psycopg2.connect(**login, dbname="pgbouncer", password=previous, connect_timeout=10)) as console:
+            console.autocommit = True
+            console.cursor().execute("RELOAD")
+    except (psycopg2.Error, SetupError):
+        click.echo(f"Warning: the pooler of {member.name} may refuse logins until that member has its bundle.")
 
 
 def _alter_roles(connection: Any, bundle: Bundle) -> None:

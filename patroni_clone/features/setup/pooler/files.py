@@ -59,6 +59,8 @@ auth_hba_file = {layout.pooler_dir}/hba.conf
 auth_file = {users}
 auth_user = {superuser}
 auth_query = {auth_query}
+# setup reloads the poolers of the other members when it changes this user's password.
+admin_users = {superuser}
 
 pool_mode = transaction
 # Without a reset, a client would inherit the settings of another, and could run its prepared statements.
@@ -66,7 +68,8 @@ server_reset_query_always = 1
 server_reset_query = {reset_query}
 default_pool_size = {pooler.pool_size}
 max_client_conn = 5000
-server_idle_timeout = 60
+# DROP DATABASE waits five seconds for other sessions to end.
+server_idle_timeout = 3
 ignore_startup_parameters = extra_float_digits
 log_connections = 0
 log_disconnections = 0

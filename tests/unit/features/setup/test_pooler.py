@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from patroni_clone.features.poolers.settings import read_settings
+from patroni_clone.features.poolers.target import definitions
 from patroni_clone.features.setup.installing.services import pooler as member
 from patroni_clone.features.setup.plan import Pooler, SetupError
 from tests.support.setup_directory import CREATE, files, install_files, read, run
@@ -37,6 +38,11 @@ def test_only_a_private_file_has_the_password() -> None:
     assert layout.secret("pgbouncer").stat().st_mode & 0o077 == 0
     [pooler] = read_settings(yaml.safe_load(CONFIG.read_text()), {}).poolers
     assert f"auth_hba_file = {pooler.hba_file}\n" in layout.pooler_file.read_text()
+
+
+def test_idle_connections_are_closed_before_drop_database_gives_up() -> None:
+    run(*CREATE, "--pooler")
+    assert int(definitions(str(install_files().layout.pooler_file))["server_idle_timeout"]) < 5
 
 
 def test_the_operators_file_and_settings_are_kept() -> None:

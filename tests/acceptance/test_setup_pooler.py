@@ -1,0 +1,138 @@
+"""The PgBouncer of `patronictl setup` beside its daemon, in the oldest and the newest version."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from typing import Any
+
+import psycopg2
+import pytest
+from msgspec.structs import replace
+
+from patroni_clone.features.setup import plan
+from patroni_clone.features.setup.installing import roles
+from patroni_clone.features.setup.record import Record
+from tests.support.cluster import running_cluster
+from tests.support.etcd import release
+from tests.support.ports import free_ports
+from tests.support.setup_cluster import SetupCluster
+from tests.support.setup_directory import USER
+
+
+class PooledCluster(SetupCluster):
+    port = 0
+
+    def _plan(self, machine: plan.Member) -> plan.Plan:
+        self.port = self.port or free_ports(1)[0]
+        return replace(super()._plan(machine), pooler=plan.Pooler(self.port))
+
+    def session(self, user: str, database: str = "postgres") -> Any:
+        login = {"user": user, "password": "wren", "dbname": database, "connect_timeout": 10}
+        session = psycopg2.connect(host="127.0.0.1", port=self.port, **login)
+        session.autocommit = True
+        return closing(session)
+
+    def await_login(self, user: str, database: str = "postgres") -> None:
+        def works() -> bool:
+            with suppress(psycopg2.OperationalError), self.session(user, database) as session:
+                session.cursor().execute("SELECT 1")
+                return True
+            return False
+
+        self.wait(works, 30, "a login through the pooler")
+
+    def add_role(self, name: str) -> None:
+        self.sql(self.members[0], f"CREATE ROLE {name} LOGIN CREATEDB PASSWORD 'wren'")
+        self.await_login(name)
+
+
+@pytest.fixture(scope="module", params=["pgbouncer", "pgbouncer-sid"])
+def cluster(request: pytest.FixtureRequest) -> Iterator[PooledCluster]:
+    program = shutil.which(request.param, path=f"{os.environ['PATH']}:/usr/sbin") or release(request.param)
+    dynamic = {"postgresql": {"parameters": {"max_connections": 40}}}
+    with running_cluster(kind=PooledCluster, count=1, dynamic=dynamic) as cluster:
+        layout = cluster.members[0].layout
+        for name in ("leader.ini", "hba.conf"):
+            (layout.pooler_dir / name).touch()
+        with subprocess.Popen([program, layout.pooler_file]) as process:
+            try:
+                cluster.bootstrap()
+                yield cluster
+            finally:
+                process.kill()
+
+
+def test_an_owner_drops_a_database_that_it_has_just_used(cluster: PooledCluster) -> None:
+    cluster.add_role("tester")
+    with cluster.session("tester") as session:
+        session.cursor().execute("CREATE DATABASE scratch")
+        cluster.await_login("tester", "scratch")
+        session.cursor().execute("DROP DATABASE scratch")
+
+
+def test_a_client_whose_password_was_set_again_gets_an_error_and_can_reconnect(cluster: PooledCluster) -> None:
+    cluster.add_role("shop")
+    member, backends = cluster.members[0], "FROM pg_stat_activity WHERE usename = 'shop'"
+    with cluster.session("shop") as session, ThreadPoolExecutor() as threads:
+        cluster.sql(member, "ALTER ROLE shop PASSWORD 'wren'")
+        cluster.wait(lambda: not cluster.value(member, f"SELECT count(pg_terminate_backend(pid)) {backends}"), 30, "0")
+        try:
+            assert isinstance(threads.submit(session.cursor().execute, "SELECT 1").exception(40), psycopg2.Error)
+        finally:
+            cluster.await_login("shop")
+
+
+def test_busy_pools_leave_connections_free_and_grow_again(cluster: PooledCluster) -> None:
+    def work(role: str, over: threading.Event) -> None:
+        with cluster.session(role) as session:
+            connected.wait(60)
+            while not over.is_set():
+                session.cursor().execute("SELECT pg_sleep(0.3)")
+
+    def await_connections(wanted: range) -> None:
+        count = "SELECT count(*) FROM pg_stat_activity WHERE usename ~ '^busy'"
+        cluster.wait(lambda: cluster.value(cluster.members[0], count) in wanted, 45, f"connections in {wanted}")
+
+    ends, connected = {f"busy{number}": threading.Event() for number in range(2)}, threading.Barrier(44)
+    for role in ends:
+        cluster.add_role(role)
+    with ThreadPoolExecutor(44) as threads:
+        clients = [threads.submit(work, role, over) for role, over in ends.items() for _ in range(22)]
+        try:
+            cluster.until_logged(cluster.members[0], "The pools were reduced")
+            await_connections(range(18, 28))
+            ends["busy0"].set()
+            sizes = "SELECT array_agg(n) FROM (SELECT count(*) n FROM pg_stat_activity WHERE usename ~ '^busy' "
+            cluster.wait(lambda: cluster.value(cluster.members[0], f"{sizes} GROUP BY usename) s") == [20], 45, "20")
+        finally:
+            for over in ends.values():
+                over.set()
+    assert [client.exception() for client in clients] == [None] * 44
+
+
+def test_applications_log_in_before_the_member_has_installed_the_new_passwords(cluster: PooledCluster) -> None:
+    member = cluster.members[0]
+    cluster.add_role("blog")
+    cluster.sql(member, "CREATE DATABASE blog")
+    old, password = member.bundle, 'new \\ "pass", word'
+    before = Record(member.name, "", old.plan, member.layout, tuple(old.secrets))
+    roles.plan_change(replace(old, secrets={**old.secrets, "superuser": password}), before, USER).make()
+    try:
+        cluster.await_login("blog", "blog")
+        assert member.layout.secret("pgbouncer").stat().st_mode & 0o077 == 0
+    finally:
+        member.layout.secret("superuser").write_text(password)
+        roles.plan_change(old, before, USER).make()
+        member.layout.secret("superuser").write_text(old.secrets["superuser"])
+
+
+@pytest.mark.parametrize("case", ["primary-off", "primary-full"])
+def test_every_login_at_the_checked_address_can_write_after_the_first_machine_has_failed(case: str) -> None:
+    subprocess.run([sys.executable, "-m", "tools.bench.pooler_login", "--samples=10", case], check=True)
