@@ -20,6 +20,7 @@ def test_the_source_stays_fenced_only_if_the_cluster_is_promoted() -> None:
         with move.promotion() as command:
             move.new.ctl("promote-cluster", "--cancel")
             assert command.wait(120) == 1
+        assert "For the state of the fence" in move.output.read_text()  # It is no longer this command's.
         assert not move.is_fenced
 
         with move.promotion() as command:
