@@ -28,6 +28,7 @@ def leader(tmp_path: Path, source: Member) -> Iterator[Member]:
 
 
 def until_streaming(source: Member, count: int) -> None:
+    source.query("CHECKPOINT")  # Otherwise pg_waldump waits five seconds for the segment after the base backup.
     eventually(lambda: source.query("SELECT count(replay_lsn) FROM pg_stat_replication") == [(count,)])
 
 
