@@ -101,7 +101,7 @@ def carry_over(rules: Iterable[Sequence[str]], plan: Plan, *, tls: bool = True) 
             position = 5 if is_ip(rule[3]) else 4
             method, options = rule[position].strip('"'), " ".join(rule[position + 1 :])
             if method == "cert" or re.search(r'clientcert="?(1|verify)', options):
-                # No server starts with such a rule and no CA. Without the rule, a weaker one could match.
+                # Such a rule cannot work without its CA. Without the rule, a weaker one could match.
                 headings = ["These rules now reject their clients. To restore them, also set ssl_ca_file"]
                 access.pg_hba.append(" ".join([*rule[:position], "reject"]))
             else:
