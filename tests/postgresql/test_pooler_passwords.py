@@ -24,6 +24,7 @@ from tests.support.postgres import SUPERUSER, Member, connect, eventually, membe
 CONFIG = """\
 [databases]
 postgres = host=127.0.0.1 port={port}
+template1 = host=127.0.0.1 port={port}
 [pgbouncer]
 unix_socket_dir = {directory}
 pool_mode = transaction
@@ -99,3 +100,24 @@ def test_a_client_with_an_outdated_password_is_disconnected_unless_the_pooler_is
             console.kill("postgres")
         assert isinstance(query.exception(), psycopg2.Error)
         assert console.show("CONFIG") == settings
+
+
+@pytest.mark.parametrize("socket_directory", ["pgbouncer"], indirect=True)
+def test_a_superuser_that_waits_for_its_own_connection_limit_stays_connected(
+    server: Member, socket_directory: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pool_limits, "_STALLED_SECONDS", 1)
+    console = Console(Pooler("setup", conn=f"host={socket_directory} user=pgbouncer"), "/nonexistent")
+    eventually(lambda: not failure_of(console.version))
+    console.set("max_user_connections", "1")
+    limits, (user, password) = pool_limits.PoolLimits(console), SUPERUSER
+    login = {"host": socket_directory, "port": 6432, "user": user, "password": password}
+    waiting, busy = (psycopg2.connect(**login, dbname=name) for name in ("template1", "postgres"))
+    with closing(console), closing(waiting), ThreadPoolExecutor() as threads, closing(busy):
+        busy.cursor().execute("SELECT 1")
+        query = threads.submit(waiting.cursor().execute, "SELECT 1")
+        eventually(lambda: any(pool.maxwait for pool in console.show("POOLS")))
+        for _ in range(2):
+            limits.adjust(1, 97, 1)
+        busy.commit()
+        assert query.exception(60) is None

@@ -48,16 +48,16 @@ class PoolLimits:
         if surplus != (current["server_lifetime"] == _SHORT_LIFETIME):
             usual = configured.get("server_lifetime", _DEFAULT_LIFETIME)
             self.console.set("server_lifetime", _SHORT_LIFETIME if surplus else usual)
-        self._end_stalls(pools if used < limit else (), current["query_wait_timeout"])
+        self._end_stalls(pools if used < limit else (), current["query_wait_timeout"], current["auth_user"])
 
-    def _end_stalls(self, pools: Sequence[Any], usual_timeout: str) -> None:
+    def _end_stalls(self, pools: Sequence[Any], usual_timeout: str, auth_user: str) -> None:
         """Disconnect the clients of pools that have had no server connection in two consecutive calls.
 
         The timeout applies to all pools, so it is set above the longest wait in the others."""
         waits = {(pool.database, pool.user): pool.maxwait for pool in pools}
         earlier = self._stalled
         self._stalled = {(pool.database, pool.user) for pool in pools if pool.cl_waiting and not _connections(pool)}
-        stalled = earlier & self._stalled
+        stalled = {key for key in earlier & self._stalled if key[1] != auth_user}  # It may wait for its own limit.
         timeout = _STALLED_SECONDS + max((wait for key, wait in waits.items() if key not in stalled), default=0)
         if not (overdue := [key for key in stalled if waits[key] >= timeout]):
             return

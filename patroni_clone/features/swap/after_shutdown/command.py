@@ -33,8 +33,9 @@ _RUNNING_PAUSE, _STOPPING_PAUSE = 0.1, 0.05
 _SIGNALS = (signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT)
 _MAY_HAVE_BEGUN = "The promotion may have begun. Keep the source stopped, and run: patronictl status"
 _REMEDY = (
-    "Make sure that the source is running and reachable, and repeat the command. If it is lost for good, promote "
-    "without --after-shutdown, which loses the commits that have not arrived"
+    "Make sure that the source and the cluster are running, cancel the fence if it has remained, and repeat the "
+    "command. If the source is lost for good, promote without --after-shutdown, which loses the commits that have not "
+    "arrived"
 )
 
 
