@@ -60,7 +60,7 @@ def test_usable_settings_are_accepted_and_archive_nothing(capsys: pytest.Capture
     rules = ["local all patroni scram-sha-256", "local all all peer", CERT, "host all @admins all md5"]
     files = {"ssl_ca_file": f"{tmp_path}/etc/tls/ca.pem", "ssl_crl_file": "cloned.crl"}
     archive = {"archive_mode": "on", "archive_command": f"touch {tmp_path}/archived"}
-    log = {"logging_collector": "on", "log_directory": f"{tmp_path}/data/log"}
+    log = {"logging_collector": "on", "log_directory": f"{tmp_path}/data/15/data/log"}
     libraries = {"shared_preload_libraries": "pg_stat_statements"}
     Daemon(job(pg_hba=rules, parameters=files | archive | log | libraries)).check()
     assert (capsys.readouterr().out, os.listdir()) == ("", [DIRECTORY.name])
