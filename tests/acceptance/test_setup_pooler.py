@@ -69,12 +69,16 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[PooledCluster]:
                 process.kill()
 
 
-def test_an_owner_drops_a_database_that_it_has_just_used(cluster: PooledCluster) -> None:
-    cluster.add_role("tester")
-    with cluster.session("tester") as session:
-        session.cursor().execute("CREATE DATABASE scratch")
-        cluster.await_login("tester", "scratch")
-        session.cursor().execute("DROP DATABASE scratch")
+def test_clients_stay_connected_in_a_lull_after_a_refused_server_login(cluster: PooledCluster) -> None:
+    cluster.add_role("limited")
+    member = cluster.members[0]
+    cluster.sql(member, "ALTER ROLE limited CONNECTION LIMIT 1")
+    recent = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'limited' AND state_change > now() - interval '6 s'"
+    with cluster.session("limited") as first, cluster.session("limited") as second, ThreadPoolExecutor() as threads:
+        list(threads.map(lambda session: session.cursor().execute("SELECT pg_sleep(0.5)"), (first, second)))
+        cluster.wait(lambda: cluster.value(member, recent) == 0, 30, "a lull")
+        first.cursor().execute("SELECT 1")
+        assert not first.closed
 
 
 def test_a_client_whose_password_was_set_again_gets_an_error_and_can_reconnect(cluster: PooledCluster) -> None:
@@ -110,7 +114,7 @@ def test_busy_pools_leave_connections_free_and_grow_again(cluster: PooledCluster
             await_connections(range(18, 28))
             ends["busy0"].set()
             sizes = "SELECT array_agg(n) FROM (SELECT count(*) n FROM pg_stat_activity WHERE usename ~ '^busy' "
-            cluster.wait(lambda: cluster.value(cluster.members[0], f"{sizes} GROUP BY usename) s") == [20], 45, "20")
+            cluster.wait(lambda: cluster.value(cluster.members[0], f"{sizes} GROUP BY usename) s") == [20], 120, "20")
         finally:
             for over in ends.values():
                 over.set()

@@ -48,6 +48,8 @@ class PoolLimits:
         if surplus != (current["server_lifetime"] == _SHORT_LIFETIME):
             usual = configured.get("server_lifetime", _DEFAULT_LIFETIME)
             self.console.set("server_lifetime", _SHORT_LIFETIME if surplus else usual)
+            # A pool that becomes empty after a refused login disconnects its clients, so it must log in before that.
+            self.console.set("min_pool_size", "2" if surplus else configured.get("min_pool_size", "0"))
         self._end_stalls(pools if used < limit else (), current["query_wait_timeout"], current["auth_user"])
 
     def _end_stalls(self, pools: Sequence[Any], usual_timeout: str, auth_user: str) -> None:

@@ -68,8 +68,8 @@ server_reset_query_always = 1
 server_reset_query = {reset_query}
 default_pool_size = {pooler.pool_size}
 max_client_conn = 5000
-# DROP DATABASE waits five seconds for other sessions to end.
-server_idle_timeout = 3
+# Do not shorten this. A pool that becomes empty after a refused login disconnects its clients.
+server_idle_timeout = 60
 ignore_startup_parameters = extra_float_digits
 log_connections = 0
 log_disconnections = 0
