@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from typing import NamedTuple
 
 from ..domain.diagnosis import CheckResult, Effect, Topic
-from ..domain.values import parse_bool, parse_int
+from ..domain.values import parse_bool, parse_int, parse_real
 from ..postgresql.configuration.parameters import COMMAND_LINE
 from ..postgresql.server.connection import Connection
 from .logins import SECONDS
@@ -82,11 +83,12 @@ def read_settings(session: Connection) -> list[Setting]:
 
 
 def find_contradictions(settings: Iterable[Setting], configured: Mapping[str, str]) -> Iterator[CheckResult]:
-    """Report what a restart would not apply. For the parameters that need no restart, see `UnappliedParameters`."""
+    """Report what a restart would not apply."""
     wanted = {name.lower(): value for name, value in configured.items()}
     for each in settings:
-        if each.context != "postmaster" or os.path.basename(each.written_file) != AUTO_CONF:
+        if os.path.basename(each.written_file) != AUTO_CONF:
             continue
         value = wanted.get(each.name)
-        if value is not None and each.normalize(value) != each.normalize(each.written or ""):
+        read = partial(parse_real, base_unit=each.unit) if each.vartype == "real" else each.normalize
+        if value is not None and read(value) != read(each.written or ""):
             yield (_IGNORED if each.name in COMMAND_LINE else _OVERRIDES)(subject=each.name)

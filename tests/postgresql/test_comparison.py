@@ -195,6 +195,12 @@ def test_alter_system_is_reported_if_a_restart_would_not_help(pair: Pair, line: 
     assert [finding.id for finding in inspect(pair[0]).findings] == expected
 
 
+@pytest.mark.parametrize(("value", "expected"), [("3", ["alter_system_overrides"]), ("2.0", [])])
+def test_an_override_is_reported_without_a_reload_of_the_daemon(pair: Pair, value: str, expected: list[str]) -> None:
+    append(pair[1], "postgresql.auto.conf", f"random_page_cost = {value}")
+    assert [finding.id for finding in inspect(pair[1]).findings] == expected
+
+
 def test_only_a_recent_expiry_of_a_needed_role_degrades_the_cluster(pair: Pair) -> None:
     def after(statement: str) -> list[tuple[str, bool]]:
         pair[0].query(statement)
