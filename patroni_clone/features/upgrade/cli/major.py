@@ -220,6 +220,9 @@ def _rollback_findings(view: View, examined: Sequence[Examination], request: Wis
             ", or use --keep replica to keep the old data on the only standby" if eligible else ""
         )
         yield Finding("keep", "accept", text, fix)
+    elif strict and len(eligible) == 2:
+        text = "a standby stays down with the old data until `--finish`, so writes stop if another member fails"
+        yield Finding("keep", "warning", text, "Finish the upgrade soon, or use --keep copy")
 
 
 def _print(view: View, report: Report, request: Wish) -> None:

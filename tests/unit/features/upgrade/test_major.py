@@ -86,6 +86,12 @@ def test_the_rollback_takes_a_replica_that_can_be_spared() -> None:
     assert [f.level for f in combined(strict, [], only).findings] == ["error"], "nobody could confirm a commit"
 
 
+def test_a_strict_cluster_is_warned_that_it_keeps_only_one_running_standby() -> None:
+    strict = view(server("b"), server("c"), synchronous_mode=True, synchronous_mode_strict=True)
+    [finding] = combined(strict, [], Wish(180000)).findings
+    assert (finding.level, "writes stop" in finding.text) == ("warning", True)
+
+
 def test_how_the_old_data_are_kept() -> None:
     """The first way that fits; what was asked for must be possible."""
     clones, disk_space = Examination(clones=True), Examination(size=5 << 30)
