@@ -40,6 +40,8 @@ ELSEWHERE = {
     'echo "user = admin:': "the same",
     "/usr/share/patroni_clone/detach-postgresql ": "test_adoption.py",
     "patroni_raft_controller ": "needs the section raft: tests/support/stores.py",
+    "systemctl enable --now postgresql": "test_move.py runs it on the source; here it would take the member's port",
+    "systemctl restart postgresql": "the same",
     "systemctl edit ": "opens an editor",
     "systemctl status ": "fails while the unit is stopped; test_smoke.py runs it",
     "etcdctl auth enable": "needs a user root: test_etcd3_access.py",
