@@ -149,11 +149,13 @@ class Servers:
         `attempt` sends the request to one server and raises EndpointError if that fails. Any other exception ends the
         operation."""
         backoff = Backoff(_FIRST_PAUSE, _LONGEST_PAUSE)
+        failure = EndpointError("no server is known")
         while True:
             try:
                 return self.ask_once(attempt, budget)
             except EndpointError as error:
-                failure = error
+                if error.names_remedy or not failure.names_remedy:  # The last round may only have run out of time.
+                    failure = error
             if budget.quick or self.closed.is_set():
                 raise DcsError(str(failure)) from failure
             self._reload_addresses()
