@@ -75,10 +75,11 @@ def test_no_secret_reaches_the_dcs_a_log_or_the_process_list(backups: Backups) -
     daemons = [psutil.Process(member.process.pid) for member in cluster.members if member.process]
     with ThreadPoolExecutor(1) as pool:
         backup = pool.submit(cluster.ctl, "backup", "now", "--type", "full", timeout=300)
-        while not wait([backup], 0.2).done:
-            with suppress(psutil.Error):
-                seen |= {" ".join(child.cmdline()) for one in daemons for child in one.children(recursive=True)}
-    assert any("backup:local" in command for command in seen)
+        while not wait([backup], 0.01).done:  # pgBackRest's workers live only briefly.
+            for child in (child for daemon in daemons for child in daemon.children(recursive=True)):
+                with suppress(psutil.Error):
+                    seen.add(" ".join(child.cmdline()))
+    assert any("backup:local" in command for command in seen), backup.result()
     assert cluster.etcd
     texts = {"processes": "\n".join(seen), "DCS": etcdctl(cluster.etcd, "get", "--prefix", "/"), "CLI": backup.result()}
     files = (path for pattern in ("*.log", "*.jsonl", "data/*.conf") for path in cluster.where.rglob(pattern))
