@@ -72,10 +72,24 @@ class Configuration:
 
     def settings_changed(self) -> None:
         """Use the new settings for all files from now on. `outdated` stays True until the server has loaded them."""
-        self.outdated = True
         self.files = ConfigFiles(self.runtime.settings)
         self._check, self._recovery_check = self._new_check(), self._new_check()
         self._users_file = UsersFile(self.runtime.settings, self.files.base, self._check)
+        self.outdated = True
+
+    @contextmanager
+    def _updating(self) -> Iterator[None]:
+        """Clear `outdated` for a block that brings the server up to date, and restore it if the block fails.
+
+        It is cleared before the block reads the settings, because another thread may change them meanwhile.
+        """
+        was_outdated, self.outdated = self.outdated, False
+        try:
+            yield
+        except BaseException:
+            if was_outdated:
+                self.outdated = True
+            raise
 
     def _new_check(self) -> GucCheck:
         settings = self.runtime.settings
@@ -159,6 +173,13 @@ class Configuration:
 
         `control` is empty for a primary, which needs no minimum values from pg_control.
         """
+        with self._updating():
+            arguments = self._write_for_start(control)
+        if self.hba_refused:
+            self.outdated = True  # Only a running server can check the rules again.
+        return arguments
+
+    def _write_for_start(self, control: ControlData) -> list[str]:
         self._check.forget_corrections()
         self._check.forget_libraries()
         wanted = self.wanted()
@@ -193,7 +214,6 @@ class Configuration:
         self._report_hba()
         for topic in ("reload", "rejected lines"):
             self.runtime.remarks.put(topic)
-        self.outdated = self.hba_refused  # Only a running server can check the rules again.
         return parameters.command_line(wanted)
 
     def _missing_session_library(self, wanted: Mapping[str, str]) -> str:
@@ -257,9 +277,8 @@ class Configuration:
             self.outdated = True
             return
         try:
-            with self._lock:
+            with self._lock, self._updating():
                 self._apply(force)
-                self.outdated = False
             self.runtime.remarks.put("reload")
         except Unreachable as error:  # the server may be stopping; a refused login has its own remark
             logger.warning("The PostgreSQL configuration will be applied when the server responds: %s", error)
@@ -490,8 +509,9 @@ class Configuration:
                 self.rewrite()
             yield
         finally:
-            self.outdated |= self._promoting  # the promotion may have failed
-            self._promoting = False
+            if self._promoting:
+                self._promoting = False
+                self.outdated = True  # the promotion may have failed
 
     def _checkpointer_busy(self) -> bool:
         try:
