@@ -20,6 +20,7 @@ _PATTERNS = (
     r"cluster/test_setup_etcd.py::test_a_server_is_removed_only_when_stopped.*",
     r"cluster/test_two_releases.py::(.*\[raft\]|test_a_member_of_fd71c4f_.*)",
     r"cluster/test_typed_settings.py::.*\[(1|2|20)\]",
+    r"cluster/test_upgrade.py::test_a_lowered_limit_.*",
     r"contract/test_contract.py::test_(of_four_that_race|a_changed_ttl|a_lock_ends|a_renewed_lock).*-configmaps\]",
     r"contract/test_etcd3_recovery.py::.*\[etcd-(trixie-.*|grpc-proxy|sid-direct)\]",
     r"contract/test_faults.py::test_(a_connection|a_network|answers_at|nothing_is_left).*\[(consul|zookeeper)\]",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -113,3 +114,20 @@ def test_a_bad_release_stops_at_the_first_replica_and_the_repeated_command_compl
     assert writer.missing(new.pg_port) == []
     assert "All members run 16.14" in upgrade(cluster, "--force").stdout
     assert cluster.leader() is new
+
+
+def test_a_lowered_limit_that_remains_pending_is_reported_with_a_working_remedy(cluster: TestCluster) -> None:
+    def limits() -> set[int]:
+        return {int(cluster.value(member, "SHOW max_connections")) for member in cluster.members}
+
+    [before] = limits()
+    cluster.ctl("edit-config", "--force", "-p", f"max_connections={before - 1}")
+    cluster.wait(lambda: all(versions(cluster, "pending_restart").values()), 60, "the pending restarts")
+    first = upgrade(cluster, "--pending", "--force")
+    assert (first.returncode, limits()) == (0, {before})
+    assert "A restart is still pending on n1, n2, n3" in first.stdout
+
+    cluster.ctl(*re.findall(r"patronictl (restart [^,]+)", first.stdout)[0].split(), "--force")
+    second = upgrade(cluster, "--pending", "--force")
+    assert (second.returncode, limits()) == (0, {before - 1})
+    assert "still pending" not in second.stdout

@@ -100,6 +100,13 @@ def _run(dcs: Store, options: Options, report: Report) -> None:
             raise NotDone("Nothing was done")
         with _interruptible() as interrupted:
             view, left = Rolling(dcs, options, report, len(view.synchronous), interrupted).carry_out()
+    if pending := [s for s in view.servers if s.pending and s.name in report.done]:
+        report.tell(
+            f"A restart is still pending on {names(pending)}, for the parameters that patronictl list shows. If you "
+            "have lowered a limit such as max_connections, the primary must restart first. In that case, run "
+            f"patronictl restart {view.name} --role primary --pending, "
+            f"and then patronictl upgrade {view.name} --pending"
+        )
     report.tell(summary(view, left))
 
 
