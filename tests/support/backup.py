@@ -106,6 +106,12 @@ class Backups:
 
         return self.cluster.wait(found, seconds, f"a backup on {member.name}")
 
+    def until_restorable(self, member: Member, other_than: str) -> dict[str, Any]:
+        """Like `until_backed_up`, but also wait for the next whole second, at which the restorable period begins."""
+        backup = self.until_backed_up(member, other_than)
+        self.cluster.until_value(member, f"SELECT now() > to_timestamp({backup['stopped'] + 1})", True)
+        return backup
+
     def bootstrap(self) -> Member:
         """Start a cluster that has the section `backup`, wait for its first backup, and return the leader."""
         leader = self.cluster.bootstrap()

@@ -49,7 +49,7 @@ def test_a_gap_is_reported_and_causes_a_backup(backups: Backups) -> None:
     cluster.wait(lambda: backups.report(leader).get("gap"), 180, "the report of the gap")
     cluster.wait(lambda: f"has a gap at {lost}" in leader.rest("GET", "/overview")[1], 60, "the finding")
     cluster.resume()
-    backups.until_backed_up(leader, other_than=first)
+    backups.until_restorable(leader, other_than=first)
     assert "gap" not in backups.report(leader)
     assert "Gap from" in cluster.ctl("backup", "list")
 
@@ -61,7 +61,7 @@ def test_a_damaged_backup_causes_a_full_one() -> None:
         for bundle in backups.directory.glob(f"backup/*/{full}/bundle/*"):
             bundle.write_bytes(b"damaged")
         assert "is damaged" in backups.refusal("restore", "--to", "latest", "--force")
-        assert backups.until_backed_up(leader, other_than=full)["type"] == "full"
+        assert backups.until_restorable(leader, other_than=full)["type"] == "full"
         listed = json.loads(cluster.ctl("backup", "list", "-f", "json"))
         assert [backup["damaged"] for backup in listed["backups"]] == [True, False]
         assert listed["restorable"][0]["from"] > listed["backups"][1]["completed"]

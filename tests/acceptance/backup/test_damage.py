@@ -76,7 +76,7 @@ def test_a_damaged_segment_counts_as_a_gap(backups: Backups, change: Callable[[b
     assert name in output
     assert "is damaged in the archive" in output
 
-    backups.until_backed_up(cluster.leader(), other_than=first)
+    backups.until_restorable(cluster.leader(), other_than=first)
     assert len(listing(backups, "restorable")) == 2
     assert "Verified" in cluster.ctl("backup", "verify", timeout=300)
     assert f"gap at the WAL segment {name}" in cluster.ctl("restore", "--to", "latest", "--backup", first, "--dry-run")
