@@ -71,7 +71,7 @@ class Configuration:
         """The configured rules as last applied. Until they change, a running server keeps what was edited by hand."""
 
     def settings_changed(self) -> None:
-        """Use the new settings for all files from now on. `outdated` stays True until the server has loaded them."""
+        """Use the new settings for all files from now on, and set `outdated` so that the server will get them."""
         self.files = ConfigFiles(self.runtime.settings)
         self._check, self._recovery_check = self._new_check(), self._new_check()
         self._users_file = UsersFile(self.runtime.settings, self.files.base, self._check)

@@ -49,8 +49,9 @@ def test_a_gap_is_reported_and_causes_a_backup(backups: Backups) -> None:
     cluster.wait(lambda: backups.report(leader).get("gap"), 180, "the report of the gap")
     cluster.wait(lambda: f"has a gap at {lost}" in leader.rest("GET", "/overview")[1], 60, "the finding")
     cluster.resume()
-    backups.until_restorable(leader, other_than=first)
+    backups.until_backed_up(leader, other_than=first)
     assert "gap" not in backups.report(leader)
+    backups.until_restorable(leader, other_than=first)
     assert "Gap from" in cluster.ctl("backup", "list")
 
 
