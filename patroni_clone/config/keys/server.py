@@ -184,6 +184,9 @@ _BEHAVIOUR = (
         "clone the member again if pg_rewind fails", scope="both"),
     Key("postgresql.remove_data_directory_on_diverged_timelines", "boolean", False,
         "clone a diverged member again if it cannot be rewound", scope="both"),
+    Key("postgresql.remove_data_directory_on_missing_wal", "boolean", False,
+        "clone a standby again if the primary has removed WAL that the standby needs, and no archive has it",
+        scope="both"),
     Key("postgresql.keep_data_directories", "mapping", {},
         "limits for keeping old data directories. When the daemon replaces a directory that may be the only good "
         "copy of the data, it keeps the old one", scope="both"),

@@ -284,6 +284,7 @@ class PgSettings:
     use_pg_rewind = _Setting[bool]()
     remove_on_rewind_failure = _Setting[bool]("remove_data_directory_on_rewind_failure")
     remove_on_diverged_timelines = _Setting[bool]("remove_data_directory_on_diverged_timelines")
+    remove_on_missing_wal = _Setting[bool]("remove_data_directory_on_missing_wal")
     keep_data_directories = _Setting[Mapping[str, Any]]()
     """Which replaced data directories are kept; see `directory.kept_copies`."""
 
