@@ -224,6 +224,12 @@ COMMANDS = _setup.commands
     "machine's total memory. With off, PostgreSQL keeps its own defaults.",
 )
 @click.option(
+    "--locale",
+    metavar="NAME",
+    help="Give the databases this locale, such as en_US.UTF-8, which determines how they sort text. The default is the "
+    "system locale of this machine, or of the first member if this machine is not a member.",
+)
+@click.option(
     "--virtual-ip", metavar="ADDRESS", help="Make Keepalived assign this unused IP address to the primary's machine."
 )
 @_option_no_keepalived

@@ -14,6 +14,7 @@ from msgspec.structs import asdict
 
 from ...domain.failover_time import CHOICES
 from ...domain.values import join_host_port
+from . import _locale_names
 from .plan import DAEMON, ETCD, KEEPALIVED, PGBOUNCER, VOTER, Follow, Member, Plan, Unit
 
 SUPERUSER = "postgres"
@@ -182,6 +183,8 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
             },
             "initdb": [{"encoding": "UTF8"}, "data-checksums"],
         }
+        if plan.locale:  # It also determines the lc_* parameters, which initdb would take from the environment.
+            config["bootstrap"]["initdb"].append({"locale": _locale_names.effective(plan.locale)})
         if plan.repository is not None:  # It also keeps empty machines from running initdb while backups exist.
             config["bootstrap"]["dcs"]["backup"] = {"every": "1d"}
         if plan.pending_follow:

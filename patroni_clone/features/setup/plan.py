@@ -16,6 +16,7 @@ from ...dcs.etcd_common.endpoints import Endpoint
 from ...domain.failover_time import CHOICES
 from ...domain.values import join_host_port, slot_name
 from ...system.addresses import is_address, is_network, resolve
+from . import _locale_names
 
 DcsKind = Literal["raft", "etcd", "new-etcd"]
 Replication = Literal["async", "sync", "sync-strict", "quorum", "quorum-strict"]
@@ -207,6 +208,8 @@ class Plan(Struct, frozen=True):
     """A machine that runs only a DCS server. It is not one of `members`, and never a founder."""
     other_site: OtherSite | None = None
     pooler: Pooler | None = None
+    locale: str = ""
+    """The locale for initdb, or `auto`. It is empty after a move, in a copy, and in plans of earlier releases."""
 
     @property
     def pending_follow(self) -> Follow | None:
@@ -433,6 +436,8 @@ def check(plan: Plan) -> None:
         parse_clients(network)
     for name in plan.alt_names:
         parse_host(name, "--alt-name")
+    if plan.locale and not _locale_names.NAME.fullmatch(plan.locale):
+        raise SetupError(f"--locale: {plan.locale!r} is not the name of a locale. Write, for example, en_US.UTF-8")
     if plan.failover_time not in CHOICES:
         raise SetupError(f"--failover-time must be one of {', '.join(map(str, CHOICES))}")
     if same := _duplicate(slot_name(member.name) for member in plan.members):

@@ -14,7 +14,7 @@ import click
 from msgspec.structs import replace
 
 from ....cli.progress import notice_on_interrupt
-from .. import bundle, certificates, clients
+from .. import _locale_names, bundle, certificates, clients
 from ..bundle import Bundle
 from ..configuration import step_label
 from ..plan import Member, Plan, SetupError
@@ -172,6 +172,7 @@ class _Round:
                 m: self._ask(m, "check") for m, report in reports.items() if report.pending and not report.installed
             }
         self._check_founders()
+        self._adopt_locale()
         self._refuse(order.obstacles(reports))
         departing = order.departing(self.plan, (report.installed for report in reports.values()))
         skipped = Report(error="Omit --skip, or stop and disable its services yourself")
@@ -195,6 +196,17 @@ class _Round:
                 f"All machines are empty, but their bundles can only join the existing {self.plan.cluster}. If all its "
                 f"former machines are lost and stay switched off, {self._new_cluster_advice()}"
             )
+
+    def _adopt_locale(self) -> None:
+        """Give a new cluster its first member's locale if `create` has left that open, and check the members again."""
+        reports = self._reports
+        is_new = all(report.empty for report in reports.values()) and not self._options.new_cluster
+        members = [member for member in self.plan.members if member in reports]
+        if self.plan.locale == _locale_names.AUTO and is_new and members and (name := reports[members[0]].locale):
+            click.echo(f"The cluster gets the locale of {members[0].name}, {name}.")
+            self._change_plan(replace(self.plan, locale=name))
+            if name != _locale_names.NEUTRAL:
+                reports |= {member: self._ask(member, "check") for member in members}
 
     def _new_cluster_advice(self) -> str:
         caveat = f". {_NO_COPY.format(self.plan.follow.host)}" if self.plan.follow else ""

@@ -62,3 +62,5 @@ class Report(Struct, frozen=True, kw_only=True):
     """The machine is the witness, and stays one. It is `ready` if it votes."""
     has_buffercache: bool = False
     """The member has become ready, and has the library of pg_buffercache. `leader` is then filled in too."""
+    locale: str = ""
+    """The system locale of an empty machine."""

@@ -24,7 +24,7 @@ from ....domain.values import is_true
 from .. import bundle
 from ..bundle import Bundle
 from ..changes import Changes, read_text
-from ..host import machine, running, service
+from ..host import _locales, machine, running, service
 from ..installing import _buffercache, checks, install, installer, pgbackrest_file, trust
 from ..installing.etcd_servers import EtcdServers
 from ..installing.services import daemon, witness
@@ -162,7 +162,8 @@ def _check(request: Request) -> Report:
         record, wanted = _record(request), _bundle(request)
         joins = not record or record.plan.recoveries != wanted.plan.recoveries or record.is_witness != wanted.is_witness
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
-        report, warnings = replace(report, witness=wanted.is_witness), list(report.warnings)
+        report = replace(report, witness=wanted.is_witness, locale="" if record else _locales.default())
+        warnings = list(report.warnings)
         try:
             changes_files = _run_install(request, record, warnings, dry_run=True)
         except SetupError as error:

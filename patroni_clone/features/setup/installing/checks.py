@@ -10,11 +10,11 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from .. import certificates, configuration, probes, revisions
+from .. import _locale_names, certificates, configuration, probes, revisions
 from ..bundle import Bundle
 from ..changes import entries
 from ..configuration import Layout
-from ..host import machine, sizing
+from ..host import _locales, machine, sizing
 from ..plan import SetupError
 from ..record import Record, all_records, check_other_clusters, directory_of, read_record
 from . import pgbackrest_file
@@ -68,10 +68,24 @@ def check_machine(
         _check_update(before, record, data_dir, bin_dir, force=force)
         if before.plan.dcs != plan.dcs:
             check_other_clusters(top, plan, bundle.member, "move-to-etcd")
+    if not record.is_witness and plan.locale and (before is None or before.plan.locale != plan.locale):
+        _check_locale(
+            _locale_names.effective(plan.locale), founds=bundle.member.founder and not plan.follow, force=force
+        )
     if not record.is_witness and (before is None or before.plan.memory != plan.memory):
         others = sum(other.plan.cluster != plan.cluster and not other.is_witness for other in all_records(top))
         record = replace(record, layout=sizing.sized(layout, plan, others))
     return before, record
+
+
+def _check_locale(name: str, *, founds: bool, force: bool) -> None:
+    """Refuse a machine without the cluster's locale, because its server would admit no login."""
+    problem = _locales.problem(name)
+    if problem and force:
+        click.echo(f"Warning: {problem}.")
+    elif problem:
+        choice = "If the cluster does not exist yet, you can repeat patronictl setup create with --locale and --force"
+        raise SetupError(f"{problem}. {choice}" if founds else problem)
 
 
 def _directory(text: str, option: str) -> Path:
@@ -200,6 +214,8 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
         )
     if old.failover_time != new.failover_time:
         click.echo(f"Warning: if the cluster exists, also run: {layout.ctl} failover-time --set {new.failover_time}")
+    if new.locale and old.locale != new.locale:
+        click.echo("Warning: if the cluster exists, its databases keep their locale.")
     if old.replication != new.replication:
         wanted = {"synchronous_mode": False, "synchronous_mode_strict": False} | configuration.replication_settings(new)
         options = " ".join(f"-s {name}={str(value).lower()}" for name, value in wanted.items())

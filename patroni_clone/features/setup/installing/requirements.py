@@ -23,7 +23,7 @@ from ..bundle import Bundle
 from ..changes import entries
 from ..configuration import Layout
 from ..follow import access, parameters, scripts, source
-from ..host import machine
+from ..host import _locales, machine
 from ..plan import Follow, SetupError
 from ..settings import validation
 from . import pgbackrest_file
@@ -197,7 +197,7 @@ def missing_software(login: Login, local: Login, configured: dict[str, str]) -> 
     locales = {name for provider, name in in_all_databases(login, _COLLATIONS) if provider == "c"}
     for name in sorted(locales.union(value for name, value in values if name.startswith("lc_"))):
         if not _has_locale(local, name):
-            yield f"The locale {name} is missing. Add it to /etc/locale.gen and run locale-gen, or install its package"
+            yield _locales.missing(name)
 
 
 def _has_library(local: Login, name: str) -> bool:

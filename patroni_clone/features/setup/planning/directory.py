@@ -15,11 +15,11 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from ....domain.python310 import UTC
-from .. import certificates, clients, hba, record, revisions
+from .. import _locale_names, certificates, clients, hba, record, revisions
 from ..bundle import Bundle, SecretName, encode, format_for, generated_secrets, witness_secrets
 from ..bundle import repository_secrets as needed_by_repository
 from ..changes import Changes, entries, read_text
-from ..host import machine
+from ..host import _locales, machine
 from ..plan import DCS_SERVERS, Member, Plan, SetupError, check
 from ..settings import validation
 from ..sites import link
@@ -35,7 +35,9 @@ _ALWAYS_GIVEN = (
     "failover_time", "replication", "clients", "alt_names", "ports",
 )  # fmt: skip
 """The fields of the plan that a repeated `create` resets to their defaults if their options are omitted."""
-_KEPT_IF_OMITTED = ("bin_dir", "memory", "repository", "source", "follow", "virtual_ip", "listen_on_all", "pooler")
+_KEPT_IF_OMITTED = (
+    "bin_dir", "memory", "repository", "source", "follow", "virtual_ip", "listen_on_all", "pooler", "locale",
+)  # fmt: skip
 
 
 def create(
@@ -69,6 +71,8 @@ def create(
     elif stored is not None and stored.bin_dir != plan.bin_dir and not plan.pending_follow:
         no_member = other_machine or (plan.witness is not None and machine.is_here(plan.witness))
         plan = replace(plan, version=0 if no_member else machine.find_postgresql(plan.bin_dir)[1])
+    if not (plan.follow or plan.source) and (stored is None or stored.locale != plan.locale):
+        plan = replace(plan, locale=_choose_locale(plan, other_machine=other_machine))
     if plan.dcs == "etcd" and not other_machine:
         view = machine.read_existing_etcd(plan, etcd_files)
         if stored is None and (view.initialize is not None or view.members):
@@ -86,10 +90,26 @@ def create(
         return
     prepare()
     if stored is None and not (plan.follow or plan.source):
-        click.echo(
-            "This cluster will begin with an empty database. To move an existing server into it, add --follow.\n"
-        )
+        click.echo("This cluster will begin with an empty database. To move an existing server into it, add --follow.")
+        click.echo(f"{_describe_locale(plan)}\n")
     _show_first_steps(directory, plan)
+
+
+def _choose_locale(plan: Plan, *, other_machine: bool) -> str:
+    """Return the locale to record. Raises SetupError if this machine is a member and cannot use the given one."""
+    if other_machine or not any(map(machine.is_here, plan.members)):
+        return plan.locale or _locale_names.AUTO
+    if plan.locale in ("", _locale_names.AUTO):
+        return _locales.default()
+    if problem := _locales.problem(plan.locale):
+        raise SetupError(f"--locale: {problem}. To list the installed locales, run: locale -a")
+    return plan.locale
+
+
+def _describe_locale(plan: Plan) -> str:
+    automatic = f"that of {plan.members[0].name}, or {_locale_names.NEUTRAL} if you install the bundles by hand"
+    name = automatic if plan.locale == _locale_names.AUTO else plan.locale
+    return f"Its locale will be {name}. To choose another one, add --locale and --force."
 
 
 def _show_first_steps(directory: Path, plan: Plan) -> None:

@@ -48,6 +48,8 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
     address = options.get("virtual_ip")
     if address is None and options.get("no_keepalived"):
         raise SetupError("--no-keepalived needs --virtual-ip")
+    if options.get("locale") and (options.get("follow") or options.get("source_stanza")):
+        raise SetupError("The databases keep the locales that they have in their source. Omit --locale")
     keepalived = not options.get("no_keepalived")
     default_clients = [] if options.get("follow") else ["samenet"]  # The source determines who has access.
     return Plan(
@@ -70,6 +72,7 @@ def to_plan(options: Mapping[str, Any]) -> Plan:
         virtual_ip=None if address is None else plans.VirtualIp(plans.parse_virtual_ip(address), keepalived),
         listen_on_all=address is not None,
         pooler=_pooler(options),
+        locale=options.get("locale") or "",
     )
 
 

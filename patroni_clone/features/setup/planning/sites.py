@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ....domain.dynamic import Dynamic
 from ....domain.values import mapping_at
-from .. import probes
+from .. import _locale_names, probes
 from ..bundle import SecretName, repository_secrets
 from ..host import running
 from ..plan import SITE_SLOT, Follow, Plan, Replication, SetupError, check
@@ -103,6 +103,7 @@ def _inherit(plan: Plan, first: Plan, dynamic: Dynamic, given: Mapping[str, Any]
     return replace(
         plan,
         roles=first.roles,
+        locale=_locale_names.effective(first.locale),
         follow=Follow(site.hosts, site.port, SITE_SLOT, parameters=tuple(parameters.items()), md5=md5),
         repository=plan.repository or first.repository,
         replication=given.get("replication") or _replication(dynamic),
