@@ -27,11 +27,11 @@ upgrade_options = combined(
     ),
     click.option(
         "--keep",
-        type=click.Choice(("auto", "clone", "replica", "copy", "none")),
+        type=click.Choice(("auto", "clone", "copy", "replica", "none")),
         default="auto",
         show_default=True,
         help="Choose how a major upgrade keeps the old data for a rollback. 'clone' makes copy-on-write clones of "
-        "the files on all members, 'replica' leaves one standby stopped, and 'copy' copies the data on one standby. "
+        "the files on all members, 'copy' copies the data on one standby, and 'replica' leaves one standby stopped. "
         "'auto' uses the first of these that is possible.",
     ),
     flag(

@@ -28,7 +28,7 @@ def upgraded_with_failsafe_mode(monkeypatch: pytest.MonkeyPatch) -> tuple[World,
         node.config.tags = Tags({})
     world.start()
     world.settle(120.0)
-    reserve, primary = world.nodes[upgrade_all(world).reserve], leader(world)
+    reserve, primary = world.nodes[upgrade_all(world, replica=True).reserve], leader(world)
     request_consent = SimPeers.request_consent
 
     def without_losses(*args: Any, **kwargs: Any) -> dict[str, Consent]:
@@ -82,7 +82,7 @@ def test_a_rollback_in_the_wrong_dcs_is_not_cancelled_while_an_unlisted_primary_
         node.peer_note = SimNote()
     world.start()
     world.settle(120.0)
-    done = upgrade_all(world)
+    done = upgrade_all(world, replica=True)
     primary = leader(world)
     standby = next(node for node in world.nodes.values() if node.name not in (primary.name, done.reserve))
     right, wrong = world.store, Store(world.kernel)

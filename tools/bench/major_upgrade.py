@@ -261,7 +261,7 @@ def clones_without_leader(upgrading: Upgrading) -> None:
 
 def back_without_leader(upgrading: Upgrading) -> None:
     """The same after the loss of the new leader."""
-    upgrading.begin(keep=True)
+    upgrading.begin(keep="replica")
     reserve = upgrading.until("done")["reserve"]
     upgrading.until_all_have(upgrading.after, but=reserve)
     for member in upgrading.cluster.members:
@@ -296,7 +296,7 @@ def reserve_lost(upgrading: Upgrading) -> None:
 
 def finish(upgrading: Upgrading) -> None:
     """The replica that has kept the old data gets the new version, too."""
-    upgrading.begin(keep=True)
+    upgrading.begin(keep="replica")
     reserve = upgrading.until("done")["reserve"]
     upgrading.until_all_have(upgrading.after, but=reserve)
     upgrading.cluster.ctl("upgrade", "--finish", "--force")

@@ -27,6 +27,7 @@ from ...loop.state import LoopState
 from ...rules.failover import candidates
 from ...rules.memory import bootstrap_memory, recovery_memory, rewind_memory
 from ...rules.steps import StartAfterDemotion
+from ._keeping import choose_keeper, is_strict
 from .comparison import differences
 from .port import UpgradeError, upgrader_of
 from .steps import DAEMON_RESTARTED, FollowUpgrade, UpgradeServer
@@ -198,27 +199,24 @@ def _keeps_clones(procedure: UpgradeServer, examined: Mapping[str, Examination])
 def _choose_rollback_member(
     state: LoopState, procedure: UpgradeServer, key: Upgrade, examined: Mapping[str, Examination]
 ) -> Upgrade:
-    """Return the key with the standby that keeps the old data for a rollback.
-
-    It stays down if another standby can take over, or if `last` allows it. Otherwise it copies the data."""
+    """Return the key with the standby that keeps the old data for a rollback."""
+    wanted = "replica" if procedure.last else procedure.way or "auto"
+    with_space = [name for name, found in examined.items() if found.size]
     complete = _caught_up_standbys(state, key.mark)
-    if procedure.way != "copy" and len(complete) >= (1 if procedure.last else 2):
-        return replace(key, reserve=complete[-1])
-    eligible = [name for name in complete if name in examined and examined[name].size]
-    # While the only standby copies, no member could take over, or confirm commits in strict mode.
-    dynamic = state.dynamic(state.view)
-    strict = dynamic.synchronous_mode != "off" and dynamic.synchronous_mode_strict
-    if eligible and not procedure.last and (len(complete) > 1 or not strict):
-        return replace(key, holders=(eligible[-1],))
+    method, name = choose_keeper(wanted, complete, with_space, strict=is_strict(state.dynamic(state.view)))
+    if method == "copy":
+        return replace(key, holders=(name,))
+    if method == "replica":
+        return replace(key, reserve=name)
     logger.warning("No standby is available to keep the old data, so a rollback will be impossible")
     return key
 
 
-def _caught_up_standbys(state: LoopState, lsn: int) -> list[str]:
+def _caught_up_standbys(state: LoopState, lsn: int) -> list[Member]:
     """Return the candidates that have received `lsn`, synchronous ones first, because commits wait for them."""
     view = state.view
     complete = catchup.wait_for_all_standbys(state, lsn, _ALL_STANDBYS_SECONDS)
-    return sorted(complete, key=lambda name: (not view.sync.lists(name), name))
+    return sorted((m for m in view.members if m.name in complete), key=lambda m: (not view.sync.lists(m.name), m.name))
 
 
 def commit(state: LoopState, key: Upgrade) -> Upgrade:

@@ -26,9 +26,9 @@ _PAUSED = "the cluster is paused, so no member would be promoted. Run patronictl
 class StartUpgrade(Request, frozen=True):
     """Ask the leader to upgrade to the major version `to`, such as 180000.
 
-    The answer is 202 once the upgrade has begun, or 409 or 412 with the reason. With `keep`, one standby keeps the old
-    data if other standbys remain; with `last`, it does so even if none remain. `way` can require `clone` or `copy`. If
-    no standby has received all WAL of the old server within `timeout` seconds, the old server is started again.
+    The answer is 202 once the upgrade has begun, or 409 or 412 with the reason. With `keep`, the old data are kept
+    by the first possible method. `way` can require `clone` or `copy`, and `last` a standby that stays down, even the
+    only one. If no standby has all WAL of the old server within `timeout` seconds, that server is started again.
     """
 
     to: int

@@ -24,7 +24,7 @@ def upgraded() -> Iterator[tuple[Backups, Upgrading]]:
             first = backups.until_backed_up(cluster.bootstrap())
             install(cluster.where, "18")
             cluster.ctl("upgrade", "--to", "18", "--force", timeout=400)
-            leader = upgrading.until_all_have("18", but=upgrading.key()["reserve"])
+            leader = upgrading.until_all_have("18")
             backups.until_backed_up(leader, other_than=first["label"])
             assert listed(backups) == [("15", "full"), ("18", "full")]
             yield backups, upgrading

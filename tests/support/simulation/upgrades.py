@@ -32,11 +32,11 @@ def begun(world: World, phase: str, timeout: int = 60) -> SimNode:
     raise AssertionError(key(world))
 
 
-def upgrade_all(world: World) -> Upgrade:
-    """Have the leader upgrade the cluster, and keep the old data."""
+def upgrade_all(world: World, *, replica: bool = False) -> Upgrade:
+    """Have the leader upgrade the cluster, and keep the old data. With `replica`, a standby stays down with them."""
     node = leader(world)
     assert node.loop is not None
-    node.loop.submit(StartUpgrade(160000, keep=True))
+    node.loop.submit(StartUpgrade(160000, keep=True, last=replica))
     world.run(200.0)
     found = key(world)
     assert found is not None

@@ -18,6 +18,7 @@ from ....domain.dynamic import kind_of_slot
 from ....domain.upgrading import Examination, Finding, read_examination, unexamined
 from ....domain.values import format_major, slot_name
 from ....system.worker_pool import map_in_parallel
+from .._keeping import choose_keeper, is_strict
 from ..comparison import differences
 from . import plan
 from .look import Server, View, look
@@ -37,7 +38,7 @@ class Wish(Struct, frozen=True):
     """The names of the checks whose findings the user accepts."""
     as_json: bool = False
     keep: str = "auto"
-    """How the old data is kept: `clone`, `replica`, `copy` or `none`. `auto` chooses the first that is possible."""
+    """How the old data is kept: `clone`, `copy`, `replica` or `none`. `auto` chooses the first that is possible."""
     timeout: int | None = None
     """The seconds in which a standby must receive all WAL of the old server. None means the leader's default."""
     as_yaml: bool = False
@@ -53,6 +54,8 @@ class Report(Struct, frozen=True):
     databases: int = 0
     installed: int = 0
     """The major version of the new programs, like `major` in the options, or 0 if no member has them."""
+    keep: str = ""
+    """The method by which the old data will be kept."""
 
     def in_the_way(self, accepted: frozenset[str]) -> tuple[list[str], list[str]]:
         """Return the checks that found errors, and the checks whose findings must still be accepted."""
@@ -130,9 +133,10 @@ def _examine(dcs: Store, server: Server, request: Wish) -> Examination:
 
 def combined(view: View, examined: Sequence[Examination], wish: Wish) -> Report:
     """Merge the findings of all members with those that only a comparison reveals. Duplicates are listed once."""
+    method = _rollback_method(view, examined, wish.keep)
     found = [
         *_cluster_findings(view),
-        *_rollback_findings(view, examined, wish),
+        *_rollback_findings(view, examined, wish, method),
         *(finding for one in examined for finding in one.findings),
     ]
     found += differences(examined)
@@ -147,7 +151,7 @@ def combined(view: View, examined: Sequence[Examination], wish: Wish) -> Report:
     before = leader.running if leader else max((s.running for s in view.servers), default=0)
     findings = tuple(sorted(merged.values(), key=lambda f: order.index(f.level)))
     installed = max((one.installed for one in examined), default=0) // 10000 * 10000
-    return Report(before, findings, largest.relations, largest.databases, installed)
+    return Report(before, findings, largest.relations, largest.databases, installed, method)
 
 
 def _cluster_findings(view: View) -> Iterator[Finding]:
@@ -198,14 +202,22 @@ def _external_slots(view: View) -> list[str]:
     ]
 
 
-def _rollback_findings(view: View, examined: Sequence[Examination], request: Wish) -> Iterator[Finding]:
-    """Report what it costs to keep the old data, or that it is impossible. The leader chooses in the same order."""
-    clones = bool(examined) and all(found.clones for found in examined)
-    if (
-        view.settings.standby_cluster is not None
-        or request.keep == "none"
-        or (clones and request.keep in ("auto", "clone"))
-    ):
+def _rollback_method(view: View, examined: Sequence[Examination], wanted: str) -> str:
+    """Return the method that the leader will choose for this value of `--keep`."""
+    if view.settings.standby_cluster is not None or wanted == "none":
+        return "none"
+    if wanted in ("auto", "clone") and examined and all(found.clones for found in examined):
+        return "clone"
+    if wanted == "clone":
+        return "none"
+    standbys = [s.member for s in view.replicas if not s.tags.nofailover]
+    with_space = [s.name for s, found in zip(view.servers, examined, strict=False) if found.size]
+    return choose_keeper(wanted, standbys, with_space, strict=is_strict(view.settings))[0]
+
+
+def _rollback_findings(view: View, examined: Sequence[Examination], request: Wish, method: str) -> Iterator[Finding]:
+    """Report what it costs to keep the old data by this method, or that it is impossible."""
+    if view.settings.standby_cluster is not None or request.keep == "none" or method == "clone":
         return
     if request.keep == "clone":
         without = [s.name for s, found in zip(view.servers, examined, strict=False) if not found.clones]
@@ -213,16 +225,14 @@ def _rollback_findings(view: View, examined: Sequence[Examination], request: Wis
             f"{', '.join(without)} cannot keep the old data as file clones, which require XFS or Btrfs, free space, "
             "and no tablespaces"
         )
-        yield Finding("keep", "error", text, "Use --keep replica or --keep copy to keep the old data on a standby")
+        yield Finding("keep", "error", text, "Use --keep copy or --keep replica to keep the old data on a standby")
         return
     eligible = [s.name for s in view.replicas if not s.tags.nofailover]
-    sizes = {s.name: found.size for s, found in zip(view.servers, examined, strict=False) if s.name in eligible}
-    largest = max(sizes.values(), default=0)
-    strict = view.settings.synchronous_mode != "off" and view.settings.synchronous_mode_strict
-    if strict and len(eligible) < 2:  # Commits would have to wait for the copy.
-        largest = 0
-    if largest and (request.keep == "copy" or (request.keep == "auto" and len(eligible) < 2)):
-        text = f"a standby copies its {largest >> 20} MB of data for a rollback, and cannot be promoted during the copy"
+    strict = is_strict(view.settings)
+    risk = ". In that time, writes stop if another member fails" if strict and len(eligible) == 2 else ""
+    if method == "copy":
+        size = max(found.size for found in examined) >> 20
+        text = f"a standby copies its {size} MB of data for a rollback, and is down during the copy{risk}"
         yield Finding("keep", "warning", text, "To skip the copy, use --keep none. A rollback is then impossible")
     elif request.keep == "copy":
         text = (
@@ -244,7 +254,15 @@ def _rollback_findings(view: View, examined: Sequence[Examination], request: Wis
     elif len(eligible) < 2:
         text = "there are too few standbys to keep the old data on one, so no rollback is possible after the upgrade"
         yield Finding("keep", "accept", text, "Take a backup first")
-    elif strict and len(eligible) == 2:
+    elif request.keep == "auto":
+        text = f"no standby can copy the old data, so one stays down with them until `--finish`{risk}"
+        fix = (
+            f"Run patronictl upgrade {view.name} --finish soon after the upgrade, or use --keep none. Both give up "
+            "the rollback. A copy needs disk space for the data twice, no tablespaces, and a standby on which commits "
+            "do not depend"
+        )
+        yield Finding("keep", "warning", text, fix)
+    elif risk:
         text = "a standby stays down with the old data until `--finish`, so writes stop if another member fails"
         yield Finding("keep", "warning", text, "Finish the upgrade soon, or use --keep copy")
 

@@ -70,7 +70,8 @@ def upgrade(session: Session, name: str | None, group: int | None, wish: Wish, *
         "action": "start",
         "to": wish.major // 10000,
         "bin_dir": wish.bin_dir,
-        "keep": _KEEP.get(wish.keep, wish.keep),
+        # Left to choose, a leader of an earlier release would keep a standby down, contrary to the plan.
+        "keep": "copy" if report.keep == "copy" else _KEEP.get(wish.keep, wish.keep),
     }
     body |= {} if wish.timeout is None else {"timeout": wish.timeout}  # An older daemon does not know this field.
     _send(dcs, view, view.leader, body)
@@ -378,16 +379,8 @@ def _ended(view: View, key: Upgrade, request: Wish, seen: Collection[str] = ()) 
             f"{view.name} runs PostgreSQL {key.to_version}"
             + (f". Writes stopped for {pause or '?'} s" if served else "")
         )
-        if key.holders:
-            click.echo(
-                f"The data of {key.from_version} are kept on {', '.join(key.holders)}, where they take more disk "
-                "space over time. Use --back to roll back, or --finish to remove them"
-            )
-        if key.reserve:
-            click.echo(
-                f"{key.reserve} is down and keeps the data of {key.from_version}. Use --back to roll back, or "
-                "--finish when you no longer need a rollback"
-            )
+        if served:
+            click.echo(_describe_rollback(key))
         if slots := major.recreated_slots(view, float(key.from_version)):
             click.echo(
                 f"The logical slots {', '.join(slots)} start at a new position, and their consumers get no error. "
@@ -399,6 +392,21 @@ def _ended(view: View, key: Upgrade, request: Wish, seen: Collection[str] = ()) 
             f"{name} is down, and may still have PostgreSQL {key.from_version}. It will catch up when it is started"
         )
     return 0 if changed else 1
+
+
+def _describe_rollback(key: Upgrade) -> str:
+    """Return where the old data are kept, what that costs, and how to end it."""
+    if key.reserve:
+        return (
+            f"{key.reserve} is down and keeps the data of {key.from_version}, so the cluster has one standby fewer. "
+            "Use --back to roll back, or --finish to give up the rollback and start that standby"
+        )
+    if key.holders:
+        return (
+            f"The data of {key.from_version} are kept on {', '.join(key.holders)}, unless disk space runs short. "
+            "Use --back to roll back, or --finish to remove them"
+        )
+    return f"The data of {key.from_version} are not kept, so no rollback is possible"
 
 
 def _print_after_rollback(key: Upgrade) -> None:

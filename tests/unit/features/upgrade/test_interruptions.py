@@ -199,7 +199,7 @@ def test_a_standby_keeps_its_data_until_a_fault_in_its_upgrade_ends(fault: str) 
 
 def test_a_rollback_promotes_no_member_until_its_logical_slots_are_dropped() -> None:
     world, _ = settled(2, untagged=True)
-    reserve = world.nodes[upgrade_all(world).reserve]
+    reserve = world.nodes[upgrade_all(world, replica=True).reserve]
     with pytest.MonkeyPatch.context() as faults:
         faults.setattr(SimUpgrader, "logical_slots", lambda *_: ["cdc"])
         faults.setattr(SimUpgrader, "drop_logical_slots", refuse)
@@ -330,6 +330,13 @@ def test_a_member_with_a_copy_of_the_old_data_repeats_a_failed_rollback(fault: s
     assert answer(world, holder, CancelUpgrade()).status == 409
 
 
+def test_all_standbys_run_after_the_default_upgrade_if_a_copy_fits() -> None:
+    world, _ = settled(2, untagged=True)
+    done = upgrade_all(world)
+    assert (done.reserve, len(done.holders)) == ("", 1)
+    assert all(node.server.alive and node.server.data.system_identifier == done.new for node in world.nodes.values())
+
+
 def test_the_old_data_for_a_rollback_are_kept_if_their_member_is_cloned(monkeypatch: pytest.MonkeyPatch) -> None:
     world, _ = settled(2, untagged=True)
     removals = {}
@@ -423,7 +430,7 @@ def test_the_note_of_an_earlier_upgrade_does_not_remove_the_data_for_a_rollback(
 def test_replaced_data_are_removed_before_the_base_backup_of_a_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
     """pg_basebackup refuses a tablespace in which they still have files."""
     world, _ = settled(2, untagged=True)
-    reserve, steps = world.nodes[upgrade_all(world).reserve], list[tuple[str, SimUpgrader]]()
+    reserve, steps = world.nodes[upgrade_all(world, replica=True).reserve], list[tuple[str, SimUpgrader]]()
     monkeypatch.setattr(SimUpgrader, "remove_old_data", lambda member: steps.append(("remove", member)))
     monkeypatch.setattr(SimUpgrader, "switch_binaries", lambda member, _: steps.append(("clone", member)))
     assert answer(world, reserve, RevertUpgrade()).status == 202

@@ -79,8 +79,8 @@ def test_what_only_the_comparison_shows() -> None:
 def test_the_rollback_takes_a_replica_that_can_be_spared() -> None:
     keep = Wish(180000)
     assert [f.check for f in combined(view(server("b")), [], keep).findings] == ["keep"]
-    assert combined(view(server("b"), server("c")), [], keep).findings == ()
     only = Wish(180000, keep="replica")
+    assert combined(view(server("b"), server("c")), [], only).findings == ()
     assert [f.level for f in combined(view(server("b")), [], only).findings] == ["warning"]
     strict = view(server("b"), synchronous_mode=True, synchronous_mode_strict=True)
     assert [f.level for f in combined(strict, [], only).findings] == ["error"], "nobody could confirm a commit"
@@ -90,6 +90,42 @@ def test_a_strict_cluster_is_warned_that_it_keeps_only_one_running_standby() -> 
     strict = view(server("b"), server("c"), synchronous_mode=True, synchronous_mode_strict=True)
     [finding] = combined(strict, [], Wish(180000)).findings
     assert (finding.level, "writes stop" in finding.text) == ("warning", True)
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_the_plan_names_the_cost_and_the_remedy_if_no_copy_fits(strict: bool) -> None:
+    seen = view(server("b"), server("c"), synchronous_mode=True, synchronous_mode_strict=strict)
+    [finding] = combined(seen, [Examination()] * 3, Wish(180000)).findings
+    assert (finding.level, "stays down" in finding.text, "writes stop" in finding.text) == ("warning", True, strict)
+    assert "patronictl upgrade batman --finish" in finding.fix
+    assert "--keep copy" not in finding.fix, "it would be refused"
+
+
+@pytest.mark.parametrize(
+    ("standbys", "with_space", "wanted", "method"),
+    [
+        ("bc", "abc", "auto", "copy"),
+        ("bc", "b", "auto", "copy"),
+        ("bc", "a", "auto", "replica"),
+        ("bc", "abc", "replica", "replica"),
+        ("b", "ab", "auto", "none"),
+        ("bx", "x", "auto", "copy"),
+        ("bx", "b", "auto", "replica"),
+        ("bx", "b", "copy", "copy"),
+    ],
+)
+def test_a_copy_is_preferred_unless_commits_would_wait_for_it(
+    standbys: str, with_space: str, wanted: str, method: str
+) -> None:
+    servers = [replace(server(name), member=member(name, tags={"nosync": name == "x"})) for name in standbys]
+    seen = view(*servers, synchronous_mode=True, synchronous_mode_strict=True)
+    examined = [Examination(size=int(s.name in with_space)) for s in seen.servers]
+    assert combined(seen, examined, Wish(180000, keep=wanted)).keep == method
+
+
+def test_the_summary_reports_that_no_old_data_were_kept(capsys: pytest.CaptureFixture[str]) -> None:
+    assert _ended(view(), Upgrade("a", "15", "18", "a", "done"), Wish(180000)) == 0
+    assert "no rollback is possible" in capsys.readouterr().out
 
 
 def test_the_remedy_for_a_missing_rollback_names_only_what_can_help() -> None:
@@ -112,7 +148,8 @@ def test_how_the_old_data_are_kept() -> None:
         findings = combined(seen, [examined] * len(seen.servers), Wish(180000, keep=keep)).findings
         return [(f.level, f.text) for f in findings if f.check == "keep"]
 
-    assert found(one, clones, "auto") == found(one, clones, "clone") == found(two, disk_space, "auto") == []
+    assert found(one, clones, "auto") == found(one, clones, "clone") == []
+    assert found(two, disk_space, "auto") == found(two, disk_space, "copy")
     [(level, text)] = found(one, disk_space, "auto")
     assert (level, text.split(" MB")[0]) == ("warning", "a standby copies its 5120")
     assert [level for level, _ in found(two, disk_space, "copy")] == ["warning"]

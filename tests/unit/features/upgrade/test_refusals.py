@@ -114,7 +114,7 @@ def test_the_data_of_a_former_primary_are_kept_when_it_is_cloned(monkeypatch: py
 
 def test_a_rollback_drops_no_slots_until_the_server_has_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     world, _ = settled(2, untagged=True)
-    reserve = world.nodes[upgrade_all(world).reserve]
+    reserve = world.nodes[upgrade_all(world, replica=True).reserve]
     monkeypatch.setattr(SimUpgrader, "logical_slots", lambda *_: ["cdc"])
     left = fail_to_stop(monkeypatch, reserve, 100)
     assert answer(world, reserve, RevertUpgrade()).status == 202
@@ -128,7 +128,7 @@ def test_a_rollback_drops_no_slots_until_the_server_has_stopped(monkeypatch: pyt
 @pytest.mark.parametrize("reason", ["paused", "does not have the data", "has just acquired", "another client"])
 def test_a_refused_cancellation_leaves_the_rollback_in_force(reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
     world, node = settled(2, untagged=True)
-    reserve = world.nodes[upgrade_all(world).reserve]
+    reserve = world.nodes[upgrade_all(world, replica=True).reserve]
     assert answer(world, reserve, RevertUpgrade()).status == 202
     reserve.power_off()
     world.run(90.0)
