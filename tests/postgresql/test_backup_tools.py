@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from patroni_clone import Config
 from patroni_clone.domain.model import Role, StartResult
 from patroni_clone.domain.restoring import RestorePlan, Stage
+from patroni_clone.features.backup.context import Context
 from patroni_clone.features.backup.pgbackrest import PgBackRest
 from patroni_clone.features.backup.restore import private_server
 from patroni_clone.features.backup.restore.port import RestoreError
@@ -25,6 +26,8 @@ from patroni_clone.features.backup.restore.private_server import PrivateServer
 from patroni_clone.features.backup.restore.record import RecordFile
 from patroni_clone.features.backup.restore.restorer import PgBackRestRestorer
 from patroni_clone.features.backup.settings import Settings
+from patroni_clone.features.backup.verify.scratch import Scratch
+from patroni_clone.features.backup.verify.verification import Verification, _Refused
 from patroni_clone.postgresql.directory.kept_copies import kept_directories
 from patroni_clone.postgresql.server import postmaster
 from tests.support import layout
@@ -253,6 +256,24 @@ def test_the_restored_server_is_restarted_if_its_wal_needs_higher_limits(later_w
     with stopped_private_server(tmp_path) as (private, _):
         private.recover(_HERE, f"cp {later_wal}/%f %p", again=False)
         assert private._query("SELECT max(n), current_setting('max_connections') FROM public.t") == (1, "150")
+
+
+def test_no_login_is_attempted_while_the_restored_server_starts(tmp_path: Path) -> None:
+    with stopped_private_server(tmp_path) as (private, data_dir):
+        private.recover(_LATEST, "sleep 0.5 && false", again=False)
+        assert "FATAL" not in (data_dir / private_server.DIRECTORY / "server.log").read_text()
+
+
+def test_a_verification_reports_that_the_standby_refuses_its_login(tmp_path: Path) -> None:
+    with primary(member_config(tmp_path)) as member:
+        member.query("ALTER ROLE CURRENT_USER NOLOGIN")
+        member.server.runtime.restapi.close()
+        (tmp_path / "n1.yml").write_text(json.dumps({**member.config, "restapi": {"listen": "127.0.0.1:2"}}))
+        context = Context(Config.load(f"{tmp_path}/n1.yml", {}), member.server.runtime)
+        verification = Verification(context, Scratch(f"{tmp_path}/scratch", member.settings), str, lambda _: None)
+        with pytest.raises(_Refused, match="not permitted to log in"):
+            verification._await_standby(1)
+        verification.remove_copy()
 
 
 def test_a_restore_fails_if_the_server_does_not_pause_at_the_target(later_wal: str, tmp_path: Path) -> None:

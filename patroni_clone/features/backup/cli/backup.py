@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from typing import Any
 
 import click
@@ -12,16 +11,16 @@ from ....cli import table
 from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.session import Session, Store, loop_seconds
 from ....domain.cluster import Member
-from ....domain.timing import Deadline
 from ....domain.values import format_size
 from ..archives import LISTING_SECONDS
 from ..messages import BackupRequest, Job, Listing, Status
 from ..report import LastBackup, leader_report
 from ..repository import Backup, BackupType
 from ..target import format_time
+from . import _polling
 from .requests import REPOSITORY_SECONDS, Refusal, ask, leader_of, open_cluster
 
-POLL_SECONDS = 0.2
+POLL_SECONDS = _polling.POLL_SECONDS
 _COLUMNS = ("Backup", "Type", "Completed", "Size", "Stored", "Version", "TL", "Note")
 
 
@@ -49,16 +48,9 @@ def take_backup(dcs: Store, request: BackupRequest) -> None:
 
 def _follow(dcs: Store, leader: Member, job: Job, timeout: float) -> LastBackup:
     """Poll the job until it has ended. The leader may be unreachable for `timeout` seconds."""
-    deadline, progress = Deadline(timeout), Progress()
+    progress = Progress()
     while job.state in ("waiting", "running"):
-        time.sleep(POLL_SECONDS)
-        try:
-            status = ask(dcs, leader, "GET", "/backup", Status)
-        except click.ClickException as error:
-            if deadline.passed:
-                raise click.ClickException(f"The result of the backup is unknown. {error.message}") from None
-            continue
-        deadline = Deadline(timeout)
+        status = _polling.poll(dcs, leader, "backup", Status, timeout)
         found = next((other for other in status.jobs if other.id == job.id), None)
         if found is None:
             raise click.ClickException(f"The daemon of {leader.name} has been restarted. Run patronictl backup list")

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import time
-
 import click
 
 from ....cli.progress import Progress, notice_on_interrupt
 from ....cli.session import Session, Store, loop_seconds
 from ....cli.wrapping import escaped
 from ....domain.cluster import Member
-from ....domain.timing import Deadline
 from ..target import format_time
 from ..verify.state import State, choose_standby, running_member
-from .backup import POLL_SECONDS
+from ._polling import poll
 from .requests import ask, open_cluster
 from .restore import archive_current_wal, choose_member
 from .restore_texts import duration, say
@@ -42,14 +39,9 @@ def verify(session: Session, name: str | None, *, member: str | None, backup: st
 
 def _follow(dcs: Store, standby: Member, state: State, timeout: float) -> State:
     """Poll until the verification has ended. The standby may be unreachable for `timeout` seconds."""
-    deadline, progress, started = Deadline(timeout), Progress(), state.running_since
+    progress, started = Progress(), state.running_since
     while started and state.running_since == started:
-        time.sleep(POLL_SECONDS)
-        try:
-            state, deadline = ask(dcs, standby, "GET", _PATH, State), Deadline(timeout)
-        except click.ClickException as error:
-            if deadline.passed:
-                raise click.ClickException(f"The result of the verification is unknown. {error.message}") from None
+        state = poll(dcs, standby, "verification", State, timeout)
         progress.show(escaped(state.progress))
     return state
 

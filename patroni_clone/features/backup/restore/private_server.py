@@ -192,10 +192,14 @@ class PrivateServer:
         reached, retries = Reached(), 0
         while self.running:
             self._pause()
+            if not self._ready():
+                self._check_start()
+                continue
             try:
                 paused, in_recovery, out_of_wal, position, last_commit = self._query(_STATUS, waiting)
             except QueryError as error:
-                self._check_start(error)
+                if self._ready() and self._refuses():
+                    raise RestoreError(f"The restored server cannot be queried: {error}") from None
                 continue
             retries = retries if position == reached.position else 0
             reached = Reached(int(position or 0), float(last_commit or 0), self.conninfo())
@@ -215,10 +219,8 @@ class PrivateServer:
             return None
         raise RestoreError(f"The restored server has stopped: {self._last_error('FATAL', 'PANIC')}", reached)
 
-    def _check_start(self, error: QueryError) -> None:
-        """Raise RestoreError if a server that does not answer never will."""
-        if self._ready() and self._refuses():
-            raise RestoreError(f"The restored server cannot be queried: {error}")
+    def _check_start(self) -> None:
+        """Raise RestoreError if a server that does not accept connections yet never will."""
         with contextlib.suppress(FileNotFoundError):
             if time.time() - os.stat(self._path(_MISSED)).st_mtime > _STALLED_SECONDS:
                 cause = self._last_error("ERROR: [") or "it is missing from the archive"

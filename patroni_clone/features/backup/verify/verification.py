@@ -145,11 +145,14 @@ class Verification:
         """Wait until the standby has replayed all the WAL that the copy will, so that it knows every tablespace."""
         deadline = Deadline(_WAIT_SECONDS)
         while True:
-            with suppress(QueryError):
+            try:
                 if (self._context.query(_REPLAYED)[0][0] or 0) >= position:
                     return
-            if deadline.passed or not self._commands.pause(_POLL_SECONDS):
-                raise _Refused("The standby lags behind the archive. Choose another one with --member")
+                problem, denied = "lags behind the archive", False
+            except QueryError as error:
+                problem, denied = f"cannot be queried: {error}", error.login.denied
+            if denied or deadline.passed or not self._commands.pause(_POLL_SECONDS):
+                raise _Refused(f"The standby {problem}. Choose another one with --member")
 
     def _create_directory(self, needed: int) -> None:
         path = self._scratch.path
