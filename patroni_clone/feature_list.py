@@ -17,6 +17,7 @@ from .features.backup.attachments import Backups
 from .features.backup.restore.member import Restores
 from .features.backup.verify.attachments import Verifications
 from .features.poolers.attachments import Poolers
+from .features.rebuild._attachments import Rebuilds
 from .features.swap.after_shutdown.attachments import SourceWatch
 from .features.upgrade.postgresql import Upgrader, remove_expired
 from .features.upgrade.versions import VersionSwitch
@@ -92,13 +93,14 @@ def member_features(config: Config, server: Postgresql) -> list[MemberFeature]:
         from .features.etcd_leader.attachments import EtcdLeader
 
         features.append(EtcdLeader(config))
-    restores = Restores(config, server)
+    backups, restores = Backups(config, server.runtime), Restores(config, server)
     return [
         *features,
         Poolers(config, lambda: server.settings),
-        Backups(config, server.runtime),
+        backups,
         restores,
         Verifications(config, server.runtime, restores.report_damage),
         SourceWatch(server.runtime),
         WarmCache(config, server.runtime),
+        Rebuilds(server.runtime, backups.reason_to_expect),
     ]

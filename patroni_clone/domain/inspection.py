@@ -232,6 +232,8 @@ class Inspection(Struct, frozen=True, omit_defaults=True):
     """The seconds since the last working leader responded to this member, which asks it about once in each cycle."""
     unlogged: tuple[str, ...] = ()
     """The first few unlogged tables and sequences. A standby finds them in its catalogs too."""
+    rebuild_obstacle: str | None = None
+    """Why a standby whose WAL is gone is not rebuilt. It is '' if no reason is known, and None if rebuilds are off."""
 
     def missing_access_rules(self, primary: Inspection) -> list[int]:
         """Return the lines of the primary's pg_hba.conf that this member is known to lack."""

@@ -22,6 +22,9 @@ class Disposal(Struct, frozen=True):
     """The operator has asked for its deletion, even if it is protected."""
     shared_wal: tuple[tuple[int, int], ...] = ()
     """The timelines that the primary has too, each with the position up to which it has them."""
+    superseded_at: tuple[int, int] | None = None
+    """If this timeline and position are set, it is kept only until the member streams from a primary that has passed
+    them. Such an interim copy is always required, and does not count against the number of kept directories."""
 
 
 PROTECTED = Disposal()

@@ -35,7 +35,9 @@ if TYPE_CHECKING:
     from ._loop_reports import LoopReports
     from ._probes.client_programs import find_older_pg_dump
     from ._probes.leader_watch import LeaderWatch
+    from ._probes.logins import Logins
     from ._probes.sites import dcs_majority
+    from ._probes.streaming import Segment, removed_segment
     from ._probes.tls import file_expiry_time, server_expiry_time
     from ._recording.recorder import ROUTINE, Recorder
     from ._state.overview import Evidence, MemberState, Overview, Problem, State, combined, members_to_ask, overview
@@ -52,11 +54,13 @@ __all__ = [
     "Inspector",
     "Intervals",
     "LeaderWatch",
+    "Logins",
     "LoopReports",
     "MemberState",
     "Overview",
     "Problem",
     "Recorder",
+    "Segment",
     "State",
     "account",
     "certificate_findings",
@@ -75,6 +79,7 @@ __all__ = [
     "no_checks",
     "outages_for_program",
     "overview",
+    "removed_segment",
     "requested_successors",
     "server_expiry_time",
     "server_findings",
@@ -107,6 +112,9 @@ _DEFINED_IN = {
     "LoopReports": "_loop_reports:LoopReports",
     "find_older_pg_dump": "_probes.client_programs:find_older_pg_dump",
     "dcs_majority": "_probes.sites:dcs_majority",
+    "Logins": "_probes.logins:Logins",
+    "Segment": "_probes.streaming:Segment",
+    "removed_segment": "_probes.streaming:removed_segment",
     "file_expiry_time": "_probes.tls:file_expiry_time",
     "server_expiry_time": "_probes.tls:server_expiry_time",
     "ROUTINE": "_recording.recorder:ROUTINE",

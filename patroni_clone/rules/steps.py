@@ -432,9 +432,11 @@ class RewindFrom(Procedure, frozen=True):
 
 
 class Reclone(Procedure, frozen=True):
-    """Replace data that have diverged beyond repair with a clone of `source`."""
+    """Replace data that cannot follow `source` with a clone."""
 
     source: Upstream
+    missing_segment: str = ""
+    """The WAL segment that `source` has removed, or '' if the data have diverged beyond repair."""
 
 
 class ReinitializeFromMember(Procedure, frozen=True):

@@ -21,7 +21,9 @@ from . import readiness, rest, standbys
 from .context import Context, logger
 from .findings import contribution
 from .metrics import metrics
+from .pgbackrest import PgBackRest
 from .report import FIELD
+from .repository import BackupError
 from .scheduler import Scheduler
 
 
@@ -38,6 +40,17 @@ class Backups:
 
     def checks(self, status: NodeStatus) -> Iterator[Check]:
         return readiness.checks(self._context.settings(), self._context.major_version, status)
+
+    def reason_to_expect(self, segment: str) -> str:
+        """Return why `restore_command` may supply a segment, or '' if the repository answers that it lacks it."""
+        settings = self._context.settings()
+        if self._context.citus or not settings.enabled:
+            return "the daemon cannot know why its restore_command fails"
+        try:
+            found = PgBackRest(settings).has_segment(self._context.server.settings.data_dir, segment)
+        except (BackupError, OSError) as error:
+            return f"the backup repository may have the segment {segment}: {error}"
+        return f"the backup repository has the segment {segment}" if found else ""
 
     def _after_cycle(self, state: LoopState, action: LongAction) -> None:
         if not self._context.citus:

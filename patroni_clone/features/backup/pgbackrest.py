@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 import shutil
+import tempfile
 import time
 import zlib
 from collections.abc import Callable, Mapping, Sequence
@@ -28,6 +29,7 @@ _LOCK_IS_HELD, _STOP_FILE_EXISTS = 50, 62  # exit codes
 _LOCK_SECONDS, _LOCK_RETRY_SECONDS = 10.0, 0.3
 _PROGRESS = re.compile(r"DETAIL: .*\(.*?(\d+)(?:\.\d+)?%\)")
 _ERROR = re.compile(r"ERROR: \[\d+\]: (.*?)(?=^\S*\s*(?:DETAIL|INFO|WARN|ERROR): |\Z)", re.DOTALL | re.MULTILINE)
+_REPOSITORY_ERROR = re.compile(r"repo\d+: \[\w+\].*")
 _LIBPQ_VARIABLES = {
     "host": "PGHOST",
     "sslmode": "PGSSLMODE",
@@ -172,6 +174,19 @@ class PgBackRest:
         path = os.path.join(directory, segment)
         self.run("archive-get", f"--pg1-path={os.path.abspath(data_dir)}", "--no-archive-async", segment, path)
         return path
+
+    def has_segment(self, data_dir: str, segment: str) -> bool:
+        """Return whether the archive has a segment of the cluster in `data_dir`. Every repository must answer."""
+        with tempfile.TemporaryDirectory(prefix="patroni-wal-") as directory:
+            arguments = f"--pg1-path={os.path.abspath(data_dir)}", "--no-archive-async", segment, f"{directory}/wal"
+            done = Commands().run(self._argv("archive-get", "info", arguments), timeout=self._timeout)
+        if done.ok:
+            return True
+        if done.code != 1 or f"unable to find {segment} in the archive" not in done.stderr:
+            raise BackupError(_failure("archive-get", done), done.code)
+        if unreadable := _REPOSITORY_ERROR.search(done.stderr):  # With several repositories, it is only a warning.
+            raise BackupError(without_secrets(unreadable[0]))
+        return False
 
     def backup(
         self,

@@ -19,7 +19,7 @@ import msgspec
 
 from ...config.section import Section
 from ...domain.kept_data import PROTECTED, Disposal, KeptDirectory
-from ...domain.model import Unfinished
+from ...domain.model import RemotePosition, Unfinished
 from ..server.controldata import read_head
 from ..server.inventory import Inventory
 from ..server.permissions import write_atomically
@@ -48,11 +48,15 @@ class _Label(msgspec.Struct, frozen=True):
     """The label is valid only under this suffix, because an operator may copy it back with the data."""
     reason: str = "it may have the only copy of some data"
     expendable: bool = False
+    superseded_at: tuple[int, int] | None = None
+    """See `Disposal`."""
 
 
-def write_label(path: str, reason: str, *, expendable: bool = False) -> None:
+def write_label(
+    path: str, reason: str, *, expendable: bool = False, superseded_at: tuple[int, int] | None = None
+) -> None:
     """Record why a directory is kept. Errors are logged."""
-    label = _Label(Path(path).suffix, reason, expendable)
+    label = _Label(Path(path).suffix, reason, expendable, superseded_at)
     try:
         write_atomically(os.path.join(path, directories.KEPT_LABEL), msgspec.json.encode(label).decode(), mode=0o600)
     except OSError as error:
@@ -155,8 +159,9 @@ class Keeper:
             return ""
         space = CloneSpace(self._data_dir, needed)
         if keep and self._must_keep(disposal) and os.path.lexists(self._data_dir):
-            problem = space.problem(self._deletable()) or _rename_problem(self._data_dir)
-            return problem and self._refusal_message(keep, problem)
+            reserve = self._needs_reserve(disposal)
+            problem = space.problem(self._deletable(), reserve=reserve) or _rename_problem(self._data_dir)
+            return problem and self._refusal_message(keep, problem, disposal)
         if not keep and (problem := _removal_problem(self._data_dir)):
             return problem
         if blocking := self._blocking_copies(space):
@@ -178,26 +183,36 @@ class Keeper:
                 self._delete(older, f"An operator ran {_DISCARD}.")
         if not os.path.lexists(path) or not keep:
             return self._remove()
-        if not self._count:
+        if not self._count and not disposal.superseded_at:
             return self._give_up(keep, f"{_SETTING}.count is 0")
         space = CloneSpace(path, needed)
         problem = f"an operator ran {_DISCARD}" if disposal.discard else self._keep(keep, space, disposal)
         if not problem:
-            logger.warning("The old data directory is kept because %s. %s sets for how long", keep, _SETTING)
+            end = "It is deleted when the clone streams" if disposal.superseded_at else f"{_SETTING} sets for how long"
+            logger.warning("The old data directory is kept because %s. %s", keep, end)
             return True
         if self._must_keep(disposal):
-            logger.error("%s", self._refusal_message(keep, problem))
+            logger.error("%s", self._refusal_message(keep, problem, disposal))
             return False
         with _freeing_space:
             self._save_wal(space, disposal)
             return self._give_up(keep, problem)
 
     def _must_keep(self, disposal: Disposal) -> bool:
+        if disposal.superseded_at:
+            return True
         if disposal.discard or not self._count:
             return False
         return not disposal.expendable if self._required is None else self._required
 
-    def _refusal_message(self, keep: str, problem: str) -> str:
+    def _needs_reserve(self, disposal: Disposal) -> bool:
+        """An expendable copy that used the disk's reserve would be deleted during the clone, and its WAL with it. An
+        interim copy would fill the disk for a clone that no operator has requested."""
+        return bool(disposal.superseded_at) or (disposal.expendable and not self._required)
+
+    def _refusal_message(self, keep: str, problem: str, disposal: Disposal) -> str:
+        if disposal.superseded_at:
+            return f"{self._data_dir} must be kept during the clone unless another standby streams, but {problem}"
         setting = f", and {_SETTING}.required is on" if self._required else ""
         return (
             f"{self._data_dir} is not replaced. Free disk space, move it elsewhere, or delete it with {_DISCARD}. "
@@ -213,8 +228,7 @@ class Keeper:
 
     def _keep(self, reason: str, space: CloneSpace, disposal: Disposal) -> str:
         """Rename the data directory if the clone fits beside it. Return why that was not possible, or ''."""
-        # An expendable copy that used the reserve would be deleted during the clone, and its WAL with it.
-        reserve, older = disposal.expendable and not self._required, self._deletable()
+        reserve, older = self._needs_reserve(disposal), self._deletable()
         if problem := space.problem(older, reserve=reserve):
             return problem
         suffix = self._new_suffix(_COPY)
@@ -222,7 +236,9 @@ class Keeper:
             self._delete(older.pop(0), "A new base backup needed the disk space.")
         if problem := directories.rename_aside(self._data_dir, suffix):
             return problem
-        write_label(self._data_dir + suffix, reason, expendable=disposal.expendable)
+        write_label(
+            self._data_dir + suffix, reason, expendable=disposal.expendable, superseded_at=disposal.superseded_at
+        )
         self._prune()
         if self._keep_data:
             self._copy_back(suffix)
@@ -338,17 +354,27 @@ class Keeper:
         if read_head(self._data_dir).system_identifier:
             self._prune()
 
+    def delete_superseded(self, primary: RemotePosition) -> None:
+        """Delete the interim copies whose WAL is in the history of the primary from which this member streams."""
+        for path, (timeline, position) in self._interim().items():
+            reached = primary.position if timeline == primary.timeline else primary.switchpoint(timeline) or 0
+            if reached >= position and read_head(path).system_identifier == primary.system_identifier:
+                self._delete(path, "The clone that has replaced it is streaming.")
+
+    def _interim(self) -> dict[str, tuple[int, int]]:
+        return {path: at for path in kept_directories(self._data_dir) if (at := _read_label(path).superseded_at)}
+
     def _prune(self) -> None:
-        expendable = self._expendable()
+        expendable, interim = self._expendable(), self._interim()
         for kind in (_COPY, _WAL):
             paths = _stamped(self._data_dir, kind)
             for index, path in enumerate(paths):
                 # An expendable copy never displaces a protected one.
-                newer = [other for other in paths[:index] if path in expendable or other not in expendable]
+                newer = {other for other in paths[:index] if path in expendable or other not in expendable}
                 expires = self.expiry(_kept_at(path))
                 if expires is not None and time.time() >= expires:
                     self._delete(path, f"It had expired, because {_SETTING}.days is {self.days}.")
-                elif len(newer) >= self._count:
+                elif path not in interim and len(newer - interim.keys()) >= self._count:
                     self._delete(path, f"It exceeded {_SETTING}.count, which is {self._count}.")
 
     def _delete(self, path: str, why: str) -> bool:

@@ -440,6 +440,12 @@ def _absence(
         incident = _absence_begins(tracker, obs, procedure, begun is not None)
     if incident is None:
         return None
+    if isinstance(procedure, s.Reclone) and procedure.missing_segment:
+        why = (
+            f"{procedure.source.name} had removed the WAL segment {procedure.missing_segment}, which {name} needed, "
+            "and postgresql.remove_data_directory_on_missing_wal is on."
+        )
+        return replace(incident, kind=CLONE, why=why, what=f"{name} is being cloned.")
     if isinstance(procedure, _CLONES):
         loss = "" if isinstance(procedure, s.Clone) else "Its former data directory was replaced."
         return replace(incident, what=f"{name} is being cloned.", loss=loss or incident.loss)

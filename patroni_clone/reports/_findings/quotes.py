@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ...domain.cluster import Member
 from ...domain.diagnosis import CheckResult, Effect, Topic
+from ...domain.inspection import Inspection
 from ...domain.values import lookup
 from .checks import NOT_STREAMING, settings_of
 from .situation import Situation
@@ -19,7 +20,8 @@ _WAL_REMOVED = _MEMBERS.error(
     "wal_removed",
     Effect.NONE,
     NOT_STREAMING + ", because its upstream no longer has the WAL that it needs ({error})",
-    "If an archive has that WAL, repair restore_command. Otherwise run: patronictl reinit CLUSTER {member}",
+    "With postgresql.remove_data_directory_on_missing_wal, the daemon would clone it again. If an archive has that "
+    "WAL, repair restore_command. Otherwise run: patronictl reinit CLUSTER {member}",
 )
 _ATTEMPT_FAILED = _MEMBERS.error(
     "attempt_failed",
@@ -50,8 +52,18 @@ def lasting_cause(now: Situation, member: Member) -> CheckResult | None:
         remedy = f"{_REINIT} {member.name}" if final else ""
         return _ATTEMPT_FAILED(member.name, errors="; ".join(found.attempt_errors), remedy=remedy)
     if found.wal_removed and now.leader_serves and not member.diverged:
-        return _WAL_REMOVED(member.name, error=found.streaming_error)
+        return _WAL_REMOVED(member.name, error=found.streaming_error, remedy=_about_rebuild(member, found))
     return None
+
+
+def _about_rebuild(member: Member, found: Inspection) -> str:
+    """Return the remedy for a standby that may be rebuilt automatically, and '' for any other."""
+    if found.rebuild_obstacle is None:
+        return ""
+    plan = "checks whether it can clone it again"
+    if found.rebuild_obstacle:
+        plan = f"does not clone it again, because {found.rebuild_obstacle.rstrip('.')}"
+    return f"Its daemon {plan}. To replace its data now, run: patronictl reinit CLUSTER {member.name}"
 
 
 def quoted(now: Situation, result: CheckResult) -> CheckResult:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from ...domain.inspection import Inspection
+from ...domain.model import Upstream
 from ...domain.values import format_lsn
 from ...postgresql.configuration.conninfo import parse_conninfo
 from ...postgresql.configuration.recovery import in_files
@@ -17,32 +20,55 @@ _UNDEFINED_FILE = "58P01"
 _STREAM_SECONDS = 1.0
 
 
+class Segment(NamedTuple):
+    """A WAL segment, with the position at which it ends."""
+
+    name: str
+    end: int
+
+
 def probe(logins: Logins, receive_lsn: int) -> Inspection:
     """Request the segment that the server has found neither in pg_wal nor in its archive, and return any error.
 
     The request uses no slot and confirms nothing, so it neither blocks the WAL receiver nor releases a commit."""
+    return _probe(logins, receive_lsn, None)[0]
+
+
+def removed_segment(logins: Logins, receive_lsn: int, source: Upstream | None = None) -> Segment | None:
+    """Return the segment that the standby waits for, if `source`, or else its upstream, answers that it is gone."""
+    result, segment = _probe(logins, receive_lsn, source)
+    return segment if result.wal_removed else None
+
+
+def _probe(logins: Logins, receive_lsn: int, source: Upstream | None) -> tuple[Inspection, Segment | None]:
     settings, postmaster = logins.runtime.settings, logins.runtime.held_postmaster
     recovery = in_files(settings)
     conn = parse_conninfo(recovery.get("primary_conninfo", ""))
     segment = awaited_segment(postmaster, SECONDS) if conn else ""
     if not (conn and segment):
-        return Inspection()
+        return Inspection(), None
+    if source is not None:
+        conn = {**conn, **source.conn_kwargs}
     control = read_control_data(settings)
     if not control.segment_size:
-        return Inspection()
+        return Inspection(), None
     position = (int(segment[:8], 16) << 32) + int(segment[8:], 16) * control.segment_size
-    if receive_lsn >= position + control.segment_size:
-        return Inspection()  # A delayed standby has this segment, but has closed it in order to read ahead.
+    end = position + control.segment_size
+    if receive_lsn >= end:
+        return Inspection(), None  # A delayed standby has this segment, but has closed it in order to read ahead.
     try:
         with logins.session(as_wal_receiver(settings, conn)) as session:
             identifier, newest, *_ = session.query("IDENTIFY_SYSTEM", timeout=SECONDS)[0]
             if identifier != control.system_identifier:
-                return Inspection(streaming_error=f"the upstream has another system identifier, {identifier}")
+                return Inspection(streaming_error=f"the upstream has another system identifier, {identifier}"), None
             timeline, slot = _timeline_at(session, int(newest), position), recovery.get("primary_slot_name", "")
             slot_error = _slot_error(session, slot)
-            return _request(logins, session, segment, position, timeline) or Inspection(streaming_error=slot_error)
+            # The file of a segment in which a timeline begins belongs to the new timeline.
+            wanted = Segment(f"{_timeline_at(session, int(newest), end - 1):08X}{segment}", end)
+            removed = _request(logins, session, segment, position, timeline)
+            return removed or Inspection(streaming_error=slot_error), wanted
     except QueryError as error:
-        return Inspection(streaming_error=f"{error} (upstream {conn.get('host')}:{conn.get('port', 5432)})")
+        return Inspection(streaming_error=f"{error} (upstream {conn.get('host')}:{conn.get('port', 5432)})"), None
 
 
 def _request(logins: Logins, session: Connection, segment: str, position: int, timeline: int) -> Inspection | None:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from patroni_clone.domain.kept_data import PROTECTED, Disposal, parse_kept
+from patroni_clone.domain.model import HistoryLine, RemotePosition
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories
 from patroni_clone.postgresql.directory.kept_listing import KeptListing
 from patroni_clone.postgresql.directory.sidecar_notes import Note, stamp
@@ -224,3 +225,33 @@ def test_a_small_copy_stays_on_a_large_disk_until_its_space_is_needed(
 )
 def test_files_are_given_up_only_if_they_take_more_than_is_free(free: int, size: int, short: bool) -> None:
     assert DiskSpace(1000 << 30, free << 30).needs_space_of(size << 30) is short
+
+
+INTERIM = Disposal(superseded_at=(2, 1000))
+
+
+@pytest.mark.parametrize("section", [{}, {"count": 0}, {"required": False}])
+def test_an_interim_copy_is_required_whatever_the_settings(disk: Disk, section: dict[str, Any]) -> None:
+    disk.copies = 2.1  # The clone would fit, but only in the disk's reserve.
+    assert "must be kept during the clone" in disk.keeper(**section).refusal(WHY, SIZE, INTERIM)
+    assert not disk.keeper(**section).clear(WHY, SIZE, INTERIM)
+    disk.copies = 3
+    assert disk.keeper(**section).clear(WHY, SIZE, INTERIM)
+    assert Path(*kept_directories(str(disk.data)), "rows").exists()
+
+
+@pytest.mark.parametrize(
+    ("primary", "superseded"),
+    [
+        (RemotePosition(2, False, position=1000), True),
+        (RemotePosition(3, False, (HistoryLine(2, 1000),), position=5000), True),
+        (RemotePosition(2, False, position=999), False),
+        (RemotePosition(3, False, (HistoryLine(2, 999),), position=5000), False),
+        (RemotePosition(3, False, (HistoryLine(1, 2000),), position=5000), False),
+        (RemotePosition(2, False, system_identifier="another", position=5000), False),
+    ],
+)
+def test_an_interim_copy_goes_once_the_primary_has_its_wal(disk: Disk, primary: RemotePosition, superseded) -> None:
+    protected, interim = disk.keep(PROTECTED), disk.keep(INTERIM)
+    disk.keeper().delete_superseded(primary)
+    assert (protected.exists(), interim.exists()) == (True, not superseded)

@@ -1,0 +1,43 @@
+"""The long action that replaces the data of a standby whose WAL is gone."""
+
+from __future__ import annotations
+
+from ...domain.model import StopMode, Upstream
+from ...domain.ports import CriticalTask
+from ...loop.following import follow_current_leader
+from ...loop.log import logger
+from ...loop.state import LoopState
+from ...reports import Segment
+from ...rules.memory import health_memory, rewind_memory
+from ...rules.model import Observation, upstream_of
+from ...rules.startup.bootstrap import clone_sources
+from . import _daily_limit
+from ._examination import Postponed, choose_disposal
+
+
+def rebuild(
+    state: LoopState, obs: Observation, primary: Upstream, segment: Segment, data_dir: str, task: CriticalTask
+) -> bool:
+    """Return True if the loop should run a cycle at once. The ordinary rules repeat a clone that has failed."""
+    parts, server = state.parts, state.parts.server
+    try:
+        _daily_limit.record_rebuild(data_dir)
+        stopped = server.stop(StopMode.IMMEDIATE, timeout=parts.config.timing.retry_timeout, on_shutdown=lambda _: None)
+        if not stopped:
+            raise Postponed("PostgreSQL could not be stopped")
+        keep, disposal = choose_disposal(state, obs, primary, segment)  # A member may have failed meanwhile.
+    except (Postponed, OSError) as error:
+        logger.error("reinitialize: the data directory was not changed: %s", error)
+        return True
+    if task.cancelled or not server.clear_data_directory(keep, source=primary, disposal=disposal):
+        return True
+    state.touch()
+    state.apply(rewind_memory.RESET)
+    source = next(map(upstream_of, clone_sources(obs)), primary)
+    # Another method might restore a backup from before the gap in the archive.
+    if not server.clone(source, basebackup_only=True):
+        logger.error("failed to reinitialize from %s", source.name)
+        return False
+    logger.info("reinitialized from %s", source.name)
+    state.apply(health_memory.crashes_ignored(parts.runtime.wall().timestamp()))
+    return follow_current_leader(state, task)

@@ -1,0 +1,98 @@
+"""When a standby whose WAL is gone may be rebuilt."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from patroni_clone.domain.model import RemotePosition
+from patroni_clone.domain.restoring import Restore, RestorePlan
+from patroni_clone.domain.tags import Tags
+from patroni_clone.domain.upgrading import Upgrade
+from patroni_clone.features.rebuild import _daily_limit, _rules
+from patroni_clone.postgresql.directory.sidecar_notes import stamp
+from tests.support.rules import POSITION, PRIMARY, STANDBY, cluster, member, observation, peer
+
+DETACHED = replace(STANDBY, receiving=False, replication_state=None)
+CLAIMS = {_rules.CLAIM: True}
+
+
+def seen_by_n2(n1=(), n2=(), n3=(), leader=(), **keys):
+    standbys = (member(name, **dict(data)) for name, data in (("n1", n1), ("n2", n2), ("n3", n3)))
+    view = cluster("n4", member("n4", **{"role": "primary", **dict(leader)}), *standbys, **keys)
+    return observation(DETACHED, view, name="n2")
+
+
+def restore(phase):
+    return Restore("id", "n3", phase, RestorePlan("latest"))
+
+
+def upgrade(phase):
+    return Upgrade("id", "15", "18", "n4", phase)
+
+
+@pytest.mark.parametrize(
+    ("obs", "words"),
+    [
+        (observation(DETACHED, cluster("n2"), {"pause": True}), "cluster is paused"),
+        (replace(seen_by_n2(), dcs_error="timed out"), "DCS"),
+        (observation(DETACHED, cluster(None)), "no healthy primary"),
+        (seen_by_n2(leader={"role": "standby_leader"}), "no healthy primary"),
+        (seen_by_n2(leader={"state": "starting"}), "no healthy primary"),
+        (seen_by_n2(leader={"leaving": True}), "no healthy primary"),
+        (seen_by_n2(leader={"doubtful": {"probe": "data"}}), "no healthy primary"),
+        (seen_by_n2(restore=restore("prepared")), "restore"),
+        (seen_by_n2(upgrade=upgrade("prepare")), "upgrade"),
+        (seen_by_n2(upgrade=upgrade("follow")), "upgrade"),
+        (replace(seen_by_n2(), server=replace(DETACHED, replay_paused=True)), "replay is paused"),
+        (seen_by_n2(n3={"state": "creating replica"}), "n3 is being cloned"),
+        (seen_by_n2(n1=CLAIMS), "n1 is being cloned"),
+    ],
+)
+def test_an_obstacle_is_named(obs, words) -> None:
+    assert words in _rules.obstacle(obs)
+
+
+def test_a_finished_restore_or_upgrade_is_no_obstacle() -> None:
+    assert not _rules.obstacle(seen_by_n2(restore=restore("done"), upgrade=upgrade("done")))
+
+
+def test_only_a_standby_that_should_stream_is_examined() -> None:
+    obs = seen_by_n2()
+    assert _rules.is_detached(obs)
+    assert not _rules.is_detached(replace(obs, tags=Tags({"nostream": True})))
+    assert not any(_rules.is_detached(replace(obs, server=server)) for server in (STANDBY, PRIMARY))
+
+
+def test_a_member_begins_only_when_the_dcs_shows_its_claim_alone() -> None:
+    contested = seen_by_n2(n2=CLAIMS, n3=CLAIMS)
+    assert not _rules.obstacle(contested)
+    assert not _rules.has_turn(contested)
+    assert not _rules.has_turn(seen_by_n2())
+    assert _rules.has_turn(seen_by_n2(n2=CLAIMS))
+
+
+@pytest.mark.parametrize("change", [{"streaming": False}, {"position": 1}, {"timeline": 1}, {"error": "refused"}])
+def test_another_standby_counts_only_if_it_streams_past_the_gap(change) -> None:
+    answer, primary = peer("n3", streaming=True, timeline=2), RemotePosition(2, False)
+    assert _rules.another_streams([answer], primary, POSITION)
+    assert not _rules.another_streams([replace(answer, **change)], primary, POSITION)
+
+
+@pytest.mark.parametrize(("hours", "reached"), [(23, True), (25, False), (-1, True), (-1000, False)])
+def test_the_daily_limit_ends(tmp_path: Path, hours, reached) -> None:
+    (tmp_path / "data.rebuild").write_text(stamp(time.time() - hours * 3600))
+    assert _daily_limit.is_reached(f"{tmp_path}/data") is reached
+
+
+def test_only_a_rebuild_or_a_damaged_note_starts_the_day(tmp_path: Path) -> None:
+    data, note = f"{tmp_path}/data", tmp_path / "data.rebuild"
+    assert not any(_daily_limit.is_reached(data) for _ in range(2))
+    _daily_limit.record_rebuild(data)
+    assert _daily_limit.is_reached(data)
+    note.write_bytes(b"\0")
+    assert _daily_limit.is_reached(data)
+    assert stamp(time.time() - 60) < note.read_text() <= stamp()
