@@ -171,6 +171,7 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
         shared = {
             "use_pg_rewind": True,
             "remove_data_directory_on_rewind_failure": True,
+            "remove_data_directory_on_missing_wal": True,
             "basebackup": {"checkpoint": "fast"},  # In strict mode, commits may be waiting for the new standby.
             **({"parameters": parameters} if parameters else {}),
         }

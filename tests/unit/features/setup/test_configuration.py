@@ -95,3 +95,9 @@ def test_a_merge_does_not_bring_back_a_removed_pg_hba() -> None:
     before, after, edited = generated(Plan("b", V4)), generated(Plan("b", (*V4, ADDED))), generated(Plan("b", V4))
     del edited["postgresql"]["pg_hba"]
     assert "pg_hba" not in configuration.merge(edited, before, after)["postgresql"]
+
+
+def test_only_a_new_cluster_rebuilds_standbys_whose_wal_is_gone() -> None:
+    key, plan = "remove_data_directory_on_missing_wal", Plan("b", V4)
+    assert generated(plan)["bootstrap"]["dcs"]["postgresql"][key] is True
+    assert key not in str(generated(plan.of_existing_cluster()))
