@@ -241,6 +241,16 @@ def test_an_extension_needs_only_an_update_path(member: Member) -> None:
         member.query("DROP EXTENSION hstore, citext")
 
 
+def test_no_update_is_advised_for_the_extension_that_setup_creates(member: Member) -> None:
+    member.query("CREATE EXTENSION pg_buffercache; CREATE EXTENSION citext")
+    try:
+        findings = examine(member, programs=complete_build("18")).findings
+        texts = [f.text for f in findings if f.check == "extensions"]
+        assert texts == ["the new version comes with newer releases of citext"]
+    finally:
+        member.query("DROP EXTENSION pg_buffercache, citext")
+
+
 def test_settings_of_roles_databases_and_functions(member: Member) -> None:
     member.query("CREATE ROLE batch; ALTER ROLE batch SET force_parallel_mode = off")
     member.query("ALTER ROLE batch SET search_path = a, b; ALTER ROLE batch SET default_tablespace = missing")

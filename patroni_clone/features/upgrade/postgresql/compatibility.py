@@ -127,7 +127,8 @@ class Compatibility:
                 text = f"the new version has the extension {name} {newest[name]}, but no update path from {version}"
                 fix = "Install another release of it, or update it to a version that both installations have"
                 yield self._finding("extensions", "error", text, fix)
-        if later := sorted({name for name, version in installed if newest.get(name, version) != version}):
+        outdated = {name for name, version in installed if newest.get(name, version) != version}
+        if later := sorted(outdated - {"pg_buffercache"}):  # `setup` creates it, and `warm_cache` needs no update.
             text = f"the new version comes with newer releases of {listed(later)}"
             yield self._finding("extensions", "warning", text, "After the upgrade, run ALTER EXTENSION name UPDATE")
 
