@@ -242,7 +242,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) needs a restart"
-          description: "A changed parameter is not in effect yet. Run `patronictl restart {{ $labels.scope }} {{ $labels.name }}`."
+          description: "A changed parameter is not in effect yet. Run `patronictl upgrade {{ $labels.scope }} --pending`."
 
       - alert: PatroniPostgresOutdated
         expr: patroni_postgres_server_version > 0 and patroni_postgres_installed_version > 0 and patroni_postgres_server_version != patroni_postgres_installed_version

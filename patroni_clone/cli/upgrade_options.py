@@ -53,7 +53,8 @@ upgrade_options = combined(
         type=click.Choice(("switchover", "restart", "skip")),
         default="switchover",
         show_default=True,
-        help="Choose what happens to the primary after the standbys have restarted.",
+        help="Choose what happens to the primary after the standbys have restarted. If --pending lowers a limit such "
+        "as max_connections, the primary restarts before them, without a switchover.",
     ),
     click.option(
         "--parallel",

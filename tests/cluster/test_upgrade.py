@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -116,18 +115,67 @@ def test_a_bad_release_stops_at_the_first_replica_and_the_repeated_command_compl
     assert cluster.leader() is new
 
 
-def test_a_lowered_limit_that_remains_pending_is_reported_with_a_working_remedy(cluster: TestCluster) -> None:
-    def limits() -> set[int]:
-        return {int(cluster.value(member, "SHOW max_connections")) for member in cluster.members}
-
-    [before] = limits()
-    cluster.ctl("edit-config", "--force", "-p", f"max_connections={before - 1}")
+def change_parameters(cluster: TestCluster, **parameters: object) -> None:
+    cluster.ctl("edit-config", "--force", *(f"-p{name}={value}" for name, value in parameters.items()))
     cluster.wait(lambda: all(versions(cluster, "pending_restart").values()), 60, "the pending restarts")
-    first = upgrade(cluster, "--pending", "--force")
-    assert (first.returncode, limits()) == (0, {before})
-    assert "A restart is still pending on n1, n2, n3" in first.stdout
 
-    cluster.ctl(*re.findall(r"patronictl (restart [^,]+)", first.stdout)[0].split(), "--force")
-    second = upgrade(cluster, "--pending", "--force")
-    assert (second.returncode, limits()) == (0, {before - 1})
-    assert "still pending" not in second.stdout
+
+def values(cluster: TestCluster, name: str) -> set[int]:
+    return {int(cluster.value(member, f"SHOW {name}")) for member in cluster.members}
+
+
+@pytest.mark.parametrize(
+    "differences",
+    [
+        pytest.param({"max_connections": -1}, id="lowered"),
+        pytest.param({"max_connections": 5, "max_wal_senders": -1, "max_locks_per_transaction": -1}, id="both ways"),
+    ],
+)
+def test_one_command_applies_lowered_limits(cluster: TestCluster, differences: dict[str, int]) -> None:
+    leader = cluster.settle()
+    wanted = {name: max(values(cluster, name)) + difference for name, difference in differences.items()}
+    change_parameters(cluster, **wanted)
+    with cluster.writing() as writer:
+        done = upgrade(cluster, "--pending", "--force")
+        cluster.until_written(writer)
+    print(done.stdout, "longest silence", writer.longest_silence(0))
+    assert done.returncode == 0, done
+    assert {name: values(cluster, name) for name in wanted} == {name: {value} for name, value in wanted.items()}
+    assert cluster.leader() is leader
+    assert writer.missing(leader.pg_port) == []
+    assert not any("WAL requires a higher" in member.log_text() for member in cluster.members)
+
+
+def test_no_standby_restarts_in_vain_for_a_lowered_limit(cluster: TestCluster) -> None:
+    cluster.settle()
+    wanted = max(values(cluster, "max_connections")) - 1
+    change_parameters(cluster, max_connections=wanted)
+    started = versions(cluster, "postmaster_start_time")
+    refused = upgrade(cluster, "--pending", "--force", "--leader", "skip")
+    assert (refused.returncode, versions(cluster, "postmaster_start_time")) == (1, started), refused
+
+    late = cluster.replicas()[0]
+    cluster.sql(late, "SELECT pg_wal_replay_pause()")
+    waited = upgrade(cluster, "--pending", "--force", "--timeout", "20")
+    assert (waited.returncode, f"{late.name} is not streaming" in waited.stderr) == (1, True), waited
+    assert versions(cluster, "postmaster_start_time")[late.name] == started[late.name]
+
+    cluster.sql(late, "SELECT pg_wal_replay_resume()")
+    cluster.until_value(late, "SELECT pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()", True)
+    assert upgrade(cluster, "--pending", "--force").returncode == 0
+    assert values(cluster, "max_connections") == {wanted}
+
+
+def test_a_change_that_no_restart_applies_is_an_error(cluster: TestCluster) -> None:
+    """The primary cannot start with fewer prepared transactions than it has."""
+    change_parameters(cluster, max_prepared_transactions=5)
+    assert upgrade(cluster, "--pending", "--force").returncode == 0
+    cluster.sql(cluster.settle(), "BEGIN; CREATE TABLE prepared (); PREPARE TRANSACTION 'open'")
+    change_parameters(cluster, max_prepared_transactions=0)
+    failed = upgrade(cluster, "--pending", "--force")
+    assert failed.returncode == 1, failed
+    assert "still pending on n1, n2, n3, for max_prepared_transactions" in failed.stderr
+
+    cluster.sql(cluster.leader(), "ROLLBACK PREPARED 'open'")
+    assert upgrade(cluster, "--pending", "--force").returncode == 0
+    assert values(cluster, "max_prepared_transactions") == {0}

@@ -40,7 +40,7 @@ _READ_LOGS = "Read the logs of its daemon and of PostgreSQL"
 _IN_PROGRESS = ("creating replica", "restarting", "starting", "stopping")
 _DIVERGED = "Its data have diverged. Save any rows that only it has, and run: patronictl reinit CLUSTER"
 _RESUME = "When the maintenance is finished, run: patronictl resume CLUSTER"
-_RESTART = "At a convenient time, run: patronictl restart CLUSTER --pending"
+_RESTART = "At a convenient time, run: patronictl upgrade CLUSTER --pending"
 _LOW_SPACE = 0.1  # The fraction of a disk below which free space is reported.
 _CURRENT = ("state", "timeline", "replication_state", "pending_restart", "pending_restart_reason")
 """The fields of a member key that `GET /patroni` also returns."""

@@ -412,7 +412,7 @@ def test_a_warning_about_a_pending_parameter_advises_a_restart() -> None:
     remark, (first, *others) = "logical decoding requires wal_level >= logical", view().members
     key = {**first.data, "pending_restart_reason": {"wal_level": {}}, "remarks": [remark]}
     [problem] = seen(view(members=(replace(first, data=key), *others)), db1=remarking(primary(), remark)).problems
-    assert problem.remedy.endswith("patronictl restart batman --pending")
+    assert problem.remedy.endswith("patronictl upgrade batman --pending")
 
 
 def test_a_warning_about_a_slot_does_not_blame_the_configuration_file() -> None:

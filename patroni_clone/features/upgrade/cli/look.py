@@ -16,7 +16,8 @@ from ....domain.member_status import read_status
 from ....domain.python310 import from_iso
 from ....domain.tags import Tags
 from ....domain.upgrading import Upgrade
-from ....domain.values import slot_name
+from ....domain.values import mapping_at, parse_int, slot_name
+from ....postgresql.configuration.parameters import MINIMUMS
 from ....system.worker_pool import map_in_parallel
 
 ASK_SECONDS = 5.0
@@ -41,6 +42,10 @@ class Server(Struct, frozen=True):
     """The WAL position in bytes: written on a primary, replayed on a standby."""
     pending: bool = False
     """A parameter change needs a restart."""
+    changes: tuple[str, ...] = ()
+    """The parameters that need the restart, if the member names them."""
+    lowered: tuple[str, ...] = ()
+    """Those of them that lower a limit which must be at least as high on a standby as on its primary."""
 
     @property
     def name(self) -> str:
@@ -53,6 +58,11 @@ class Server(Struct, frozen=True):
     @property
     def outdated(self) -> bool:
         return 0 < self.running != self.installed > 0
+
+    @property
+    def only_lowers_limits(self) -> bool:
+        """True if a restart has nothing to apply but the `lowered` limits."""
+        return bool(self.lowered) and self.lowered == self.changes and not self.outdated
 
 
 class View(Struct, frozen=True):
@@ -132,6 +142,7 @@ def _query_member(dcs: Store, member: Member) -> Server:
 def read_server(member: Member, document: Mapping[str, Any]) -> Server:
     """Parse the status document of a member, which may run Patroni."""
     status = read_status(document)
+    changes = mapping_at(document, "pending_restart_reason")
     return Server(
         member,
         state=status.state,
@@ -143,7 +154,14 @@ def read_server(member: Member, document: Mapping[str, Any]) -> Server:
         timeline=status.timeline,
         position=status.position if status.writes_wal else status.replayed,
         pending=status.pending_restart,
+        changes=tuple(changes),
+        lowered=tuple(name for name in changes if name in MINIMUMS and _is_lowered(mapping_at(changes, name))),
     )
+
+
+def _is_lowered(change: Mapping[str, Any]) -> bool:
+    old, new = parse_int(change.get("old_value")), parse_int(change.get("new_value"))
+    return old is not None and new is not None and new < old
 
 
 def _parse_time(value: str) -> datetime | None:

@@ -191,8 +191,28 @@ def successors(view: View) -> list[Server]:
     return sorted(found, key=lambda s: (-s.tags.failover_priority, view.lag(s), s.name))
 
 
+def limits_to_lower(view: View, wanted: Wanted) -> str:
+    """Return the limits, such as `max_connections`, that the primary must lower before the standbys can.
+
+    The primary must then restart in place, because after a switchover it would start as a standby with the old values.
+    """
+    leader = view.server(view.leader)
+    return ", ".join(leader.lowered) if wanted.pending and leader and leader.primary else ""
+
+
+def _steps_that_lower_limits(view: View, wanted: Wanted) -> list[Step]:
+    """Return the plan in which the standbys follow the primary. Those with other changes also restart before it."""
+    *standbys, primary = order(view)
+    before = [s for s in standbys if wanted.needs(s) and not s.only_lowers_limits]
+    restarts = [*before, primary, *(s for s in standbys if s.lowered)]
+    unchanged = [Step(s) for s in standbys if s not in restarts]
+    return unchanged + [Step(server, "restart", number) for number, server in enumerate(restarts, 1)]
+
+
 def steps(view: View, wanted: Wanted, leader: LeaderStep) -> list[Step]:
     """Return the plan in the order of execution. Members that need no action appear in their usual position."""
+    if leader != "skip" and limits_to_lower(view, wanted):
+        return _steps_that_lower_limits(view, wanted)
     found, number = [], 0
     for server in order(view):
         if not wanted.needs(server):

@@ -85,8 +85,14 @@ def _run(dcs: Store, options: Options, report: Report) -> None:
         raise NotDone(problem)
     if options.everybody:
         options = replace(options, wanted=replace(options.wanted, since=plan.just_after_the_newest(view)))
+    limits = plan.limits_to_lower(view, options.wanted)
+    reason = f"the standbys cannot lower {limits} before the primary does"
+    if limits and options.leader == "skip":
+        raise NotDone(f"Nothing was done, because {reason}. Repeat the command without --leader skip")
     steps = plan.steps(view, options.wanted, options.leader)
     report.plan(view, steps)
+    if limits:
+        report.tell(f"{view.leader} will restart without a switchover, because {reason}")
     for warning in plan.warnings(view, steps):
         report.tell(warning)
     if options.dry_run:
@@ -101,14 +107,22 @@ def _run(dcs: Store, options: Options, report: Report) -> None:
             raise NotDone("Nothing was done")
         with _interruptible() as interrupted:
             view, left = Rolling(dcs, options, report, len(view.synchronous), interrupted).carry_out()
-    if pending := [s for s in view.servers if s.pending and s.name in report.done]:
-        report.tell(
-            f"A restart is still pending on {names(pending)}, for the parameters that patronictl list shows. If you "
-            "have lowered a limit such as max_connections, the primary must restart first. In that case, run "
-            f"patronictl restart {view.name} --role primary --pending, "
-            f"and then patronictl upgrade {view.name} --pending"
-        )
+    skipped = view.leader if options.leader == "skip" else None
+    pending = [s for s in view.servers if s.pending and s.name != skipped]
+    if pending and options.wanted.pending:
+        raise NotDone(_still_pending(view, pending))
+    if pending:
+        report.tell(f"A restart is still pending on {names(pending)}. Run patronictl upgrade {view.name} --pending")
     report.tell(summary(view, left))
+
+
+def _still_pending(view: View, servers: Sequence[Server]) -> str:
+    """Return the error for members whose changed parameters were not applied."""
+    changes = ", ".join(sorted({name for server in servers for name in server.changes})) or "changed parameters"
+    remedy = "See the daemons' logs for the reason"
+    if view.settings.standby_cluster is not None and any(server.lowered for server in servers):
+        remedy = "Lower the limits in the primary cluster first"
+    return f"A restart is still pending on {names(servers)}, for {changes}. {remedy}"
 
 
 def no_successor(leader: Server) -> str:
@@ -205,6 +219,7 @@ class Rolling:
         self._busy: dict[str, _Restart] = {}
         self._done: set[str] = set()
         self._handed_over = False
+        self._lowered_at = 0  # A standby that has replayed this position knows the primary's lowered limits.
         self._failure = ""
         self._waiting_since = time.monotonic()
 
@@ -284,7 +299,10 @@ class Rolling:
     def _mark_finished(self, view: View, server: Server, restart: _Restart) -> None:
         del self._busy[server.name]
         self._done.add(server.name)
-        self._report.done.append(server.name)
+        if server.name not in self._report.done:
+            self._report.done.append(server.name)
+        if self._options.wanted.pending and restart.before.lowered:
+            self._note_lowered_limits(view, server, restart.before)
         self._waiting_since = time.monotonic()
         version = format_version(server.running)
         if restart.successor:
@@ -297,6 +315,14 @@ class Rolling:
             text = f"{version}, {way}, {behind} MB behind ({self._waiting_since - restart.began:.0f} s)"
         self._report.tell(f"{_time_of_day()} {server.name}: {text}")
 
+    def _note_lowered_limits(self, view: View, server: Server, before: Server) -> None:
+        """Let the standbys follow a primary that has lowered its limits, or stop if that is up to another cluster."""
+        if server.primary and not server.lowered:
+            self._lowered_at = server.position
+            self._done -= {s.name for s in view.replicas if s.lowered}
+        elif view.settings.standby_cluster is not None and before.only_lowers_limits and server.lowered:
+            self._failure = _still_pending(view, [server])
+
     # The next restarts
 
     def _begin(self, view: View) -> bool:
@@ -304,6 +330,8 @@ class Rolling:
         left = [s for s in self._left(view) if s.name not in self._busy]
         if self._options.leader == "skip":
             left = [s for s in left if s.name != view.leader]
+        if plan.limits_to_lower(view, self._options.wanted):
+            left = [s for s in left if s.name == view.leader or not s.only_lowers_limits]
         if not left:
             return bool(self._busy)
         missing = plan.unready(view, self._busy)
@@ -311,16 +339,19 @@ class Rolling:
             self._wait_for(missing)
             return True
         replicas = [s for s in left if s.name != view.leader]
+        behind = [s for s in replicas if s.position < self._lowered_at]
         for server in replicas:
             if len(self._busy) >= self._options.parallel:
                 return True
-            if plan.may_begin(view, server, self._busy, self._synchronous):
+            if server not in behind and plan.may_begin(view, server, self._busy, self._synchronous):
                 self._busy[server.name] = _Restart(server, self._restart_request(server))
         if not self._busy:
             if len(view.synchronous) < self._synchronous:
                 self._wait_for(
                     [f"there are {len(view.synchronous)} synchronous standbys instead of {self._synchronous}"]
                 )
+            elif behind:
+                self._wait_for([f"{s.name} has not replayed the restart of the primary" for s in behind])
             elif not replicas:
                 self._begin_leader(view, left[0])
         return True
@@ -331,7 +362,7 @@ class Rolling:
             self._failure = f"The next restart could not begin, because {'; '.join(missing)}"
 
     def _begin_leader(self, view: View, leader: Server) -> None:
-        if self._options.leader == "restart":
+        if self._options.leader == "restart" or plan.limits_to_lower(view, self._options.wanted):
             self._busy[leader.name] = _Restart(leader, self._restart_request(leader))
             return
         if self._handed_over:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from datetime import timedelta
 from typing import Any
 
@@ -9,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Failover, Member
-from patroni_clone.features.upgrade.cli import plan
+from patroni_clone.features.upgrade.cli import plan, rolling
 from patroni_clone.features.upgrade.cli.look import View, read_server
 from patroni_clone.features.upgrade.cli.plan import Wanted
 from tests.support.upgrade_plans import NEW, NOON, OLD, server, view
@@ -159,3 +160,54 @@ def test_the_status_document_of_this_daemon_and_of_patroni() -> None:
     assert read.started == NOON.replace(microsecond=500000)
     del document["installed_version"]
     assert not read_server(Member("b"), document).outdated
+
+
+@pytest.mark.parametrize(
+    ("changes", "installed", "expected"),
+    [
+        ({"max_connections": 60}, OLD, "a b c"),
+        ({"max_prepared_transactions": 0, "max_worker_processes": 8}, OLD, "a b c"),
+        ({"max_wal_senders": 9, "max_connections": 200}, OLD, "b c a b c"),
+        ({"max_locks_per_transaction": 64}, NEW, "b c a b c"),
+        ({"max_connections": 200}, OLD, "b c a>b"),
+        ({"max_replication_slots": 60}, OLD, "b c a>b"),
+        ({"max_connections": "?"}, OLD, "b c a>b"),
+    ],
+)
+def test_the_primary_lowers_a_limit_first_and_gets_other_changes_last(
+    changes: dict[str, Any], installed: int, expected: str
+) -> None:
+    reasons = {name: {"old_value": "100", "new_value": str(value)} for name, value in changes.items()}
+    read = read_server(Member("a", {}), {"pending_restart": True, "pending_restart_reason": reasons})
+    running = replace(read, state="running", running=OLD, installed=installed)
+    servers = tuple(replace(running, member=Member(n, {}), primary=n == "a", streaming=n != "a") for n in "abc")
+    steps = plan.steps(replace(view(), servers=servers), Wanted(pending=True), "switchover")
+    assert " ".join(f"{step.server.name}>{step.successor}".rstrip(">") for step in steps) == expected
+
+
+LOWERED: dict[str, Any] = {
+    "installed": OLD,
+    "pending": True,
+    "changes": ("max_connections",),
+    "lowered": ("max_connections",),
+}
+
+
+def after_restart(name: str, seen: View) -> rolling.Rolling:
+    """Return a run without a DCS that has just restarted this member for a lowered limit, and times out at once."""
+    options = rolling.Options(wanted=Wanted(pending=True), timeout=-1)
+    run = rolling.Rolling(None, options, rolling.Report(False), 0, threading.Event())
+    run._note_lowered_limits(seen, seen.server(name), server(name, **LOWERED))
+    return run
+
+
+def test_a_standby_restarts_only_after_it_has_replayed_the_lowered_limit() -> None:
+    seen = replace(view(), servers=(server("a", leads=True, installed=OLD), server("b", position=99, **LOWERED)))
+    run = after_restart("a", seen)
+    run._begin(seen)
+    assert "b has not replayed the restart of the primary" in run._failure
+
+
+def test_a_standby_cluster_stops_at_the_first_member_that_cannot_lower_a_limit() -> None:
+    seen = view(server("b", **LOWERED), standby_cluster={"host": "far"})
+    assert "Lower the limits in the primary cluster first" in after_restart("b", seen)._failure
