@@ -15,11 +15,10 @@ import pytest
 
 from tests.support.life.cluster import Cluster, blocks, build_template, missing_programs
 from tests.support.life.move import HBA_FILE, LOCALE, MovedCluster
-from tests.support.life.plan import Plan
+from tests.support.life.plan import COMPLETE_LIVES, Plan
 from tests.support.systemd import Machine, Machines
 
-LONG_LIVES = os.environ.get("PATRONI_TEST_LIVES") or "new-etcd:2:16 raft:3:16"
-"""Together, these two seeds choose every operation."""
+LONG_LIVES = os.environ.get("PATRONI_TEST_LIVES") or COMPLETE_LIVES
 ROUTINE = re.compile("no action|Lock owner|(postgres|patroni)@shop (LOG|DETAIL|STATEMENT|ANWEISUNG)")
 
 
@@ -57,6 +56,18 @@ def test_a_short_life(template: Machine) -> None:
 @pytest.mark.timeout(2400)
 def test_a_life_with_a_witness(template: Machine) -> None:
     live(template, "raft+witness:1:package_upgrade,total_loss,replace_member,replace_witness", "18")
+
+
+@pytest.mark.timeout(2400)
+@pytest.mark.parametrize(
+    "plan",
+    [
+        "new-etcd+plain:1:major_upgrade,long_absence_of_primary",
+        "new-etcd+witness:1:major_upgrade,long_absence_of_standby",
+    ],
+)
+def test_redundancy_returns_without_an_operator(template: Machine, plan: str) -> None:
+    live(template, plan, "18")
 
 
 @pytest.mark.timeout(5400)

@@ -1,4 +1,4 @@
-"""The client's machine, with a Django application that is no superuser, and a logical subscriber."""
+"""The client's machine, with a Django application that is no superuser, readers, and a logical subscriber."""
 
 from __future__ import annotations
 
@@ -31,6 +31,7 @@ class Application:
         self.machine, self.server = machine, _SERVER
         self.ledger = Ledger(share / "ledger")
         (share / "ledger").touch()
+        (share / "reader.sql").write_text(f"{ROWS};\n\\sleep 500 ms\n")
         shutil.copy(Path(__file__).with_name("writer.py"), share)
         machine.run(f"pg_conftool set wal_retrieve_retry_interval 2s; pg_ctlcluster {DEBIAN_CLUSTER} start")
         self._on_subscriber(TABLE)
@@ -40,6 +41,12 @@ class Application:
         server = f"{printed} {_LOGIN}" if printed else self.server
         output = "-p StandardOutput=append:/share/ledger -p StandardError=journal"
         self.machine.run(f"systemd-run -u writer {output} python3 /share/writer.py '{server} user=shop'")
+
+    def start_reader(self, address: str) -> None:
+        """Read the table on this server twice a second, and reconnect after an error. A server gets only one reader."""
+        login = f"{self.server} user=shop host={address} target_session_attrs=any application_name=reader"
+        unit, read = f"reader-{address}", f"pgbench -n -T 86400 -f /share/reader.sql '{login}'"
+        self.machine.run(f"systemctl cat {unit} || systemd-run -u {unit} -p Restart=always -p RestartSec=3 {read}")
 
     def start_long_query(self) -> None:
         """Start a query without any timeout, whose client waits until the server closes the connection."""

@@ -27,7 +27,7 @@ def assert_intact(cluster: Cluster) -> None:
     _assert_subscribed(cluster, rows)
     _assert_pooled(cluster, rows)
     _assert_locale_and_library(cluster)
-    _assert_healthy(cluster)
+    assert_healthy(cluster)
     _assert_dumped(cluster, rows)
     if isinstance(cluster, MovedCluster):
         cluster.assert_independent()
@@ -42,11 +42,19 @@ def assert_fails_over(cluster: Cluster) -> None:
     """Cut the primary's power as soon as `status` reports `healthy`. Another member must continue with all rows.
 
     The loss of a standby would prove less, because commits continue for a while even if the DCS has no majority."""
-    _assert_healthy(cluster)
+    assert_healthy(cluster)
     cluster.application.await_commits()
     with cluster.without_power(cluster.members[cluster.primary()]):
         cluster.application.await_commits()
         _assert_exact_ledger(cluster)
+
+
+def assert_serves_readers(cluster: Cluster) -> None:
+    """Every member has a client that reads. Those of new machines are started here."""
+    query = "SELECT query FROM pg_stat_activity WHERE application_name = 'reader'"
+    for machine in cluster.members.values():
+        cluster.application.start_reader(machine.address)
+        machine.wait_for(f'{cluster.psql()} -c "{query}" | grep orders')
 
 
 def _assert_exact_ledger(cluster: Cluster) -> set[int]:
@@ -69,7 +77,7 @@ def _assert_replicated(cluster: Cluster, rows: set[int]) -> None:
         query = f'{cluster.psql()} -c "{location}" -c "{ROWS} AND id <= {last}"'
         output = machine.wait_for(f'[ "$({cluster.psql()} -c "{ready}")" = 1 ]; {query}', 300, interval=1)
         directory, _, stored = output.partition("\n")
-        assert directory == "/srv/ssd/shop", f"{name} has the tablespace in {directory}"
+        assert directory == cluster.tablespace, f"{name} has the tablespace in {directory}"
         assert numbers(stored) == rows, f"{name} differs in the rows {sorted(numbers(stored) ^ rows)}"
 
 
@@ -98,7 +106,7 @@ def _assert_dumped(cluster: Cluster, rows: set[int]) -> None:
         assert rows <= dumped, f"The dump of {name} lacks the rows {sorted(rows - dumped)}"
 
 
-def _assert_healthy(cluster: Cluster) -> None:
+def assert_healthy(cluster: Cluster) -> None:
     """`status` names the slot for as long as a standby has no usable copy of it."""
     cluster.note(
         cluster.wait_for(f"set -o pipefail; patronictl status | tee /run/status; ! grep -q {SLOT} /run/status")

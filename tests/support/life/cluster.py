@@ -99,6 +99,12 @@ class Cluster:
         """The target that undoes the last restore."""
         self.rolled_back = False
         """After the rollback of an upgrade, the daemon leaves the creation of the slot to the subscriber."""
+        self.tablespace = "/srv/ssd/shop"
+        """The location of the table's tablespace, or an empty string for the default tablespace."""
+        self.rebuilt: list[Machine] = []
+        """The machines whose members have rebuilt themselves."""
+        self.commands: list[str] = []
+        """What the operator has typed, except for repeated requests for a report."""
         self.members: dict[str, Machine] = {}
         self.application = Application(machines.boot_with_disk("client", CLIENT, self._template), machines.share)
         self.boot_new({f"db{number}": f"10.0.0.{number}" for number in ((1, 2) if witness else (1, 2, 3))})
@@ -112,6 +118,10 @@ class Cluster:
     def servers(self) -> list[Machine]:
         """The machines of the members and of the witness."""
         return [*self.members.values(), *([self.witness] if self.witness else [])]
+
+    @property
+    def data_dir(self) -> str:
+        return f"/var/lib/postgresql/batman/{self.major}/data"
 
     def create(self, dcs: str) -> None:
         """Create the cluster and the schema, and start the application."""
@@ -138,11 +148,16 @@ class Cluster:
         *_, enable, save = blocks("backup.md", "Set up backups")
         self.run(f"{enable}\n{save}\nsync patroni-setup/dynamic.yml")
 
+    def drop_tablespace(self) -> None:
+        self.sql(self.members[self.primary()], "ALTER TABLE orders SET TABLESPACE pg_default; DROP TABLESPACE ssd")
+        self.tablespace = ""
+
     def run(self, commands: str, answers: str = "") -> str:
         """Run each line as the operator, with the same answers to its questions."""
         output = ""
         for command in commands.splitlines():
             self.note(f"{self.home.name}# {command}")
+            self.commands.append(command)
             result = self.home.attempt(command, 900, answers)
             print(result.stdout, flush=True)
             assert result.returncode == 0, f"exit code {result.returncode}: {command}\n{result.stdout}"

@@ -11,7 +11,8 @@ from datetime import datetime, timezone
 
 from dateutil.parser import isoparse
 
-from tests.support.life.assertions import assert_fails_over
+from tests.support.life.absence import return_after_wal_is_removed
+from tests.support.life.assertions import assert_fails_over, assert_healthy
 from tests.support.life.cluster import NEW_MAJOR, RELEASES, WITNESS, Cluster, blocks, in_parallel
 from tests.support.life.move import MovedCluster
 from tests.support.systemd import MAIN_PID, PACKAGE, Machine, on_all
@@ -125,7 +126,7 @@ def reboot_of_all(cluster: Cluster) -> None:
 @_operation()
 def reinit(cluster: Cluster) -> None:
     name = cluster.choose_standby()
-    marker = f"/var/lib/postgresql/batman/{cluster.major}/data/before-reinit"
+    marker = f"{cluster.data_dir}/before-reinit"
     cluster.members[name].run(f"install -o postgres /dev/null {marker}")
     cluster.run(f"patronictl reinit batman {name} --force")
     cluster.members[name].wait_for(f"test ! -e {marker}")
@@ -143,6 +144,36 @@ def _vacate(cluster: Cluster, name: str) -> None:
     """If this member's machine has the setup directory, continue on another one."""
     if cluster.members[name] is cluster.home:
         cluster.move_home(cluster.random.choice(sorted(cluster.members.keys() - {name})))
+
+
+def _stay_off(cluster: Cluster, name: str) -> None:
+    _vacate(cluster, name)
+    cluster.rebuilt.append(cluster.members[name])
+    return_after_wal_is_removed(cluster, name)
+
+
+def _never_rebuilt(cluster: Cluster) -> list[str]:
+    """Return the members that can still rebuild themselves, which each does only once a day."""
+    return sorted(name for name, machine in cluster.members.items() if machine not in cluster.rebuilt)
+
+
+@_operation(when=lambda cluster: bool(_never_rebuilt(cluster)))
+def long_absence_of_primary(cluster: Cluster) -> None:
+    if cluster.primary() not in (names := _never_rebuilt(cluster)):
+        _switch_over(cluster, names[0])
+    _stay_off(cluster, cluster.primary())
+
+
+@_operation(when=lambda cluster: bool(_never_rebuilt(cluster)))
+def long_absence_of_standby(cluster: Cluster) -> None:
+    if _never_rebuilt(cluster) == [cluster.primary()]:
+        _switch_over(cluster, cluster.choose_standby())
+    _stay_off(cluster, cluster.random.choice(sorted(set(_never_rebuilt(cluster)) - {cluster.primary()})))
+
+
+def _switch_over(cluster: Cluster, candidate: str) -> None:
+    cluster.run(f"patronictl switchover --force --candidate {candidate}")
+    assert_healthy(cluster)
 
 
 @_operation(when=lambda cluster: len(cluster.servers) > 3, is_change=True)
@@ -249,8 +280,8 @@ def minor_upgrade(cluster: Cluster) -> None:
     assert not servers & _start_times(cluster), "A server was not restarted"
 
 
-def _upgrade(cluster: Cluster, with_one_standby: str) -> None:
-    """Upgrade to the new major version, which loses no row, but the logical slot."""
+def _upgrade(cluster: Cluster, with_one_standby: str) -> str:
+    """Upgrade to the new major version, which loses no row, but the logical slot. Return the command's output."""
     application = cluster.application
     cluster.install_postgresql(RELEASES[0], cluster.members)
     option = with_one_standby if len(cluster.members) == 2 else "--accept slots"
@@ -263,14 +294,21 @@ def _upgrade(cluster: Cluster, with_one_standby: str) -> None:
     assert application.ledger.rows()[-1].major == NEW_MAJOR
     assert application.ledger.required() <= application.stored_rows(), "The upgrade has lost rows"
     application.unsubscribe()
+    return output
 
 
 @_operation(when=lambda cluster: cluster.major < NEW_MAJOR, is_change=True)
 def major_upgrade(cluster: Cluster) -> None:
-    _upgrade(cluster, "--accept slots,keep")
+    """Upgrade with the default of `--keep`. The old data are still kept during the power failure that follows.
+
+    A tablespace rules out a copy. A standby then stays down, so the operator finishes at once, as the plan advises."""
+    output = _upgrade(cluster, "--accept slots,keep")
     cluster.major = NEW_MAJOR
     _resubscribe(cluster)
-    if len(cluster.members) > 2:  # The only standby is needed, so it keeps no data for a rollback.
+    if not cluster.tablespace:
+        assert "are kept on db" in output
+    elif len(cluster.members) > 2:  # The only standby is needed, so it keeps no data for a rollback.
+        assert "no standby can copy the old data" in output
         cluster.run("patronictl upgrade --finish", "y\n")
 
 
@@ -310,7 +348,7 @@ def _archive_wal(cluster: Cluster) -> set[int]:
     rows = cluster.application.ledger.required()
     primary = cluster.members[cluster.primary()]
     segment = cluster.sql(primary, "SELECT pg_walfile_name(pg_switch_wal())")
-    primary.wait_for(f"test ! -e /var/lib/postgresql/batman/{cluster.major}/data/pg_wal/archive_status/{segment}.ready")
+    primary.wait_for(f"test ! -e {cluster.data_dir}/pg_wal/archive_status/{segment}.ready")
     return rows
 
 
