@@ -117,6 +117,28 @@ def test_settings_are_carried_over_and_the_rest_is_named(source: Source, monkeyp
     assert "k3y" not in output + (DIRECTORY / "plan.json").read_text()
 
 
+def test_the_values_that_are_not_carried_over_are_shown_unless_they_may_be_secret(source: Source) -> None:
+    tuned = ("work_mem='96MB'", "max_wal_size='7GB'", "huge_pages='off'", "max_connections='50'")
+    hidden = ("archive_command='true j0ker'", "primary_conninfo='password=j0ker'", "ssl_passphrase_command='j0ker'")
+    source.restart("\n".join((*tuned, *hidden)))
+    output = source.create()
+    assert [each for each in tuned if each not in output] == []
+    assert "j0ker" not in output
+
+    path, section = DIRECTORY / "settings.yml", "  parameters_default:\n"
+    path.write_text(path.read_text().replace(section, f"{section}    work_mem: 96MB\n"))
+    run("renew")
+    assert "work_mem: 96MB" in install_files().layout.config_file.read_text()
+
+
+def test_the_rule_that_admitted_the_first_member_leaves_with_it(source: Source) -> None:
+    source.restart(rules="host all postgres 192.0.2.11/32 md5")
+    source.create()
+    assert "192.0.2.11" in read("db2").secrets["settings"]
+    run("replace-member", "db1=192.0.2.14")
+    assert "192.0.2.11" not in read("db2").secrets["settings"]
+
+
 def test_giving_up_leaves_the_source_as_it_was(source: Source) -> None:
     source.restart()
     before = source.sql("CREATE ROLE replicator LOGIN PASSWORD 'its own'", STATE)

@@ -1,4 +1,4 @@
-"""What applications need: a connection string, a password file and a configuration of HAProxy."""
+"""What applications need: a connection string, a password file, a service file and a configuration of HAProxy."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import shlex
 from functools import partial
 from pathlib import Path
 
-import click
-
 from ...domain import client_timeouts
 from ...domain.dynamic import Dynamic
 from ...domain.failover_time import CHOICES
 from ...domain.timing import Timing
 from ...postgresql.configuration.conninfo import public_conninfo
+from . import _output
+from .changes import GENERATED
 from .configuration import SUPERUSER
 from .plan import Plan
 
@@ -97,20 +97,17 @@ _POOLER_BACKEND = """\
     default-server observe layer4 error-limit 1 on-error fastinter
 {servers}"""
 POOLING_WARNING = """\
-Warning: connect each application directly, unless you have checked that it supports transaction pooling.
+Warning: connect each application directly, unless you have checked that it supports transaction pooling. \
 Through the pooler, these give wrong results without an error:
-
 * PDO (PHP) reports commits that were rolled back. Set PDO::PGSQL_ATTR_DISABLE_PREPARES => true.
 * SET without LOCAL ends with its transaction, so later ones use the wrong schema or role. Use SET LOCAL.
 * Rails loses the settings that it makes when it connects, and can read intervals as nil. Connect directly.
 * pg_dump omits the rows that row-level security hides, instead of failing. Connect directly.
 * Session-level advisory locks are released early, and LISTEN receives nothing. Connect directly.
-
 These get errors:
-
 * Django needs "DISABLE_SERVER_SIDE_CURSORS": True, and pg_restore needs --single-transaction.
-* Before PgBouncer 1.24, psycopg 3 needs prepare_threshold=None, asyncpg needs statement_cache_size=0,
-  and JDBC needs prepareThreshold=0. Turn off the prepared statements of other drivers too.
+* Before PgBouncer 1.24, psycopg 3 needs prepare_threshold=None, asyncpg needs statement_cache_size=0, \
+and JDBC needs prepareThreshold=0. Turn off the prepared statements of other drivers too.
 * A search_path in the connection string is refused, or very slow before PostgreSQL 18. Use SET LOCAL.
 * PREPARE, cursors and temporary tables end with their transaction. Replication must connect directly."""
 
@@ -145,6 +142,17 @@ def _servers(plan: Plan, ca: str, port: int, options: str = "") -> str:
     return "\n".join(f"    {line}" for line in lines)
 
 
+def service_file(plan: Plan) -> str:
+    """Return a libpq service file with only the timeouts, so that it suits any host, port and user."""
+    timeouts = "".join(f"{name}={value}\n" for name, value in client_timeouts.libpq(_timing(plan)).items())
+    return (
+        f"{GENERATED}# Copy this file to the application's machine, and set these variables for the application:\n"
+        f"#     PGSERVICEFILE=/etc/pg_service.conf PGSERVICE={plan.cluster}\n"
+        f"# The timeouts suit a failover time of {plan.failover_time} seconds. See: patronictl failover-time\n"
+        f"[{plan.cluster}]\n{timeouts}"
+    )
+
+
 def password_file(secret: str, superuser: str = SUPERUSER) -> str:
     """Return a libpq password file for the superuser. `secret` is the content of the file with the password."""
     password = secret.partition("\n")[0].replace("\\", "\\\\").replace(":", "\\:")
@@ -152,7 +160,13 @@ def password_file(secret: str, superuser: str = SUPERUSER) -> str:
 
 
 def show_connection(plan: Plan, ca: Path, passfile: Path) -> None:
-    """Print a command that connects to whichever member is the primary."""
+    """Add the step that connects to whichever member is the primary."""
+    ways = ", through the virtual IP address or without it" if plan.virtual_ip else ""
+    _output.add_step("connect", f"Connect to the primary{ways}:", *psql_commands(plan, ca, passfile))
+
+
+def psql_commands(plan: Plan, ca: Path, passfile: Path) -> list[str]:
+    """Return the commands that connect to the primary, beginning with that for the virtual IP address."""
     parameters = {
         "host": ",".join(member.host for member in plan.members),
         "port": plan.ports.postgresql,
@@ -164,14 +178,12 @@ def show_connection(plan: Plan, ca: Path, passfile: Path) -> None:
         "target_session_attrs": "read-write",
         **client_timeouts.libpq(_timing(plan)),
     }
-    if plan.virtual_ip:
-        click.echo(f"\n    psql {shlex.quote(public_conninfo({**parameters, 'host': plan.virtual_ip.address}))}")
-        click.echo("\nThis one does not need the virtual IP address:")
-    click.echo(f"\n    psql {shlex.quote(public_conninfo(parameters))}")
+    hosts = [*([plan.virtual_ip.address] if plan.virtual_ip else []), parameters["host"]]
+    return [f"psql {shlex.quote(public_conninfo({**parameters, 'host': host}))}" for host in hosts]
 
 
 def show_pooler(plan: Plan, ca: Path) -> None:
-    """Print how applications reach the pooler, if the plan has one."""
+    """Add the step with which applications reach the pooler, if the plan has one."""
     if plan.pooler is None:
         return
     parameters = {
@@ -182,15 +194,15 @@ def show_pooler(plan: Plan, ca: Path) -> None:
         **client_timeouts.libpq(_timing(plan)),
         "connect_timeout": 10,  # A login waits during a switchover.
     }
-    click.echo(
-        "\nEach member needs PgBouncer. Run HAProxy with the new haproxy.cfg on each application's machine.\n"
-        "Applications then reach a working pooler with their dbname, user and password at:\n\n"
-        f"    {public_conninfo({**parameters, 'host': 'localhost', 'port': _POOLED_PORT})}\n\n"
-        "This address needs no HAProxy, but logins are slow or fail while the first machine has a fault:\n\n"
-        f"    {public_conninfo(parameters)}"
+    _output.add_step(
+        "connect",
+        "To use the pooler, run HAProxy with haproxy.cfg on the application's machine, and connect to the first "
+        "address. The second needs no HAProxy, but its logins are slow or fail while the first member has a fault.",
+        public_conninfo({**parameters, "host": "localhost", "port": _POOLED_PORT}),
+        public_conninfo(parameters),
     )
     if plan.follow and plan.follow.md5:
-        click.echo(
-            "\nWarning: the source had roles with an MD5 password, whose SASL authentication fails at the pooler.\n"
+        _output.say(
+            "Warning: the source had roles with an MD5 password, whose SASL authentication fails at the pooler. "
             "Set their passwords again on this cluster's primary, with psql's \\password."
         )

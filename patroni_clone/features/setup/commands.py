@@ -328,7 +328,7 @@ def create(directory: Path, **given: Any) -> None:
 @click.option("--ca-distributed", is_flag=True, help="Switch to a new CA without asking whether all clients trust it.")
 @click.option("--restart-etcd", is_flag=True, help="Also restart the members' etcd servers, one at a time.")
 @click.option(
-    "--new-cluster", is_flag=True, help="Create the cluster anew on empty machines, after all former ones are lost."
+    "--new-cluster", is_flag=True, help="Create the cluster again on empty machines, after all its machines were lost."
 )
 @click.option(
     "--data-dir",

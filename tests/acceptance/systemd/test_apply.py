@@ -54,7 +54,7 @@ def test_a_network_is_admitted_after_a_dry_run(cluster: Cluster) -> None:
     assert cluster.run(f"{APPLY} --dry-run").count("+ hostssl all all 10.1.0.0/16") == 3
     assert cluster.on_all(FILES) == before
     cluster.interrupt(APPLY, "[2/3]", "INT")
-    assert ": up to date" in cluster.run(APPLY)
+    assert "[1/3]" not in cluster.run(APPLY)
     for machine in cluster.members.values():
         machine.wait_for("grep 10.1.0.0/16 /var/lib/postgresql/batman/*/data/pg_hba.conf")
     cluster.assert_intact()

@@ -135,9 +135,13 @@ def swap_and_restore(sites: Sites, command: str, primary: str, standby: str) -> 
     sites.check(primary, standby)
 
 
+def command_for_other_site(output: str) -> str:
+    return output.partition("The other site")[2].splitlines()[1]
+
+
 def change_passwords_and_certificates(sites: Sites, primary: str, standby: str) -> None:
     sites.run(f"patronictl setup renew --directory {primary}")
-    advice = sites.run(f"patronictl setup change-passwords --directory {standby}").splitlines()[-1]
+    advice = command_for_other_site(sites.run(f"patronictl setup change-passwords --directory {standby}"))
     assert "No server accepts" in sites.run(f"patronictl setup apply --directory {standby}", code=1)
     sites.run(f"{advice}\npatronictl setup apply --directory {standby}")
     sites.run(f"{sites.psql(primary)} -c 'SELECT pg_terminate_backend(pid) FROM pg_stat_replication'")
@@ -145,7 +149,7 @@ def change_passwords_and_certificates(sites: Sites, primary: str, standby: str) 
 
 
 def add_member(sites: Sites) -> None:
-    advice = sites.run(f"patronictl setup add-member w2=10.0.0.2 --directory {WEST}").splitlines()[-1]
+    advice = command_for_other_site(sites.run(f"patronictl setup add-member w2=10.0.0.2 --directory {WEST}"))
     sites.run(f"patronictl setup apply --directory {WEST}\n{advice}")
     assert "host: 10.0.0.3,10.0.0.4,10.0.0.2" in sites.run(f"{ctl(EAST)} show-config")
     sites.check(WEST, EAST)

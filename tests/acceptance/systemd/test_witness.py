@@ -94,7 +94,7 @@ def test_the_witness_gets_new_credentials_without_a_restart(site: Site) -> None:
     assert certificate != site.witness.run(show) == site.client.run(f"{serial} <patroni-setup/members/small.pem")
     assert site.witness.run(pid) == process
     assert site.witness.run("ls /etc/patroni/secrets") == ("raft" if site.dcs == "raft" else "")
-    assert site.run(_APPLY).count(": up to date") == 3
+    assert "The plan" not in site.run(_APPLY)
     print(site.witness.wait_for("patronictl status", interval=3))
 
 
@@ -142,7 +142,7 @@ def test_add_member_turns_the_witness_into_a_member(site: Site) -> None:
     site.writer.set_hosts(site.members)
     site.assert_survives_loss(site.await_primary())
     output = site.run(_APPLY)
-    assert (output.count(": up to date"), "Warning" in output) == (3, False)
+    assert ("The plan" in output, "Warning" in output) == (False, False)
 
 
 def test_a_new_witness_takes_the_place_of_the_third_member(site: Site) -> None:

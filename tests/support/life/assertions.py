@@ -123,6 +123,6 @@ def _assert_new_backup_verifies(cluster: Cluster) -> None:
 def _assert_nothing_to_apply(cluster: Cluster) -> None:
     before = cluster.on_all(_FILES)
     output = cluster.run("patronictl setup apply")
-    assert output.count(": up to date") == len(cluster.servers), output
+    assert "The plan" not in output, output
     assert "Warning" not in output, output
     assert cluster.on_all(_FILES) == before, "apply has changed a file"

@@ -76,7 +76,8 @@ class MovedCluster(Cluster):
         [create] = blocks(PAGE, "With two new machines" if self.witness else "With three new machines")
         create = create.replace("10.0.0.9", self.source.address).replace("old=", f"{WITNESS}=")
         output = self.run(f"{create.replace('new-etcd', dcs)} {options}")
-        return output.partition("pg_hba.conf:\n")[2].partition("\n\n")[0].splitlines()
+        lines = output.partition("pg_hba.conf:\n")[2].splitlines()
+        return [line.strip() for line in itertools.takewhile(lambda line: line.startswith(" "), lines)]
 
     def prepare_source(self, rules: list[str]) -> None:
         assert len(rules) == len(self.members)

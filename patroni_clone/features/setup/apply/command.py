@@ -14,11 +14,11 @@ import click
 from msgspec.structs import replace
 
 from ....cli.progress import notice_on_interrupt
-from .. import _locale_names, bundle, certificates, clients
+from .. import _locale_names, _output, bundle, certificates, clients
 from ..bundle import Bundle
 from ..configuration import step_label
 from ..plan import Member, Plan, SetupError
-from ..planning import rollout
+from ..planning import follow, rollout
 from ..planning.directory import DEFAULT_DAYS, publish, require_plan
 from ..settings import validation
 from ..sites import link
@@ -64,7 +64,7 @@ def apply(directory: Path, login: Login, options: Options) -> None:
         current.check()
         current.show_plan()
         if options.dry_run:
-            click.echo("\nThis was a dry run. Nothing was changed.")
+            _output.say("\nThis was a dry run. Nothing was changed.")
             return
         login.remember(directory)
         current.carry_out()
@@ -76,7 +76,7 @@ def apply(directory: Path, login: Login, options: Options) -> None:
             current.carry_out()
         current.show_result()
         if source and source.system_identifier:
-            click.echo("The cluster is read-only until it is promoted: patronictl promote-cluster --after-shutdown")
+            follow.add_promotion_step(current.plan)
 
 
 @contextmanager
@@ -105,7 +105,7 @@ def _read_bundles(directory: Path, *, repair: bool) -> dict[Member, Bundle]:
             return current
     if not repair:
         raise SetupError(f"The bundles in {directory} are incomplete. Repeat the command that has written them")
-    publish(directory, plan, plan, DEFAULT_DAYS, dry_run=False)
+    publish(directory, plan, plan, DEFAULT_DAYS, dry_run=False, quiet=True)
     return _read_bundles(directory, repair=False)
 
 
@@ -158,6 +158,7 @@ class _Round:
             skip=options.skip,
             restart_etcd=options.restart_etcd and self._first,
             force=options.force,
+            lists_steps=True,
         )
 
     # ---------------------------------------------------------------- checking
@@ -203,7 +204,7 @@ class _Round:
         is_new = all(report.empty for report in reports.values()) and not self._options.new_cluster
         members = [member for member in self.plan.members if member in reports]
         if self.plan.locale == _locale_names.AUTO and is_new and members and (name := reports[members[0]].locale):
-            click.echo(f"The cluster gets the locale of {members[0].name}, {name}.")
+            _output.say(f"The cluster gets the locale of {members[0].name}, {name}.")
             self._change_plan(replace(self.plan, locale=name))
             if name != _locale_names.NEUTRAL:
                 reports |= {member: self._ask(member, "check") for member in members}
@@ -236,7 +237,7 @@ class _Round:
         self._refuse({member: reason for member in former if self._ask(member, "check-former").installed})
 
     def _ask(self, member: Member, step: Step) -> Report:
-        click.echo(f"Checking {_label(member)} ...")
+        _output.say(f"Checking {_label(member)} ...")
         self._details[member] = []
         return self._login.run(member, step, self._request(member), self._details[member].append)
 
@@ -247,36 +248,37 @@ class _Round:
             raise SetupError(f"{outcome}. Correct the following, and repeat the command:{lines}")
 
     def show_plan(self) -> None:
-        click.echo(f"\nThe plan for {self.plan.cluster}:")
+        pending = order.pending_in_order(self._reports)
+        if pending or self._former or self.plan.ca_step or self.plan.raft_step:
+            _output.say(f"\nThe plan for {self.plan.cluster}:")
+        elif self._options.dry_run:
+            _output.say("\nThe checked machines are up to date.")
         for member, report in self._former.items():
             action = f"{'switch over, then ' if report.leader else ''}stop and disable its services"
-            click.echo(f"  {_label(member)}: {'leaves the cluster; keep it switched off' if report.error else action}")
-        pending = order.pending_in_order(self._reports)
+            _output.say(f"  {_label(member)}: {'leaves the cluster; keep it switched off' if report.error else action}")
         for member in pending:
             report = self._reports[member]
             action = "update" if report.running else "update and start" if report.installed else "install and start"
             role = "witness" if report.witness else "leader" if report.leader else "member"
-            click.echo(f"  {_label(member)}: {action} the {role}")
+            _output.say(f"  {_label(member)}: {action} the {role}")
             for line in self._details[member] if self._options.dry_run else ():
-                click.echo(f"      {line}")
+                _output.say(f"      {line}")
             if report.needs_others and self._options.dry_run:
-                click.echo("      Its remaining checks need the changes above.")
-        for member in (member for member in self.plan.machines if member not in pending):
-            click.echo(f"  {_label(member)}: {'up to date' if member in self._reports else 'skipped'}")
+                _output.say("      Its remaining checks need the changes above.")
         if self.plan.ca_step or self.plan.raft_step:
-            click.echo("  All members then take the remaining steps to the new CA or raft password.")
+            _output.say("  All members then take the remaining steps to the new CA or raft password.")
         if self._options.new_cluster and self.plan.follow:
-            click.echo(f"Warning: {_NO_COPY.format(self.plan.follow.host)}.")
+            _output.say(f"Warning: {_NO_COPY.format(self.plan.follow.host)}.")
         for member, report in self._reports.items():
             for warning in report.warnings:
-                click.echo(f"Warning: {member.name}: {warning}.")
+                _output.say(f"Warning: {member.name}: {warning}.")
 
     # ---------------------------------------------------------------- changing
 
     def carry_out(self) -> None:
         """Stop the departing members, install the bundles, and wait for all members. Raises SetupError."""
         if self.plan != self._stored:
-            publish(self._directory, self._stored, self.plan, DEFAULT_DAYS, dry_run=False)
+            publish(self._directory, self._stored, self.plan, DEFAULT_DAYS, dry_run=False, quiet=True)
             self._bundles, self.plan = _read_bundles(self._directory, repair=False), require_plan(self._directory)
         for member in sorted(self._former, key=lambda member: self._former[member].leader):
             if not self._former[member].error:
@@ -299,8 +301,11 @@ class _Round:
                 self._login.run(member, "create-extension", self._request(member), click.echo)
 
     def _run(self, member: Member, step: Step, heading: str) -> Report:
-        click.echo(f"\n{heading}")
-        report = self._login.run(member, step, self._request(member), lambda line: click.echo(f"  {line}"))
+        _output.say(f"\n{heading}")
+        report = self._login.run(member, step, self._request(member), lambda line: _output.say(f"  {line}"))
+        for each in report.next_steps:
+            if each.phase != "install":  # This command installs the other bundles itself.
+                _output.add_step(each.phase, each.text, *each.lines, note=each.note)
         if report.error:
             raise SetupError(f"{_label(member)}: {report.error}\nA repetition of this command continues from here.")
         return report
@@ -309,11 +314,11 @@ class _Round:
         """Do what `patronictl setup continue` does. Raises SetupError."""
         if self.plan.ca_step == "trust" and not self._options.ca_distributed:
             ca = self._directory / "ca.pem"
-            click.echo(
+            _output.say(
                 "\nThe members trust both CAs. The next step locks out clients that trust only the previous one."
             )
             if site := self.plan.other_site:
-                click.echo(f"The site {site.cluster} is such a client until you have applied its new bundles.")
+                _output.say(f"The site {site.cluster} is such a client until you have applied its new bundles.")
             if not (
                 sys.stdin.isatty() and click.confirm(f"Do all applications, poolers and HAProxy have the new {ca}?")
             ):
@@ -325,18 +330,19 @@ class _Round:
         if require_plan(self._directory) != self.plan:
             raise SetupError(f"Another command has changed {self._directory}. Repeat this command")
         following = rollout.next_step(self.plan)
-        publish(self._directory, self.plan, following, DEFAULT_DAYS, dry_run=False)
-        click.echo("\n".join(["", *rollout.describe_step(self._directory, following, self.plan)]))
+        publish(self._directory, self.plan, following, DEFAULT_DAYS, dry_run=False, quiet=True)
+        _output.say()
+        rollout.announce_step(self._directory, following, self.plan)
 
     def show_result(self) -> None:
         was_paused = [member for member, report in self._reports.items() if report.paused]
         is_paused = bool(was_paused) and all(self._ask(member, "check").paused for member in was_paused)
         if skipped := [member.name for member in self.plan.machines if member not in self._members]:
-            click.echo(f"\nSkipped: {', '.join(skipped)}. Repeat the command without --skip as soon as possible.")
+            _output.say(f"\nSkipped: {', '.join(skipped)}.")
+            _output.add_step("install", "Repeat the command without --skip as soon as possible.")
         else:
-            click.echo(f"\nAll members of {self.plan.cluster} are up to date.")
+            _output.say(f"\nAll members of {self.plan.cluster} are up to date.")
         if is_paused:
-            click.echo("Warning: the cluster is still paused, so it has no automatic failover. See: patronictl status")
+            _output.say("Warning: the cluster is still paused, so it has no automatic failover. See: patronictl status")
         if not self._awaits_restore and not all(report.installed for report in self._reports.values()):
-            click.echo("This command connects to the primary:")
             clients.show_connection(self.plan, self._directory / "ca.pem", self._directory / "secrets" / "pgpass")

@@ -6,6 +6,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from .._output import NextStep
 from ..bundle import Bundle
 from ..plan import Plan
 
@@ -31,6 +32,8 @@ class Request(Struct, frozen=True, kw_only=True):
     skip: tuple[str, ...] = ()
     restart_etcd: bool = False
     force: bool = False
+    lists_steps: bool = False
+    """The command prints `Report.next_steps`, which earlier releases ignore."""
 
 
 class Report(Struct, frozen=True, kw_only=True):
@@ -54,6 +57,7 @@ class Report(Struct, frozen=True, kw_only=True):
     active_former: tuple[str, ...] = ()
     """The IP addresses of departing members on which a server of the cluster still listens."""
     warnings: tuple[str, ...] = ()
+    next_steps: tuple[NextStep, ...] = ()
     begun: bool = False
     """The member was ready when an earlier command began to install this bundle, which is not yet in effect."""
     empty: bool = False

@@ -21,12 +21,13 @@ from ....domain.member_status import read_status
 from ....domain.python310 import UTC
 from ....domain.values import format_lsn, is_true
 from ....system.worker_pool import map_in_parallel
-from .. import bundle, clients, fence, revisions
+from .. import _output, bundle, clients, fence, revisions
 from ..bundle import Bundle, SecretName
 from ..configuration import Layout
 from ..host import running, service
 from ..installing.install import install
 from ..plan import Member, Plan, SetupError
+from ..planning import _steps
 from ..planning.directory import new_password, publish, read_plan
 from ..record import Record
 
@@ -39,10 +40,11 @@ def recover(
     _check_survivor(stored, member, layout)
     plan = _plan_recovery(stored, record, confirm=not (force or dry_run))
     if dry_run:
-        click.echo(f"Would restart {member.name} with a new DCS of one server, and promote it.")
+        _output.say(f"Would restart {member.name} with a new DCS of one server, and promote it.")
     pending = plan.dcs == "raft" and plan.recoveries != record.plan.recoveries
     passwords: dict[SecretName, str] = {"raft": new_password()} if pending else {}
-    if not publish(directory, stored, plan.of_existing_cluster(), days, dry_run=dry_run, passwords=passwords):
+    plan = plan.of_existing_cluster()
+    if not publish(directory, stored, plan, days, dry_run=dry_run, passwords=passwords, quiet=not dry_run):
         return
     own = bundle.read(str(directory / f"{member.name}.bundle"))
     run_install = partial(
@@ -53,10 +55,9 @@ def recover(
     _promote(own.plan, own.member, layout, timeout)
     if first != own:
         run_install(own, survivor=True)
-    click.echo(
-        f"\nThe cluster has no standby. Add two members with: patronictl setup add-member NAME=ADDRESS\n"
-        f"Remove the lost machines from your connection strings, or install {directory / 'haproxy.cfg'} again."
-    )
+    add_member = _output.setup_command("add-member NAME=ADDRESS", directory)
+    _output.add_step("afterwards", "The cluster has no standby. Add two members:", add_member)
+    _steps.update_clients(directory, "Remove the lost machines from")
     clients.show_connection(own.plan, layout.ca, layout.secret("pgpass"))
 
 
@@ -132,10 +133,10 @@ def _check_lost(installed: Plan, plan: Plan, member: Member, layout: Layout) -> 
 def _announce(plan: Plan, member: Member, layout: Layout) -> None:
     view = running.ask(plan, member, layout, "cluster?view=last")
     rows = view.get("members", ()) if isinstance(view, dict) else ()
-    click.echo(f"{member.name} will become the primary and the only member of {plan.cluster}.\n")
+    _output.say(f"{member.name} will become the primary and the only member of {plan.cluster}.\n")
     for line in describe_loss(member.name, running.status(plan, member, layout), {r["name"]: r["role"] for r in rows}):
-        click.echo(line)
-    click.echo()
+        _output.say(line)
+    _output.say()
 
 
 def describe_loss(name: str, status: Mapping[str, Any], roles: Mapping[str, str]) -> Iterator[str]:
@@ -169,7 +170,7 @@ def describe_loss(name: str, status: Mapping[str, Any], roles: Mapping[str, str]
 
 def _promote(plan: Plan, member: Member, layout: Layout, seconds: float) -> None:
     """Request a failover to the survivor, which would otherwise wait for members that may have more WAL."""
-    click.echo("Waiting for PostgreSQL ...")
+    _output.say("Waiting for PostgreSQL ...")
     if not service.wait_for(lambda: bool(running.status(plan, member, layout)), seconds):
         raise SetupError(f"The daemon has not reached its new DCS. See its log: journalctl -u {layout.unit}")
     with running.open_dcs(running.read_config(layout)) as dcs:
@@ -189,11 +190,12 @@ def _promote(plan: Plan, member: Member, layout: Layout, seconds: float) -> None
             )
         config = dcs.get_cluster().config
     if config and Dynamic(config.data).standby_cluster is not None:
-        click.echo(f"{member.name} is the standby leader. The cluster accepts no writes until you promote it.")
+        _output.say(f"{member.name} is the standby leader. The cluster accepts no writes until you promote it.")
         return
-    click.echo(f"{member.name} is the primary.")
+    _output.say(f"{member.name} is the primary.")
     if config and is_true(config.data.get("synchronous_mode_strict")):
-        click.echo(
-            "Commits wait until a standby is added. To write without one until then, run: "
-            f"{layout.ctl} edit-config -s synchronous_mode_strict=false"
+        _output.add_step(
+            "afterwards",
+            "Commits wait until a standby is added. To write without one until then, run:",
+            f"{layout.ctl} edit-config -s synchronous_mode_strict=false",
         )

@@ -21,7 +21,7 @@ from ....cli.progress import EVERY_SECONDS
 from ....domain.member_status import MemberStatus
 from ....domain.timing import Deadline
 from ....domain.values import is_true
-from .. import bundle
+from .. import _output, bundle
 from ..bundle import Bundle
 from ..changes import Changes, read_text
 from ..host import _locales, machine, running, service
@@ -64,6 +64,8 @@ def main(step: str) -> None:
             report = run(request)
         except click.ClickException as error:
             report = Report(error=error.message)
+        if request.lists_steps:
+            report = replace(report, next_steps=_output.take_steps(click.get_current_context(silent=True)))
         click.echo(REPORT_PREFIX + msgspec.json.encode(report).decode())
 
 
@@ -230,7 +232,7 @@ def _wait(request: Request) -> Report:
     if reason := service.reason_to_wait(record.plan, record.member, record.layout):
         raise SetupError(reason)
     if reason := pgbackrest_file.reason_to_wait(record, machine.os_user()):
-        click.echo(reason)
+        _output.add_step("afterwards", reason)
         with _exclusive(request):  # The bundle is in effect, so nothing is left to install after the restore.
             if _record(request) == record:
                 _write_receipt(request, record)

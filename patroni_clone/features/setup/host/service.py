@@ -22,7 +22,7 @@ from ....config.passwords import resolved
 from ....dcs import DcsError
 from ....domain.timing import Deadline
 from ....reports import file_expiry_time, server_expiry_time
-from .. import probes
+from .. import _output, probes
 from ..changes import read_text
 from ..configuration import Layout
 from ..plan import RECOVER, Member, Plan, SetupError
@@ -77,8 +77,10 @@ def runs_replaced_program(unit: str) -> bool:
     return False
 
 
-def validate(layout: Layout, user: pwd.struct_passwd, *options: str) -> None:
-    """Run `patroni --validate-config` as the daemon's OS user, who must be able to run it and to read all files."""
+def validate(layout: Layout, user: pwd.struct_passwd, *options: str, etcd_incomplete: bool = False) -> None:
+    """Run `patroni --validate-config` as the daemon's OS user, who must be able to run it and to read all files.
+
+    `etcd_incomplete` omits the warnings about etcd servers that are yet to be installed."""
     command = [
         sys.executable,
         "-m",
@@ -92,12 +94,16 @@ def validate(layout: Layout, user: pwd.struct_passwd, *options: str) -> None:
     groups = os.getgrouplist(user.pw_name, user.pw_gid)
     identity: dict[str, Any] = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": groups}
     try:
-        code = subprocess.call(
-            command, cwd="/", env={**environment, "HOME": user.pw_dir}, **(identity if os.geteuid() == 0 else {})
-        )
+        done = subprocess.run(
+            command, cwd="/", env={**environment, "HOME": user.pw_dir}, stderr=subprocess.PIPE, text=True,
+            errors="replace", check=False, **(identity if os.geteuid() == 0 else {}),
+        )  # fmt: skip
     except OSError as error:
         raise SetupError(f"The OS user {user.pw_name} cannot run {sys.executable}: {error.strerror}") from None
-    if code:
+    for line in done.stderr.splitlines():
+        if not (etcd_incomplete and line.startswith("warning: etcd3.hosts") and "is not reachable" in line):
+            click.echo(line, err=True)
+    if done.returncode:
         raise SetupError(f"{layout.config_file} is not valid. Correct what is listed above, and repeat the command")
 
 
@@ -144,7 +150,7 @@ def reload(plan: Plan, member: Member, layout: Layout, seconds: float) -> None:
         raise SetupError(
             f"The daemon was signalled to reload, but {layout.certificate} is not in use. {_log_hint(layout)}"
         )
-    click.echo(f"Reloaded the daemon. Its certificate is valid until {expiry:%Y-%m-%d}.")
+    click.echo("Reloaded the daemon.")
 
 
 def presents_expired_certificate(plan: Plan, member: Member) -> bool:
@@ -222,7 +228,7 @@ def await_member(plan: Plan, member: Member, layout: Layout, seconds: float) -> 
         raise SetupError(
             f"{member.name} is not ready after {seconds:g} seconds, and keeps trying. {_log_hint(layout)}{remarks}"
         )
-    click.echo(f"{member.name} is still taking its base backup. Watch it with: {layout.ctl} list")
+    _output.add_step("afterwards", f"{member.name} is still taking its base backup. Watch it:", f"{layout.ctl} list")
 
 
 def wait_for_unit(layout: Layout, condition: Callable[[], bool], seconds: float) -> bool:

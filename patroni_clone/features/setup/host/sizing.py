@@ -101,7 +101,7 @@ def sized(layout: Layout, plan: Plan, other_clusters: int) -> Layout:
     chosen |= {name: value for name, value in layout.parameters.items() if name in _WAL_LIMITS}
     click.echo(f"PostgreSQL is sized for {memory_mb} MB of memory, {cpus} CPUs and {disk_mb} MB of free disk space:")
     values = ", ".join(f"{name}={value}" for name, value in chosen.items() if name not in _LOGGING)
-    click.echo(click.wrap_text(values, 110, "    ", "    "))
+    click.echo(click.wrap_text(values, 78, "    ", "    "))
     click.echo(
         f"It logs lock waits and statements over 5 s. To override a value: {layout.ctl} edit-config -p NAME=VALUE"
     )

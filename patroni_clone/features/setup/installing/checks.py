@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from .. import _locale_names, certificates, configuration, probes, revisions
+from .. import _locale_names, _output, certificates, configuration, probes, revisions
 from ..bundle import Bundle
 from ..changes import entries
 from ..configuration import Layout
@@ -213,10 +213,12 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
             "address on an empty machine, with patronictl setup replace-member"
         )
     if old.failover_time != new.failover_time:
-        click.echo(f"Warning: if the cluster exists, also run: {layout.ctl} failover-time --set {new.failover_time}")
+        _output.add_step(
+            "afterwards", "If the cluster exists, also run:", f"{layout.ctl} failover-time --set {new.failover_time}"
+        )
     if new.locale and old.locale != new.locale:
         click.echo("Warning: if the cluster exists, its databases keep their locale.")
     if old.replication != new.replication:
         wanted = {"synchronous_mode": False, "synchronous_mode_strict": False} | configuration.replication_settings(new)
         options = " ".join(f"-s {name}={str(value).lower()}" for name, value in wanted.items())
-        click.echo(f"Warning: if the cluster exists, also run: {layout.ctl} edit-config {options}")
+        _output.add_step("afterwards", "If the cluster exists, also run:", f"{layout.ctl} edit-config {options}")

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import click
 
-from .. import clients, fence
+from .. import certificates, clients, fence
 from ..bundle import encode, generated_secrets, repository_secrets
-from ..changes import Action, Changes
+from ..changes import Action, Changes, read_text
 from ..host import machine, service
 from ..record import Record
 from . import trust
@@ -79,8 +79,13 @@ def _actions(job: Job, changes: Changes) -> Iterator[Action]:
 
     for each in services:
         yield from each.before_files()
+    certificate = changes.content(job.record.layout.certificate)
+    renewed = read_text(job.record.layout.certificate) not in (None, certificate)
     yield Action(show=changes.show, make=changes.make)
-    yield Action(make=lambda: _finish_files(job))
+    yield Action(make=lambda: _finish_files(job, changed=bool(changes)))
+    if certificate and renewed:
+        expiry = certificates.validity(certificate)[1]
+        yield Action(make=lambda: click.echo(f"Its new certificate is valid until {expiry:%Y-%m-%d}."))
     for each in _in_start_order(services):
         yield from each.after_files()
     if job.settle:
@@ -129,9 +134,10 @@ def _add_secrets(changes: Changes, job: Job) -> None:
         changes.file(layout.secret("pgpass"), passwords, 0o600, job.own)
 
 
-def _finish_files(job: Job) -> None:
+def _finish_files(job: Job, *, changed: bool) -> None:
     record = job.record
     name = f"The witness {record.name}" if record.is_witness else record.name
-    click.echo(f"{name} of the cluster {record.plan.cluster} is installed in {record.layout.config_dir}.")
+    if changed:
+        click.echo(f"{name} of the cluster {record.plan.cluster} is installed in {record.layout.config_dir}.")
     if job.systemd and not record.is_witness:  # A witness's service does this when it starts.
         service.systemctl("daemon-reload")

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from ....domain.member_status import MemberStatus
-from .. import certificates, probes
+from .. import _output, certificates, probes
 from ..bundle import Bundle
 from ..changes import Changes, Owner, read_text
 from ..configuration import Layout
@@ -116,9 +116,13 @@ def restart_etcd(bundle: Bundle, layout: Layout, seconds: float, *, systemd: boo
         if paused:
             _resume(bundle, layout, seconds)
     else:
-        click.echo("Warning: the CAs have changed. Restart this machine's etcd before you install the next bundle.")
         if needs_pause:
-            click.echo(f"etcd has no majority without this server, so first run: {layout.ctl} pause --wait")
+            _output.add_step(
+                "prepare", "etcd has no majority without this server, so first run:", f"{layout.ctl} pause --wait"
+            )
+        _output.add_step(
+            "prepare", "The CAs have changed. Restart this machine's etcd before you install the next bundle."
+        )
     _marker(layout).unlink()
 
 

@@ -4,26 +4,24 @@ from __future__ import annotations
 
 import os
 import secrets as random
-import shlex
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import get_args
 
-import click
 import msgspec
 from msgspec.structs import asdict, replace
 
 from ....domain.python310 import UTC
-from .. import _locale_names, certificates, clients, hba, record, revisions
+from .. import _locale_names, _output, certificates, clients, hba, record, revisions
 from ..bundle import Bundle, SecretName, encode, format_for, generated_secrets, witness_secrets
 from ..bundle import repository_secrets as needed_by_repository
-from ..changes import Changes, entries, read_text
+from ..changes import Changes, entries, is_generated, read_text
 from ..host import _locales, machine
 from ..plan import DCS_SERVERS, Member, Plan, SetupError, check
 from ..settings import validation
 from ..sites import link
-from . import two_members
+from . import _former_rules, _steps, two_members
 
 _PLAN, _CA, _CA_KEY = "plan.json", "ca.pem", "ca.key"
 DEFAULT_DAYS = 730
@@ -90,9 +88,11 @@ def create(
         return
     prepare()
     if stored is None and not (plan.follow or plan.source):
-        click.echo("This cluster will begin with an empty database. To move an existing server into it, add --follow.")
-        click.echo(f"{_describe_locale(plan)}\n")
-    _show_first_steps(directory, plan)
+        _output.say("This cluster will begin with an empty database. To move an existing server into it, add --follow.")
+        _output.say(_describe_locale(plan))
+    if plan != stored:
+        _show_warnings(plan, stored)
+    _add_first_steps(directory, plan, stored)
 
 
 def _choose_locale(plan: Plan, *, other_machine: bool) -> str:
@@ -112,35 +112,40 @@ def _describe_locale(plan: Plan) -> str:
     return f"Its locale will be {name}. To choose another one, add --locale and --force."
 
 
-def _show_first_steps(directory: Path, plan: Plan) -> None:
-    show_next_steps(directory, plan)
+def _show_warnings(plan: Plan, stored: Plan | None) -> None:
     two_members.show_advice(plan, exists=False)
     if plan.dcs == "etcd":
-        click.echo(
-            "\nWarning: etcd keeps all old values by default, so the members can fill its quota within weeks. Check "
+        _output.say(
+            "Warning: etcd keeps all old values by default, so the members can fill its quota within weeks. Check "
             "that each etcd server has a setting such as auto-compaction-retention: 1h."
         )
     if any(url.startswith("http:") for url in plan.etcd_urls):
-        click.echo("\nWarning: the traffic to etcd will not be encrypted, because --etcd-url uses http.")
+        _output.say("Warning: the traffic to etcd will not be encrypted, because --etcd-url uses http.")
     if not plan.version and (not plan.bin_dir or "{version}" in plan.bin_dir):
-        click.echo(
-            "\nWarning: each machine will use its newest PostgreSQL. If the machines differ, repeat this command "
+        _output.say(
+            "Warning: each machine will use its newest PostgreSQL. If the machines differ, repeat this command "
             "with --force and the --bin-dir of one version."
         )
+    if plan.pooler and not (stored and stored.pooler):
+        _output.say(f"\n{clients.POOLING_WARNING}")
+
+
+def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:
+    show_next_steps(directory, plan)
     if plan.source is not None:
-        click.echo("\nEach machine needs pgBackRest. To fill the copy afterwards, run: patronictl restore --to latest")
-    elif plan.repository is not None and plan.pending_follow:
-        click.echo("\nEach machine needs pgBackRest. The backups begin with the promotion.")
-    elif plan.repository is not None:
-        click.echo("\nEach machine needs pgBackRest. To check the repository later, run: patronictl backup enable")
-    if plan.virtual_ip and plan.virtual_ip.keepalived:
-        click.echo("\nEach machine needs Keepalived and curl for the virtual IP address.")
-    click.echo(f"\nA matching HAProxy configuration is in {directory / 'haproxy.cfg'}.")
-    click.echo("When the members are running, this command connects to the primary:")
-    clients.show_connection(plan, directory / _CA, directory / "secrets" / "pgpass")
-    if plan.pooler:
-        click.echo(f"\n{clients.POOLING_WARNING}")
-    clients.show_pooler(plan, directory / _CA)
+        _output.add_step("afterwards", "Fill the copy:", "patronictl restore --to latest")
+    elif plan.repository and not plan.pending_follow and not (stored and stored.repository == plan.repository):
+        _output.add_step("afterwards", "Check the backup repository:", "patronictl backup enable")
+    if stored is None:
+        _output.add_step(
+            "connect",
+            "Give applications ca.pem from the setup directory. For those that take only a host name, it also has "
+            "haproxy.cfg, and pg_service.conf with the timeouts.",
+        )
+    psql = clients.psql_commands(plan, directory / _CA, directory / "secrets" / "pgpass")[0]
+    _output.add_step("connect", "Connect to the primary:", psql)
+    if stored is None or stored.pooler != plan.pooler:
+        clients.show_pooler(plan, directory / _CA)
 
 
 def check_unused(directory: Path) -> None:
@@ -235,12 +240,11 @@ def add_member(directory: Path, member: Member, *, days: int, dry_run: bool, wit
     elif not stored.member(member.name):
         plan = replace(stored, witness=None if known else stored.witness).with_members((*stored.members, added))
     if publish(directory, stored, plan, days, dry_run=dry_run):
-        order = f"Begin with the running members, so that they admit {member.name}."
-        show_next_steps(directory, plan, order, last=member.name)
+        show_next_steps(directory, plan, last=member.name)
         if witness:
             two_members.show_advice(plan, exists=True)
             return
-        click.echo(f"\nAdd {member.host} to your connection strings, or install {directory / 'haproxy.cfg'} again.")
+        _steps.update_clients(directory, f"Add {member.host} to")
 
 
 def _with_witness(stored: Plan, witness: Member) -> Plan:
@@ -266,36 +270,39 @@ def remove_member(directory: Path, name: str, *, days: int, dry_run: bool) -> No
         return
     removed = next(m for m in (*stored.etcd_servers, *stored.machines, *stored.former_members) if m.name == name)
     units = [unit.name for unit in stored.units(removed)]
-    lines = [
-        f"Before an installation by hand, run on {name}: systemctl disable --now {' '.join(units)}",
-        f"If this is not the first cluster of that machine, name {' '.join(f'{u}@{plan.cluster}' for u in units)}.",
-        *(
-            f"{m.name} gets an etcd server, so install etcd there."
-            for m in plan.etcd_servers
-            if not stored.runs_etcd(m)
-        ),
-    ]
-    show_next_steps(directory, plan, "\n".join(lines))
+    order = (
+        f"In that case, first stop these units on {name} (with @{plan.cluster}, if that is not its first cluster):\n"
+        f"   systemctl disable --now {' '.join(units)}"
+    )
+    show_next_steps(directory, plan, order)
+    if stored.member(name):
+        _steps.update_clients(directory, f"Remove {removed.host} from")
     two_members.show_advice(plan, exists=True)
-    show_how_to_lock_out(name, plan, witness=witness)
+    show_how_to_lock_out(name, plan, witness=witness, directory=directory)
 
 
-def show_how_to_lock_out(machine_name: str, plan: Plan, *, witness: bool = False) -> None:
-    """Print what access a machine that has left the cluster retains, and how to revoke it."""
-    command = "patronictl setup change-passwords"
+def show_how_to_lock_out(
+    machine_name: str, plan: Plan, *, witness: bool = False, directory: Path | None = None
+) -> None:
+    """Add the steps that revoke the access of a machine that has left the cluster."""
+    command = _output.setup_command("change-passwords", directory or Path("patroni-setup").absolute())
     if not witness:
-        click.echo(f"\n{machine_name} still knows the cluster's passwords. Change them with: {command}")
+        _output.add_step("afterwards", f"{machine_name} still knows the cluster's passwords. Change them:", command)
     elif plan.dcs == "raft":
-        click.echo(f"\n{machine_name} still knows raft's password. Change it with: {command} raft")
+        _output.add_step("afterwards", f"{machine_name} still knows raft's password. Change it:", f"{command} raft")
     else:
-        click.echo(f"\n{machine_name} still has a copy of etcd's data.")
+        _output.add_step("afterwards", f"{machine_name} still has a copy of etcd's data. Erase it.")
     if plan.dcs == "new-etcd":
-        click.echo(
+        _output.add_step(
+            "afterwards",
             "Its certificate also lets it write to etcd, and thereby run programs on the members. Unless you erase its "
-            "disk, replace the CA: rename the setup directory, and run on a member: patronictl setup rebuild-directory"
+            "disk, replace the CA: rename the setup directory, and run on a member:",
+            "patronictl setup rebuild-directory",
         )
     elif plan.dcs == "etcd":
-        click.echo("It also has the cluster's password or certificate for etcd. Revoke these in etcd.")
+        _output.add_step(
+            "afterwards", "It also has the cluster's password or certificate for etcd. Revoke these in etcd."
+        )
 
 
 def renew(directory: Path, *, days: int, dry_run: bool) -> None:
@@ -305,10 +312,16 @@ def renew(directory: Path, *, days: int, dry_run: bool) -> None:
             "The members get certificates from the new CA with patronictl setup apply, or by hand with: "
             "patronictl setup continue"
         )
-    ca, order = read_text(directory / _CA), "The order does not matter, and nothing is restarted."
+    ca, order = read_text(directory / _CA), ""
     if publish(directory, plan, plan, days, dry_run=dry_run, renewal=True):
-        if plan.dcs == "new-etcd" and read_text(directory / _CA) != ca:
-            order = "Install one bundle at a time, because each etcd server is restarted to load the extended CA."
+        if extended := read_text(directory / _CA) != ca:
+            _output.add_step(
+                "afterwards",
+                f"Before the previous CA certificate expires, give {directory / _CA} to applications and HAProxy.",
+            )
+        if extended and plan.dcs == "new-etcd":
+            _output.say("The installation restarts each etcd server, so that it loads the extended CA.")
+            order = "Install one bundle at a time."
         show_next_steps(directory, plan, order)
 
 
@@ -359,8 +372,10 @@ def publish(
             "Finish the change of the CA or the passwords first, with patronictl setup apply, or by hand with: "
             "patronictl setup continue"
         )
-    if stored is not None:
+    if stored is not None and not quiet:
         hba.show_planned(stored, plan)
+    if stored is not None and settings is None:
+        settings = _former_rules.revise_settings(directory, stored, plan)
     changes = Changes()
     changes.directory(directory, 0o700, adopt=stored is None)
     for name in ("members", "secrets"):  # These come first, because `_is_unfinished` looks for them.
@@ -392,12 +407,16 @@ def publish(
         if member.name not in pairs:
             changes.remove(directory / f"{member.name}.bundle")
     changes.file(directory / "haproxy.cfg", clients.haproxy(plan), 0o644)
+    if is_generated(service_file := directory / "pg_service.conf") or not os.path.lexists(service_file):
+        changes.file(service_file, clients.service_file(plan), 0o644)
     link.write_files(changes, directory, plan, ca, secrets)
     changes.apply(dry_run=dry_run)
+    if not (dry_run or quiet):
+        _steps.report_written(directory, stored, plan, changed=bool(changes))
     if pass_on and not dry_run and (stored is not None or not plan.pending_follow):
         _update_other_site(directory, plan)
     if dry_run and not quiet:
-        click.echo("This was a dry run. Nothing was written.")
+        _output.say("This was a dry run. Nothing was written.")
     return not dry_run
 
 
@@ -457,10 +476,7 @@ def _ca(
     if ca is not None and renewal:
         end = certificates.validity(ca)[1]
         if end < datetime.now(UTC) + timedelta(days=days) + _CA_RESERVE:
-            click.echo(
-                f"The CA certificate expires on {end:%Y-%m-%d}, so it is extended too. Before that day, give the new "
-                f"{directory / _CA} to your applications and to HAProxy.\n"
-            )
+            _output.say(f"The CA certificate expires on {end:%Y-%m-%d}, so it is extended too.")
             own = ""
     ca = own or certificates.issue_ca(plan.cluster, key, len(plan.former_cas))
     if plan.ca_step:
@@ -524,9 +540,9 @@ def _settings(changes: Changes, directory: Path, plan: Plan, text: str | None) -
         if present:
             previous = path.with_name(f"{path.name}.before-{plan.serial + 1}")
             changes.file(previous, present)
-            click.echo(f"{path} is rewritten. {previous.name} has the previous text.\n")
+            _output.say(f"{path} is rewritten. {previous.name} has the previous text.")
         changes.file(path, text)
-    if not text:
+    if not validation.parse(text).data:
         changes.remove(published)
         return {}
     changes.file(published, text)
@@ -555,14 +571,10 @@ def _certificate(
 
 
 def show_next_steps(directory: Path, plan: Plan, order: str = "", last: str = "") -> None:
-    """Print how to install the bundles. `order` and the member `last` matter only for an installation by hand."""
-    option = "" if directory == Path("patroni-setup").absolute() else f" --directory {shlex.quote(str(directory))}"
-    names = ", ".join(f"{member.name}.bundle" for member in sorted(plan.machines, key=lambda m: m.name == last))
-    click.echo(f"The bundles of {plan.cluster} are in {directory}. Install them on all machines with:\n")
-    click.echo(f"    patronictl setup apply{option}\n")
-    click.echo(f"Without SSH, run patronictl setup install as root on each machine, with {names}.")
-    click.echo("A bundle contains passwords and a private key. Transfer it encrypted, and delete your copies.")
-    click.echo(f"{order}\n" if order else "")
-    click.echo(
-        "Keep the directory private and back it up. It holds the only copy of the CA's key, which later changes need."
+    """Add the step that installs the bundles. `order` and the member `last` matter only without SSH."""
+    by_hand = (
+        "Without SSH, copy each bundle securely to its machine, run patronictl setup install, and delete the copy."
     )
+    note = " ".join(filter(None, (by_hand, order, last and f"Install {last}.bundle last.")))
+    whose = f" of {plan.cluster}" if plan.other_site else ""
+    _output.add_step("install", f"Install the bundles{whose}:", _output.setup_command("apply", directory), note=note)

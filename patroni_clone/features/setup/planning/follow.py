@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import itertools
+import re
 import shlex
 import ssl
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -11,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import click
 import yaml
 from msgspec.structs import asdict, astuple, replace
 
@@ -19,7 +19,7 @@ from ....config.redact import without_secrets
 from ....domain.values import lookup, patched, slot_name
 from ....postgresql.copies.source_inventory import Login, column, current_settings, left_behind
 from ....postgresql.server.connection import QueryError
-from .. import certificates
+from .. import _output, certificates
 from ..bundle import SecretName
 from ..changes import Changes, read_text
 from ..follow import access, parameters, scripts, source
@@ -27,8 +27,10 @@ from ..host import machine
 from ..plan import Follow, Plan, Roles, SetupError, addresses_of, check, parse_host
 from ..settings import merging, validation
 from . import directory as setup_directory
+from ._former_rules import MOVE_HEADER
 
-_HEADER = "# Carried over from the source by patronictl setup. After an edit, run: patronictl setup apply\n"
+_WITHOUT_VALUE = re.compile(r".*(_command|conninfo|file|director(y|ies)|_dir)")
+"""The omitted parameters whose value may contain a secret, or is only a path."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,7 @@ class _Move:
     """The source's current value of every parameter."""
     carried: dict[str, str]
     omitted: dict[str, list[str]]
+    """The parameters that are not carried over, with most of their values, by reason."""
     rules: access.Access
     left_behind: list[str]
 
@@ -60,14 +63,20 @@ def create(conninfo: str, directory: Path, plan: Plan, etcd_files: Mapping[Secre
     settings = _settings_file(move, directory, repeated=stored is not None)
     _show_carried(move, directory / validation.FILE, kept=settings is None)
     for warning in _warnings(move, directory):
-        click.echo(f"Warning: {warning}.")
-    click.echo()
+        _output.say(f"Warning: {warning}.")
     options |= {"settings": settings, "prepare": lambda: _write_scripts(move, directory, conninfo)}
     setup_directory.create(directory, move.plan, etcd_files, **options)
     if not options["dry_run"]:
-        click.echo(
-            "\nThe cluster is read-only until you complete the move: patronictl promote-cluster --after-shutdown"
-        )
+        add_promotion_step(move.plan)
+
+
+def add_promotion_step(plan: Plan) -> None:
+    backups = " and takes no backups" if plan.repository else ""
+    _output.add_step(
+        "connect",
+        f"The cluster is read-only{backups} until you complete the move:",
+        "patronictl promote-cluster --after-shutdown",
+    )
 
 
 def _examine(login: Login, plan: Plan, stored: Plan | None) -> _Move:
@@ -97,7 +106,10 @@ def _examine(login: Login, plan: Plan, stored: Plan | None) -> _Move:
     if stored and stored.follow and stored.follow.system_identifier != follow.system_identifier:
         raise SetupError("The setup directory was created for another source. Name a new one with --directory")
     plan = replace(plan, follow=follow)
-    carried, omitted = parameters.divide(parameters.configured(login), plan)
+    configured = parameters.configured(login)
+    carried, omitted = parameters.divide(configured, plan)
+    for reason, names in omitted.items():
+        omitted[reason] = [name if _WITHOUT_VALUE.fullmatch(name) else f"{name}='{configured[name]}'" for name in names]
     if pending := parameters.pending(login):
         omitted["changed in the source's files, but not in effect"] = pending
     return _Move(plan, settings, carried, omitted, access.read(login, plan), left_behind(login, slot))
@@ -160,12 +172,12 @@ def _settings_file(move: _Move, directory: Path, *, repeated: bool) -> str | Non
     }
     settings = patched(patched({"postgresql": {"parameters_default": move.carried}}, own), {"postgresql": rules})
     content = merging.without_empty(settings)
-    return _HEADER + yaml.safe_dump(content, sort_keys=False, width=1000) if content else None
+    return MOVE_HEADER + yaml.safe_dump(content, sort_keys=False, width=1000) if content else None
 
 
 def _show(heading: str, lines: Iterable[str]) -> None:
     if text := "".join(f"\n    {without_secrets(line)}" for line in lines):
-        click.echo(f"{heading}:{text}\n")
+        _output.say(f"{heading}:{text}\n")
 
 
 def _show_carried(move: _Move, path: Path, *, kept: bool) -> None:
@@ -174,15 +186,23 @@ def _show_carried(move: _Move, path: Path, *, kept: bool) -> None:
 
     _show("These parameters go into the dynamic configuration", assignments(parameters.shared(move.settings)))
     if kept:
-        click.echo(f"{path} is kept. To read the source's settings again, delete it and repeat this command.\n")
+        _output.say(f"{path} is kept. To read the source's settings again, delete it and repeat this command.\n")
         return
     _show(f"These parameters are carried over into {path}", assignments(move.carried))
-    _show("These parameters are not", (f"{', '.join(names)} ({reason})" for reason, names in move.omitted.items()))
+    _show(
+        "These values of the source are not carried over",
+        (f"{', '.join(names)} ({reason})" for reason, names in move.omitted.items()),
+    )
+    if any(reason.startswith("sized") for reason in move.omitted):
+        _output.say(
+            "patronictl setup apply --dry-run shows the new sizes. To keep one of the source's values, add it to "
+            f"parameters_default in {path.name}.\n"
+        )
     _show("These rules of pg_hba are carried over into the same file", move.rules.pg_hba)
     for heading, rules in move.rules.notes.items():
         _show(heading, rules)
     networks = ", ".join(("its own members", *move.plan.clients))
-    click.echo(
+    _output.say(
         f"The cluster also admits every role with its password from {networks}. To admit more clients, add rules to "
         "that file, or run: patronictl setup add-clients NETWORK\n"
     )
@@ -213,8 +233,9 @@ def _write_scripts(move: _Move, directory: Path, conninfo: str) -> None:
         changes.file(directory / name, text)
     changes.make()
     rules = [*access.for_source(plan), *move.rules.guards]
-    _show(f"First, add these lines at the top of the source's {move.settings['hba_file']}", rules)
-    _show(
-        f"Then create the roles {', '.join(astuple(plan.roles))} and the slot there, and reload its configuration",
-        [shlex.join(["psql", conninfo, "-f", str(directory / scripts.PREPARE)])],
+    _output.add_step("prepare", f"Add these lines at the top of the source's {move.settings['hba_file']}:", *rules)
+    _output.add_step(
+        "prepare",
+        f"Create the roles {', '.join(astuple(plan.roles))} and the slot there, and reload its configuration:",
+        without_secrets(shlex.join(["psql", conninfo, "-f", str(directory / scripts.PREPARE)])),
     )

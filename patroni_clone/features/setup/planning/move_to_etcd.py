@@ -7,6 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from .. import _output
 from ..plan import SetupError
 from .directory import publish, require_plan, show_next_steps
 
@@ -19,8 +20,6 @@ def write_bundles(directory: Path, ports: Mapping[str, int | None], *, days: int
     chosen = replace(stored.ports, **{name: port for name, port in ports.items() if port})
     plan = replace(stored, dcs="new-etcd", ports=chosen, etcd_servers=stored.etcd_servers or stored.machines)
     if publish(directory, stored, plan.of_existing_cluster(), days, dry_run=dry_run):
-        order = (
-            "Install etcd on all machines first. By hand, begin with the primary, which patronictl list shows as the "
-            "leader.\nPostgreSQL keeps running, but there is no automatic failover until the last bundle is installed."
-        )
-        show_next_steps(directory, plan, order)
+        if stored.dcs != plan.dcs:
+            _output.say("Warning: during the installation, there is no automatic failover. PostgreSQL keeps running.")
+        show_next_steps(directory, plan, "Begin with the primary.")

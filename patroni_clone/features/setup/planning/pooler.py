@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import click
 from msgspec.structs import replace
 
-from .. import clients
+from .. import _output, clients
 from ..plan import Pooler
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
 
@@ -17,12 +16,17 @@ def set_pooler(directory: Path, port: int | None, pool_size: int | None, *, dry_
     stored = require_plan(directory)
     before = stored.pooler or Pooler()
     plan = replace(stored, pooler=Pooler(port or before.port, pool_size or before.pool_size))
-    click.echo(f"{clients.POOLING_WARNING}\n")
-    if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
-        moves = stored.pooler is not None and port not in (None, before.port)
-        show_next_steps(directory, plan, "PgBouncer is restarted, which disconnects its clients." if moves else "")
-        click.echo("\nThe direct address remains the recommended one. This command uses it:")
-        clients.show_connection(plan, directory / "ca.pem", directory / "secrets" / "pgpass")
+    if stored.pooler is None:
+        _output.say(f"{clients.POOLING_WARNING}\n")
+    if not publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
+        return
+    show_next_steps(directory, plan)
+    if stored.pooler is None:
+        direct = clients.psql_commands(plan, directory / "ca.pem", directory / "secrets" / "pgpass")
+        _output.add_step("connect", "Connect directly unless an application needs the pooler:", *direct)
+        clients.show_pooler(plan, directory / "ca.pem")
+    elif port not in (None, before.port):
+        _output.say("Warning: the installation restarts PgBouncer, which disconnects its clients.")
         clients.show_pooler(plan, directory / "ca.pem")
 
 
@@ -30,5 +34,8 @@ def remove_pooler(directory: Path, *, dry_run: bool) -> None:
     stored = require_plan(directory)
     plan = replace(stored, pooler=None)
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
-        effect = f"PgBouncer is stopped, so first move the applications to port {plan.ports.postgresql}."
-        show_next_steps(directory, plan, effect if stored.pooler else "The plan has no pooler.")
+        if stored.pooler:
+            _output.add_step(
+                "prepare", f"Move the applications to port {plan.ports.postgresql}, because PgBouncer will stop."
+            )
+        show_next_steps(directory, plan)

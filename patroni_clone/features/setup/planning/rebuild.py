@@ -1,4 +1,4 @@
-"""`patronictl setup rebuild-directory`: writes a lost setup directory anew from a member's files.
+"""`patronictl setup rebuild-directory`: writes a lost setup directory again from a member's files.
 
 A member has the plan and the passwords, but neither the CA's key nor the keys of the other members. The new directory
 therefore gets a new CA, which `rollout` introduces in steps. An outdated copy of the directory keeps its CA.
@@ -9,10 +9,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import get_args
 
-import click
 from msgspec.structs import replace
 
-from .. import certificates, probes, revisions
+from .. import _output, certificates, probes, revisions
 from ..bundle import SecretName, repository_secrets
 from ..changes import Changes, read_text
 from ..installing import roles
@@ -45,7 +44,7 @@ def rebuild(directory: Path, record: Record, *, days: int, dry_run: bool) -> Non
         written = publish(directory, plan, plan, days, dry_run=dry_run)
     if written:
         if plan.ca_step:
-            click.echo("The key of the previous CA is lost, so the directory has a new CA.\n")
+            _output.say("The key of the previous CA is lost, so the directory has a new CA.")
         rollout.show_step(directory, plan)
 
 
@@ -65,9 +64,9 @@ def _refresh(directory: Path, stored: Plan, record: Record, days: int, *, dry_ru
     trusted, secrets, changes = _read(record.layout.ca), _secrets(record), Changes()
     _check_members(record, trusted)
     roles.warn_of_outdated_passwords(record, trusted)
-    click.echo(
+    _output.say(
         f"{directory} is outdated, so it gets the plan and the passwords of {record.name}, and keeps its CA. Changes "
-        f"that {record.name} has not installed are discarded.\n"
+        f"that {record.name} has not installed are discarded."
     )
     for name, content in secrets.items():
         if name not in repository_secrets(record.plan):  # `publish` keeps a copy of a replaced passphrase.
@@ -75,7 +74,7 @@ def _refresh(directory: Path, stored: Plan, record: Record, days: int, *, dry_ru
     for member in stored.machines:
         changes.remove(directory / f"{member.name}.bundle")
     if dry_run:
-        click.echo("This was a dry run. Nothing was written.")
+        _output.say("This was a dry run. Nothing was written.")
         return
     changes.make()
     plan, settings = replace(record.plan, refreshed=True), secrets.get("settings", "")
@@ -111,7 +110,6 @@ def _check_members(record: Record, ca: str) -> None:
 def _check_repetition(directory: Path, stored: Plan, record: Record) -> Plan:
     """Return the stored plan if the directory is a current one of this member's cluster."""
     if record.ca in _own_ca(directory) and (directory / "ca.key").exists():
-        click.echo(f"{directory} has all changes that {record.name} has installed.\n")
         return stored
     if record.ca in stored.former_cas and revisions.includes(stored, record.plan):
         return stored

@@ -13,10 +13,9 @@ from collections.abc import Collection
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 
-import click
 from msgspec.structs import replace
 
-from .. import certificates, probes
+from .. import _output, certificates, probes
 from ..bundle import Bundle, read
 from ..configuration import STEP_TAG, step_label
 from ..host.service import wait_for
@@ -32,9 +31,7 @@ def proceed(directory: Path, skip: Collection[str], *, dry_run: bool) -> None:
     stored = plan = require_plan(directory)
     if unknown := [name for name in skip if stored.machine(name) is None]:
         raise SetupError(f"--skip: there is no member {unknown[0]!r}")
-    if not step_label(stored):
-        click.echo("No step remains. If you have not installed the latest bundles yet, install them now.\n")
-    else:
+    if step_label(stored):
         publish(directory, stored, stored, DEFAULT_DAYS, dry_run=dry_run, quiet=True)  # It may have been interrupted.
         stored = require_plan(directory)
         check_installed(read(str(directory / f"{stored.members[0].name}.bundle")), skip, _RELOAD_SECONDS)
@@ -117,25 +114,32 @@ def _witness_has_taken_step(bundle: Bundle) -> bool:
 
 def show_step(directory: Path, plan: Plan, before: Plan | None = None) -> None:
     """Print what the bundles of the present step do, and what the operator does next."""
-    for line in describe_step(directory, plan, before):
-        click.echo(f"{line}\n")
-    order = "Install one bundle at a time, in any order. PostgreSQL is not restarted."
+    announce_step(directory, plan, before)
+    order = "Install one bundle at a time."
     if step_label(plan):
-        order += "\nAfter an installation by hand, run: patronictl setup continue"
+        order += f" Then run: {_output.setup_command('continue', directory)}"
     show_next_steps(directory, plan, order)
 
 
-def describe_step(directory: Path, plan: Plan, before: Plan | None) -> list[str]:
-    ca, lines = directory / "ca.pem", []
+def announce_step(directory: Path, plan: Plan, before: Plan | None) -> None:
+    """Print what the bundles of the present step do, and add what the clients need to the next steps."""
+    for line in describe_step(directory, plan, before):
+        _output.say(line)
+    ca, clients = directory / "ca.pem", "all applications, poolers, monitoring and HAProxy"
     if plan.ca_step == "trust":
-        lines.append(
-            "Step 1 of 3: the members trust both CAs. Before the next step, give the new "
-            f"{ca}, which has both CAs, to all applications, poolers, monitoring and HAProxy."
-        )
+        _output.add_step("prepare", f"Give {ca}, which has both CAs, to {clients}.")
+    elif before and before.ca_step and not plan.ca_step:
+        _output.add_step("afterwards", f"Give {ca}, which now has only the new CA, to {clients}.")
+
+
+def describe_step(directory: Path, plan: Plan, before: Plan | None) -> list[str]:
+    lines = []
+    if plan.ca_step == "trust":
+        lines.append("Step 1 of 3: the members trust both CAs.")
     elif plan.ca_step == "switch":
         lines.append("Step 2 of 3: the members present certificates from the new CA.")
     elif before and before.ca_step:
-        lines.append(f"Step 3 of 3: the members trust only the new CA. Applications should get the new {ca} too.")
+        lines.append("Step 3 of 3: the members trust only the new CA.")
     if plan.raft_step == "accept":
         lines.append("Step 1 of 3: the raft voters accept both passwords.")
     elif plan.raft_step == "switch":

@@ -6,10 +6,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-import click
 from msgspec.structs import replace
 
-from .. import repository
+from .. import _output, repository
 from .directory import DEFAULT_DAYS, check_same_repository, publish, require_plan, show_next_steps
 
 
@@ -21,9 +20,10 @@ def set_repository(directory: Path, options: Mapping[str, Any], *, force: bool, 
     replaces = check_same_repository(directory, stored, plan, secrets, force=force)
     if not publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run, repository_secrets=secrets):
         return
-    order = "Install pgBackRest on each machine first. The order does not matter, and nothing is restarted."
-    show_next_steps(directory, plan, order)
+    show_next_steps(directory, plan)
     if stored.repository is None:
-        click.echo("\nWhen all bundles are installed, turn on backups with: patronictl backup enable")
+        _output.add_step("afterwards", "Turn on backups:", "patronictl backup enable")
     elif replaces:
-        click.echo("\nArchiving fails until you have installed all bundles and run: patronictl backup enable")
+        _output.add_step(
+            "afterwards", "Set up the new repository. Archiving fails until then:", "patronictl backup enable"
+        )

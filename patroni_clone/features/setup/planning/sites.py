@@ -7,12 +7,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-import click
 from msgspec.structs import replace
 
 from ....domain.dynamic import Dynamic
 from ....domain.values import mapping_at
-from .. import _locale_names, probes
+from .. import _locale_names, _output, probes
 from ..bundle import SecretName, repository_secrets
 from ..host import running
 from ..plan import SITE_SLOT, Follow, Plan, Replication, SetupError, check
@@ -52,16 +51,18 @@ def create(
     def update_first() -> None:
         linked = link.updated(first, first_directory, require_plan(directory), directory)[0]
         publish(first_directory, first, linked, DEFAULT_DAYS, dry_run=False, pass_on=False)
-        click.echo(f"First, make {first.cluster} admit the new site:\n\n    {link.apply_command(first_directory)}\n")
+        _output.add_step("install", f"Make {first.cluster} admit the new site:", link.apply_command(first_directory))
 
     files = {**etcd_files, **link.shared_passwords(first_directory)}
     options |= {"repository_secrets": secrets, "settings": settings, "prepare": update_first}
     setup_directory.create(directory, plan, files, **options)
     if not options["dry_run"]:
         own, other = (shlex.quote(str(each / link.CTL_FILE)) for each in (directory, first_directory))
-        click.echo(
-            f"\nApplications that connect to either site need both CAs, which are in {directory / link.BOTH_CAS}.\n"
-            f"{plan.cluster} is read-only until you run: patronictl -c {own} swap-cluster --with {other}"
+        _output.add_step("connect", f"Give {directory / link.BOTH_CAS} to applications that connect to either site.")
+        _output.add_step(
+            "connect",
+            f"{plan.cluster} is read-only. Whenever it should take over the writes, run:",
+            f"patronictl -c {own} swap-cluster --with {other}",
         )
 
 
@@ -123,7 +124,7 @@ def _replication(dynamic: Dynamic) -> Replication:
 def _show_inherited(plan: Plan, first: Plan, *, settings: bool) -> None:
     assert plan.follow is not None
     backups = f"stanza {plan.cluster} in {plan.repository.location}" if plan.repository else "none"
-    click.echo(
+    _output.say(
         f"{plan.cluster} becomes the second site of {first.cluster}:\n"
         f"    Replication within the site: {plan.replication}\n"
         f"    Clients: {', '.join(plan.clients) or f'those of {validation.FILE}'}\n"
@@ -147,8 +148,8 @@ def relink(directory: Path, other_directory: Path) -> None:
         stored = require_plan(receiver)
         linked, passwords = link.updated(stored, receiver, require_plan(giver), giver)
         publish(receiver, stored, linked, DEFAULT_DAYS, dry_run=False, passwords=passwords, pass_on=False)
-    click.echo("Both directories are up to date. Install their bundles, beginning with the site of the primary:\n")
-    click.echo(f"    {link.apply_command(directory)}\n    {link.apply_command(other_directory)}")
+    commands = map(link.apply_command, (directory, other_directory))
+    _output.add_step("install", "Install the bundles, beginning with the site of the primary:", *commands)
 
 
 def unlink(directory: Path, *, dry_run: bool) -> None:
@@ -160,8 +161,9 @@ def unlink(directory: Path, *, dry_run: bool) -> None:
         raise SetupError(f"{stored.cluster} has yet to copy its first site. Name that site's directory instead")
     if publish(directory, stored, replace(stored, other_site=None), DEFAULT_DAYS, dry_run=dry_run):
         show_next_steps(directory, stored)
-        click.echo(
-            f"\nAfterwards, drop the slot that retains WAL for {stored.other_site.cluster}, and change the passwords "
-            f"that it knows:\n\n    patronictl edit-config -s slots.{SITE_SLOT}=null\n"
-            f"    patronictl setup change-passwords --directory {shlex.quote(str(directory))}"
+        _output.add_step(
+            "afterwards",
+            f"Drop the slot that retains WAL for {stored.other_site.cluster}, and change the passwords that it knows:",
+            f"patronictl edit-config -s slots.{SITE_SLOT}=null",
+            _output.setup_command("change-passwords", directory),
         )

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from .. import _output
 from ..plan import Plan, SetupError, VirtualIp
 from .directory import DEFAULT_DAYS, publish, require_plan, show_next_steps
 
@@ -17,19 +18,19 @@ def change_virtual_ip(directory: Path, wanted: VirtualIp | None, *, dry_run: boo
         raise SetupError("Finish the change of the CA first, with: patronictl setup continue")
     plan = replace(stored, virtual_ip=wanted, listen_on_all=stored.listen_on_all or wanted is not None)
     if publish(directory, stored, plan, DEFAULT_DAYS, dry_run=dry_run):
-        show_next_steps(directory, plan, "\n".join(_describe_effects(stored, plan)))
+        _show_effects(stored, plan)
+        show_next_steps(directory, plan)
 
 
-def _describe_effects(stored: Plan, plan: Plan) -> list[str]:
-    old, new, lines = stored.virtual_ip, plan.virtual_ip, []
-    if new and new.keepalived:
-        lines.append("Each machine needs Keepalived and curl.")
+def _show_effects(stored: Plan, plan: Plan) -> None:
+    old, new = (each.virtual_ip.address if each.virtual_ip else "" for each in (stored, plan))
     if plan.listen_on_all and not stored.listen_on_all:
-        lines.append("Each member restarts PostgreSQL to listen on all addresses, which disconnects its clients.")
+        _output.say(
+            "Warning: the installation restarts PostgreSQL to listen on all addresses, which disconnects its clients."
+        )
         if "samenet" in plan.clients:
-            lines.append("Warning: samenet then admits logins from every subnet to which a member is attached.")
-    if old and not (new and new.address == old.address):
-        lines.append(f"Applications can no longer use {old.address}.")
-    if not new:
-        lines.append("PostgreSQL keeps listening on all addresses." if old else "The plan has no virtual IP address.")
-    return lines
+            _output.say("Warning: samenet then admits logins from every subnet to which a member is attached.")
+    if old not in ("", new):
+        _output.say(f"Warning: after the installation, applications can no longer use {old}.")
+    if new not in ("", old):
+        _output.add_step("connect", f"Point the applications at {new}.")

@@ -8,12 +8,11 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
-import click
 import yaml
 from msgspec.structs import replace
 
 from ....domain.values import join_host_port
-from .. import certificates, configuration
+from .. import _output, certificates, configuration
 from ..bundle import SecretName
 from ..changes import Changes, read_text
 from ..plan import OtherSite, Plan, SetupError
@@ -117,26 +116,20 @@ def show_pending(plan: Plan, other: Plan, other_directory: Path, *, passwords: b
     """Tell the operator to install the bundles that a change of `plan` has given the other site."""
     order = "before the members switch to the new CA" if plan.ca_step == "trust" else "too"
     first = " Begin with the site that has the primary." if passwords else ""
-    _show_last(
+    _output.add_step(
+        "other site",
         f"The other site, {other.cluster}, has new bundles as well.{first} Install them {order}, because the "
-        f"replication between the sites needs them:\n\n    {apply_command(other_directory)}"
+        "replication between the sites needs them:",
+        apply_command(other_directory),
     )
 
 
 def show_not_updated(directory: Path, site: OtherSite, reason: str) -> None:
-    _show_last(
+    _output.add_step(
+        "other site",
         f"Warning: the other site, {site.cluster}, was not updated: {reason}. After a change of members, passwords or "
         "the CA, the replication between the sites can fail until you put both setup directories on one machine, and "
-        f"run:\n\n    patronictl setup link OTHER_DIRECTORY --directory {shlex.quote(str(directory))}\n\n"
-        "If that site no longer exists, run: patronictl setup unlink"
+        "run:",
+        f"patronictl setup link OTHER_DIRECTORY --directory {shlex.quote(str(directory))}",
+        note=f"If that site no longer exists, run: {_output.setup_command('unlink', directory)}",
     )
-
-
-def _show_last(text: str) -> None:
-    """Print a paragraph once, below the advice of the running command, where it is not overlooked."""
-    context = click.get_current_context(silent=True)
-    if context is None:
-        click.echo(text)
-    elif text not in (shown := context.meta.setdefault(__name__, set())):
-        shown.add(text)
-        context.call_on_close(lambda: click.echo(f"\n{text}"))

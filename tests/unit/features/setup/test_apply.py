@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.features.setup._output import NextStep
 from patroni_clone.features.setup.apply import order
 from patroni_clone.features.setup.apply.messages import REPORT_PREFIX, Report
 from patroni_clone.features.setup.plan import Follow, OtherSite, Plan
@@ -144,6 +145,17 @@ def test_wrong_options_are_refused() -> None:
 def answer(ssh: Path, report: Report) -> None:
     """Make every machine send this report, and list the steps in a file."""
     ssh.write_text(f"#!/bin/sh\necho \"$@\" >>steps; echo '{REPORT_PREFIX}{msgspec.json.encode(report).decode()}'")
+
+
+def test_machines_without_a_change_are_only_checked(ssh: Path) -> None:
+    answer(ssh, replace(STANDBY, pending=False))
+    assert run("apply").output.splitlines()[3:] == ["", "All members of batman are up to date."]
+
+
+def test_the_next_steps_of_all_machines_become_one_list(ssh: Path) -> None:
+    steps = NextStep("install", "Install the other bundles."), NextStep("afterwards", "Restore:", ("restore",))
+    answer(ssh, replace(STANDBY, next_steps=steps))
+    assert run("apply").output.endswith("up to date.\n\nNext steps:\n1. Restore:\n      restore\n")
 
 
 def test_a_replaced_machine_that_still_runs_cannot_be_skipped(ssh: Path) -> None:

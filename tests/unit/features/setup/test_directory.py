@@ -41,7 +41,7 @@ def test_secrets_are_private_random_and_not_printed() -> None:
     assert len(passwords) == 5
     assert not any(password in output + repr(read("db1")) + files()["plan.json"].decode() for password in passwords)
     assert "A bundle contains passwords" in output
-    assert output.splitlines()[-1].startswith("    psql 'host=192.0.2.11,192.0.2.12,192.0.2.13 port=5432 ")
+    assert output.splitlines()[-1].strip().startswith("psql 'host=192.0.2.11,192.0.2.12,192.0.2.13 port=5432 ")
 
 
 def test_a_bundle_has_only_its_own_key() -> None:
@@ -141,7 +141,7 @@ def test_only_an_extended_ca_makes_an_installation_restart_etcd(monkeypatch: pyt
         output = run("renew", "--days", days).output
         record = install_files(before=record)
         assert trust.awaits_etcd_restart(record.layout) == restarts
-        assert ("nothing is restarted" in output) != restarts
+        assert ("restarts each etcd" in output) == restarts
 
 
 def test_an_existing_etcd_is_said_to_need_compaction() -> None:

@@ -37,7 +37,7 @@ def test_a_replacement_takes_the_place_of_the_lost_machine(dcs: str) -> None:
     run("replace-member", "db1=192.0.2.14", "--dry-run")
     assert files() == before
     output = run("replace-member", "db1=192.0.2.14").output
-    assert output.index("db1.bundle") > output.index("db3.bundle")
+    assert "Install db1.bundle last" in output
     plan = read("db2").plan
     assert [member.host for member in plan.former_members] == ["192.0.2.11"]
     assert plan.etcd_servers == (plan.members if dcs == "new-etcd" else ())
@@ -63,7 +63,7 @@ def test_a_removed_member_hands_its_etcd_server_over_and_is_forgotten() -> None:
     run(*CREATE, "--dcs", "new-etcd")
     run("add-member", "db4=192.0.2.14")
     assert [server.name for server in read("db1").plan.etcd_servers] == ALL
-    assert "db4 gets an etcd server" in run("remove-member", "db2").output
+    assert "Install etcd on db4" in run("remove-member", "db2").output
     run("remove-member", "db2")
     assert [server.name for server in read("db1").plan.etcd_servers] == ["db1", "db3", "db4"]
     assert config_of("db1")["postgresql"]["removed_members"] == ["db2"]

@@ -42,7 +42,7 @@ def test_networks_are_admitted_and_removed() -> None:
     run("add-clients", "10.1.0.0/16")
     assert read("db2").plan.clients == ("samenet", "10.1.0.0/16")
     before = files()
-    assert "No rule of pg_hba changes" in run("add-clients", "10.1.0.0/16").output
+    assert "already up to date" in run("add-clients", "10.1.0.0/16").output
     assert "is not among the admitted" in run("remove-clients", "10.1.0.0/24").output
     assert files() == before
     assert "- hostssl all all samenet scram-sha-256" in run("remove-clients", "samenet").output

@@ -24,7 +24,7 @@ def test_repeated_commands_keep_the_pooler() -> None:
     assert "port=7432" in run(*CREATE, "--pooler", "--pooler-port", "7432").output
     run("set-pooler", "--pool-size", "5")
     before = files()
-    assert "LISTEN" in run("set-pooler").output
+    assert "already up to date" in run("set-pooler").output
     run(*CREATE, "--force")
     assert (files(), read("db1").plan.pooler) == (before, Pooler(7432, 5))
 

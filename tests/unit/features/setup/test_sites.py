@@ -65,7 +65,7 @@ def test_only_postgresql_trusts_the_ca_of_the_other_site() -> None:
 
 
 def test_a_new_member_is_admitted_by_the_other_site() -> None:
-    assert run("add-member", "db7=192.0.2.17").output.endswith(f"setup apply --directory {WEST.absolute()}\n")
+    assert f"setup apply --directory {WEST.absolute()}\n" in run("add-member", "db7=192.0.2.17").output
     rules = generated(west().plan)["postgresql"]["pg_hba"]
     assert "hostssl replication replicator 192.0.2.17/32 scram-sha-256" in rules
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import click
 
-from ... import clients, configuration, fence, hba, probes
+from ... import _output, clients, configuration, fence, hba, probes
 from ...bundle import Bundle
 from ...changes import UNCHANGED, Action, Changes, Owner, read_text
 from ...configuration import Layout
@@ -98,7 +98,7 @@ class Daemon(Service):
         elif job.start:
             yield Action(
                 show=lambda: click.echo(f"Would enable and start {layout.unit}."),
-                make=lambda: _start(job.bundle, layout, job.user, job.timeout, new=new),
+                make=lambda: _start(job.bundle, layout, job.user, job.timeout, new=new, new_dcs=job.new_dcs),
             )
         else:
             yield Action(
@@ -116,7 +116,8 @@ class Daemon(Service):
                     job.record, job.etcd, job.timeout, started=not job.running, new_cluster=job.new_cluster
                 )
             )
-        yield Action(make=lambda: _show_usage(job.record.plan, job.record.layout))
+        if not job.running:
+            yield Action(make=lambda: _show_usage(job.record.plan, job.record.layout))
 
     @staticmethod
     def unfinished(record: Record) -> str | None:
@@ -165,11 +166,14 @@ def _reload(bundle: Bundle, layout: Layout, timeout: float, *, systemd: bool, wa
         click.echo("The daemon is waiting for the DCS, and reloads when it has reached it.")
 
 
-def _start(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, timeout: float, *, new: bool) -> None:
-    service.validate(layout, user, *(() if new and not layout.dcs_dir else ("--ignore-listen-port",)))
-    plan = bundle.plan
-    if new and not all(service.is_listening(server.ip, plan.ports.etcd) for server in plan.etcd_servers):
-        click.echo("Unreachable etcd servers are expected until all members are installed.")
+def _start(
+    bundle: Bundle, layout: Layout, user: pwd.struct_passwd, timeout: float, *, new: bool, new_dcs: bool
+) -> None:
+    plan, options = bundle.plan, () if new and not layout.dcs_dir else ("--ignore-listen-port",)
+    incomplete = plan.dcs == "new-etcd" and (
+        new_dcs or (new and not any(status.has_wal for status in probes.statuses(plan, bundle.ca).values()))
+    )
+    service.validate(layout, user, *options, etcd_incomplete=incomplete)
     with suppress(SetupError):  # It fails for a unit that has never run.
         service.systemctl("reset-failed", layout.unit)
     witness.retire_voter(layout)
@@ -182,12 +186,9 @@ def _show_manual_start(bundle: Bundle, layout: Layout, user: pwd.struct_passwd, 
     new = new and not layout.dcs_dir  # The server of a former witness still has its port.
     etcd = bundle.plan.runs_etcd(bundle.member)  # The checks of this machine would find no etcd yet.
     service.validate(layout, user, *(("--other-machine",) if etcd else () if new else ("--ignore-listen-port",)))
-    click.echo(f"Nothing was started. Run as {user.pw_name}:\n")
-    if etcd:
-        click.echo(f"    etcd --config-file {layout.etcd_file}")
-    click.echo(f"    patroni {layout.config_file}")
-    if etcd:
-        click.echo("\nIf this etcd server joins a running cluster, then repeat this command to give the server a vote.")
+    commands = [*([f"etcd --config-file {layout.etcd_file}"] if etcd else []), f"patroni {layout.config_file}"]
+    note = "If this etcd server joins a running cluster, then repeat this command to give the server a vote."
+    _output.add_step("install", f"Start the member as {user.pw_name}:", *commands, note=note if etcd else "")
 
 
 def _settle(record: Record, etcd: EtcdServers, timeout: float, *, started: bool, new_cluster: bool) -> None:
@@ -196,10 +197,10 @@ def _settle(record: Record, etcd: EtcdServers, timeout: float, *, started: bool,
     if new_cluster:
         founding.create_cluster(plan, member, layout, timeout)
     elif started and (reason := service.reason_to_wait(plan, member, layout)):
-        click.echo(f"{reason}.")
+        _output.add_step("install", f"{reason}.")
         return
     if (started or new_cluster) and (reason := pgbackrest_file.reason_to_wait(record, machine.os_user())):
-        click.echo(reason)
+        _output.add_step("afterwards", reason)
         return
     if started:
         service.await_member(plan, member, layout, timeout)
@@ -218,6 +219,5 @@ def update_dcs(record: Record, etcd: EtcdServers, timeout: float) -> None:
 
 def _show_usage(plan: Plan, layout: Layout) -> None:
     if layout.instance:
-        click.echo(f"\nThis machine has several clusters. For this one, run: {layout.ctl} list")
-    click.echo("\nOn this machine, this command connects to the primary:")
+        _output.add_step("connect", "This machine has several clusters. To check this one, run:", f"{layout.ctl} list")
     clients.show_connection(plan, layout.ca, layout.secret("pgpass"))

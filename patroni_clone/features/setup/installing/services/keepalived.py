@@ -21,7 +21,7 @@ import psutil
 from .....config.versions import CACHE
 from .....domain.values import join_host_port
 from .....system.addresses import is_local
-from ... import probes
+from ... import _output, probes
 from ...bundle import Bundle
 from ...changes import GENERATED, Action, Changes, is_generated, read_text
 from ...configuration import Layout
@@ -172,7 +172,10 @@ class Keepalived(Service):
 
     def after_files(self) -> Iterator[Action]:
         job = self._job
-        yield Action(make=lambda: activate(job.bundle, job.record.layout, job.timeout, systemd=job.systemd))
+        same = job.before is not None and job.before.plan.virtual_ip == job.bundle.plan.virtual_ip
+        yield Action(
+            make=lambda: activate(job.bundle, job.record.layout, job.timeout, systemd=job.systemd, same_address=same)
+        )
 
     @staticmethod
     def unfinished(record: Record) -> str | None:
@@ -253,20 +256,25 @@ def _check_unused(bundle: Bundle, address: str) -> None:
         )
 
 
-def activate(bundle: Bundle, layout: Layout, seconds: float, *, systemd: bool) -> None:
+def activate(bundle: Bundle, layout: Layout, seconds: float, *, systemd: bool, same_address: bool = False) -> None:
     """Start, reload or remove Keepalived, and restart PostgreSQL if the address needs that. Raises SetupError."""
     plan, member, unit = bundle.plan, bundle.member, layout.keepalived_unit
     if _needs_restart(plan):
         if systemd:
             _restart_postgresql(plan, member, layout, seconds)
         else:
-            click.echo(f"For the virtual IP address, run: {layout.ctl} restart {plan.cluster} {member.name}")
+            _output.add_step(
+                "afterwards", f"For the virtual IP address, run: {layout.ctl} restart {plan.cluster} {member.name}"
+            )
     if plan.virtual_ip is None or not plan.virtual_ip.keepalived:
         _remove(layout, systemd=systemd)
         return
     if not systemd:
-        click.echo(f"Start or reload Keepalived as root, with the configuration {layout.keepalived_file}.")
+        _output.add_step(
+            "afterwards", f"Start or reload Keepalived as root, with the configuration {layout.keepalived_file}."
+        )
         return
+    was_stopped = is_stopped(layout)
     service.systemctl("enable", unit)
     service.systemctl("reload-or-restart", unit)
     address = plan.virtual_ip.address
@@ -279,7 +287,8 @@ def activate(bundle: Bundle, layout: Layout, seconds: float, *, systemd: bool) -
 
     if not service.wait_for(is_ready, seconds):
         raise SetupError(f"Keepalived does not provide {address}. See its log: journalctl -u {unit}")
-    click.echo(f"{unit} holds {address} whenever {member.name} is the primary.")
+    if was_stopped or not same_address:
+        click.echo(f"{unit} holds {address} whenever {member.name} is the primary.")
 
 
 def is_stopped(layout: Layout) -> bool:
@@ -324,7 +333,9 @@ def _remove(layout: Layout, *, systemd: bool) -> None:
     if files in ([], [_check_file(layout)]):  # The operator's own configuration may use the script.
         return
     if not systemd:
-        click.echo(f"Stop the Keepalived of this cluster, and delete {' and '.join(map(str, files))}.")
+        _output.add_step(
+            "afterwards", f"Stop the Keepalived of this cluster, and delete {' and '.join(map(str, files))}."
+        )
         return
     if os.path.exists(service.UNITS / layout.keepalived_unit):
         service.systemctl("disable", "--now", layout.keepalived_unit)

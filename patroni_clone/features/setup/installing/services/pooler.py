@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from .....domain.values import lookup
+from ... import _output
 from ...bundle import Bundle
 from ...changes import GENERATED, Action, Changes, Owner, is_generated, read_text
 from ...configuration import POOLER, Layout
@@ -122,17 +123,23 @@ def activate(record: Record, seconds: float, *, systemd: bool) -> None:
         _remove(layout, systemd=systemd)
         return
     if not (systemd and (service.UNITS / unit).exists()):
-        click.echo(f"When the daemon runs, start or reload as {layout.os_user}: pgbouncer {layout.pooler_file}")
+        _output.add_step(
+            "afterwards",
+            f"When the daemon runs, start or reload as {layout.os_user}:",
+            f"pgbouncer {layout.pooler_file}",
+        )
         return
 
     def is_listening() -> bool:
         return service.is_listening(record.member.ip, pooler.port)
 
     service.systemctl("enable", unit)
-    service.systemctl("reload-or-restart" if is_listening() else "restart", unit)
+    was_listening = is_listening()
+    service.systemctl("reload-or-restart" if was_listening else "restart", unit)
     if not service.wait_for(is_listening, seconds):
         raise SetupError(f"PgBouncer does not listen on port {pooler.port}. See its log: journalctl -u {unit}")
-    click.echo(f"{unit} listens on port {pooler.port}.")
+    if not was_listening:
+        click.echo(f"{unit} listens on port {pooler.port}.")
 
 
 def _remove(layout: Layout, *, systemd: bool) -> None:
@@ -144,7 +151,7 @@ def _remove(layout: Layout, *, systemd: bool) -> None:
     for path in (*filter(is_generated, (unit, layout.pooler_file, layout.pooler_template)), users):
         changes.remove(path)
     if not systemd:
-        click.echo("Stop the PgBouncer of this cluster.")
+        _output.add_step("afterwards", "Stop the PgBouncer of this cluster.")
     elif unit.exists():
         service.systemctl("disable", "--now", layout.pooler_unit)
         click.echo(f"Stopped and disabled {layout.pooler_unit}.")

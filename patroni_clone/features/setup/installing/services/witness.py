@@ -15,7 +15,7 @@ from pathlib import Path
 
 import click
 
-from ... import configuration, fence, probes
+from ... import _output, configuration, fence, probes
 from ...changes import Action, Changes, read_text
 from ...configuration import Layout
 from ...host import machine, running, service
@@ -62,7 +62,7 @@ class Witness(Service):
         if not job.systemd:
             yield Action(make=lambda: _show_manual_start(record, was_running=job.running))
         elif record.plan.dcs == "raft":
-            yield Action(make=lambda: _start_voter(record.layout))
+            yield Action(make=lambda: _start_voter(record.layout, was_running=job.running))
 
     def after_start(self) -> Iterator[Action]:
         if self._job.systemd:
@@ -75,7 +75,9 @@ class Witness(Service):
 
 def _settle(record: Record, seconds: float) -> None:
     if missing := service.missing_for_majority(record.plan, record.member):
-        click.echo(f"{record.name} is waiting for the members. Install the bundles of {', '.join(missing)} next.")
+        _output.add_step(
+            "install", f"{record.name} is waiting for the members. Install the bundles of {', '.join(missing)} next."
+        )
     else:
         await_vote(record, seconds)
 
@@ -127,23 +129,23 @@ WantedBy=multi-user.target
 """
 
 
-def _start_voter(layout: Layout) -> None:
+def _start_voter(layout: Layout, *, was_running: bool) -> None:
     """Start the raft voter, or reload it. A restart would cost the majority while a member is down."""
     service.systemctl("daemon-reload")
     service.systemctl("enable", layout.witness_unit)
     service.systemctl("reload-or-restart", layout.witness_unit)
-    click.echo(f"{layout.witness_unit} is enabled and running.")
+    if not was_running:
+        click.echo(f"{layout.witness_unit} is enabled and running.")
 
 
 def _show_manual_start(record: Record, *, was_running: bool) -> None:
     layout, raft = record.layout, record.plan.dcs == "raft"
     if not was_running:
         command = f"patroni_raft_controller {layout.config_file}" if raft else f"etcd --config-file {layout.etcd_file}"
-        click.echo(f"Nothing was started. Run as {layout.os_user}:\n\n    {command}")
-        if not raft:
-            click.echo("\nIf the server joins a running cluster, then repeat this command to give it a vote.")
+        note = "" if raft else "If the server joins a running cluster, then repeat this command to give it a vote."
+        _output.add_step("install", f"Start the witness as {layout.os_user}:", command, note=note)
     elif raft:
-        click.echo("Send SIGHUP to patroni_raft_controller, so that it reads its passwords again.")
+        _output.add_step("afterwards", "Send SIGHUP to patroni_raft_controller, so that it reads its passwords again.")
 
 
 def _leave_former_dcs(layout: Layout) -> Iterator[Action]:

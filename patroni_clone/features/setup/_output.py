@@ -1,0 +1,85 @@
+"""Prints the messages of `setup`, and collects the next steps into one list at the end of the command."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import sys
+import textwrap
+from pathlib import Path
+from typing import Literal, get_args
+
+import click
+from msgspec import Struct
+
+Phase = Literal["prepare", "install", "other site", "afterwards", "connect"]
+"""The phases of a change, in the order in which their steps are listed."""
+
+_MAX_WIDTH = 120
+
+
+class NextStep(Struct, frozen=True):
+    """Something that the operator must do. `lines` are for copying, and are never wrapped. `note` follows them."""
+
+    phase: Phase
+    text: str
+    lines: tuple[str, ...] = ()
+    note: str = ""
+
+
+def say(text: str = "") -> None:
+    """Print a message. It is wrapped only on a terminal, so that a log can be searched for a sentence."""
+    if sys.stdout.isatty():
+        text = "\n".join(map(_wrap, text.split("\n")))
+    click.echo(text)
+
+
+def _wrap(line: str) -> str:
+    """Wrap a line with a hanging indent. A command at its end stays in one piece."""
+    width = min(shutil.get_terminal_size().columns, _MAX_WIDTH)
+    if len(line) <= width:
+        return line
+    indent = " " * len(re.findall(r"^ *(?:\d+\. |\* )?", line)[0])
+    prose, *command = re.split(r"(?<=:) (?=patronictl (?!.*\. ))", line, maxsplit=1)
+    lines = textwrap.wrap(prose, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+    return "\n".join([*lines, *(f"{indent}   {each}" for each in command)])
+
+
+def setup_command(arguments: str, directory: Path) -> str:
+    """Return a command of `setup`, which names the directory unless that is the default one."""
+    option = "" if directory == Path("patroni-setup").absolute() else f" --directory {shlex.quote(str(directory))}"
+    return f"patronictl setup {arguments}{option}"
+
+
+def add_step(phase: Phase, text: str, *lines: str, note: str = "") -> None:
+    """Add a step to the list, unless it is listed already. Outside a command, print it at once."""
+    step, context = NextStep(phase, text, lines, note), click.get_current_context(silent=True)
+    if context is None:
+        _show_step("* ", step)
+        return
+    if __name__ not in context.meta:
+        context.call_on_close(lambda: _show_steps(take_steps(context)))
+    context.meta.setdefault(__name__, []).append(step)
+
+
+def take_steps(context: click.Context | None) -> tuple[NextStep, ...]:
+    """Remove the steps from a command's list, and return them in order."""
+    steps = dict.fromkeys(context.meta.pop(__name__, ()) if context else ())
+    return tuple(sorted(steps, key=lambda step: get_args(Phase).index(step.phase)))
+
+
+def _show_steps(steps: tuple[NextStep, ...]) -> None:
+    if steps:
+        click.echo("\nNext steps:")
+    for number, step in enumerate(steps, 1):
+        _show_step(f"{number}. ", step)
+
+
+def _show_step(label: str, step: NextStep) -> None:
+    indent = " " * len(label)
+    say(label + step.text.replace("\n", f"\n{indent}"))
+    for line in step.lines:
+        click.echo(f"{indent}   {line}")
+    if step.note:
+        say(textwrap.indent(step.note, indent))
