@@ -12,7 +12,7 @@ from msgspec import Struct, field
 
 from .model import PgState
 from .tags import TRUE_UNLESS_EMPTY, Tags
-from .values import computed_once, is_true, parse_int, split_host_port
+from .values import computed_once, is_true, lookup, parse_int, split_host_port
 
 EMPTY: Mapping[str, Any] = MappingProxyType({})
 _NO_TAGS = Tags()
@@ -131,6 +131,11 @@ class Member(Struct, frozen=True, dict=True):
     @property
     def replay_lsn(self) -> int | None:
         return self._number("replay_lsn")
+
+    @computed_once
+    def clone_lsn(self) -> int | None:
+        """While the member takes a base backup, the position before which it needs no more WAL."""
+        return parse_int(lookup(self.data, "progress.restart_lsn")) if self.state == PgState.CREATING_REPLICA else None
 
     @computed_once
     def timeline(self) -> int | None:

@@ -170,6 +170,8 @@ class Progress(Struct, frozen=True):
     phase: str
     done: int = 0
     total: int = 0
+    restart_lsn: int = 0
+    """The position to which the member's slots may be advanced during a base backup, or 0."""
 
     @property
     def percent(self) -> int | None:
@@ -180,7 +182,8 @@ class Progress(Struct, frozen=True):
     def published(self) -> dict[str, Any]:
         """Return the JSON form for the member key and the status."""
         bytes_ = {"bytes_done": self.done, "bytes_total": self.total, "percent": self.percent} if self.total else {}
-        return {"what": self.what, "phase": self.phase, **bytes_}
+        wal = {"restart_lsn": self.restart_lsn} if self.restart_lsn else {}
+        return {"what": self.what, "phase": self.phase, **bytes_, **wal}
 
 
 class Unfinished(StrEnum):
@@ -465,6 +468,8 @@ class SlotPlan(Struct, frozen=True):
     """An invalidated slot in `logical` is not recreated, so that its consumer gets an error."""
     remote: Upstream | None = None
     """The server that a standby cluster follows, which has the originals of the failover slots."""
+    cloning: frozenset[str] = frozenset()
+    """The slots that follow a base backup. They are advanced even if they are in `active` or have an xmin."""
 
 
 class RewindSupport(Struct, frozen=True):

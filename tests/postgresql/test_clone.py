@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.model import Role, StartResult, Unfinished, Upstream
+from patroni_clone.domain.model import Progress, Role, StartResult, Unfinished, Upstream
 from patroni_clone.postgresql.copies.replica import DEBIANS_COPY, ReplicaBuilder
 from patroni_clone.postgresql.directory import unfinished
 from patroni_clone.postgresql.directory.directories import move_aside, remove_data_directory
@@ -79,6 +79,28 @@ def test_a_standby_is_copied(leader: Member, tmp_path: Path) -> None:
             assert copy.query("SELECT n FROM t") == [(1,)]
         finally:
             copy.end()
+
+
+@pytest.mark.parametrize("later_methods", [[], ["false"]], ids=["last method", "another follows"])
+def test_a_base_backup_publishes_the_received_wal(leader: Member, tmp_path: Path, later_methods: list[str]) -> None:
+    options, methods = {"checkpoint": "fast", "max-rate": "100k"}, ["basebackup", *later_methods]
+    settings = Member.of(member_config(tmp_path, "n2", basebackup=options, create_replica_methods=methods)).settings
+    seen, commands = [Progress("", "")], Commands()
+    builder = ReplicaBuilder(settings, commands, lambda progress: seen.append(progress or seen[-1]))
+    worker = threading.Thread(target=builder.create, args=(leader.upstream,))
+    worker.start()
+    try:
+        eventually(lambda: seen[-1].done)
+        assert seen[-1].restart_lsn == 0
+        leader.query("CREATE TABLE t ()")
+        [(end,)] = leader.query("SELECT (pg_switch_wal() - '0/0')::bigint")
+        eventually(lambda: list(Path(settings.wal_dir).glob("archive_status/*.done")))
+        count = len(seen)
+        eventually(lambda: len(seen) > count + 1)
+        assert seen[-1].restart_lsn == (0 if later_methods else end >> 24 << 24)
+    finally:
+        commands.cancel()
+        worker.join(60)
 
 
 def test_wrong_password(leader: Member, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

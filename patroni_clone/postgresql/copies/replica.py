@@ -32,6 +32,7 @@ from ..server.orphans import marker_environment
 from ..server.progress import ProgressReader, without_counts
 from ..server.settings import CONNECT_TIMEOUT, PgSettings
 from . import backup_history
+from ._received_wal import restart_position
 from .source_slot import prepare_slot
 from .source_watch import SourceWatch, keepalives
 from .tablespaces import TablespaceCopies, previous_locations, staged
@@ -68,6 +69,7 @@ class ReplicaBuilder:
         self._publish = publish
         self._began: tuple[float, float] | None = None  # wall-clock and monotonic time of the first attempt
         self._refused = False
+        self._releases_wal = False  # the running method lets the source's slots advance
         self.relocated: list[str] = []
         """Messages about WAL and tablespaces that the new data directory has elsewhere than the previous one."""
 
@@ -91,14 +93,14 @@ class ReplicaBuilder:
             self._began = time.time(), time.monotonic()
             reuse.mark(data_dir)  # its pg_control now counts as created by this clone
         methods = self._methods(source, basebackup_only)
-        # Otherwise the standby leader needs the slot, or a later method may need the WAL that it retains.
-        with_slot = creating and methods[-1:] == (BASEBACKUP,)
         for method in methods:
+            self._releases_wal = method == methods[-1] == BASEBACKUP  # A later method may need the retained WAL.
             reused = os.path.exists(os.path.join(data_dir, "PG_VERSION"))
             if self._commands.cancelled or self._refused:
                 return False
             if method == BASEBACKUP:
-                done = self._basebackup(source, with_slot=with_slot)
+                # Once a standby cluster exists, its leader needs the slot on the remote server.
+                done = self._basebackup(source, with_slot=creating and self._releases_wal)
             else:
                 done = self._try_custom_method(method, source)
             if done and not major_version(self._settings.data_dir):
@@ -424,7 +426,7 @@ class ReplicaBuilder:
     ) -> Completed:
         if self._began is None:
             self._began = time.time(), time.monotonic()
-        reader = ProgressReader(what, self._publish, self._settings.limits)
+        reader = ProgressReader(what, self._publish_progress, self._settings.limits)
         pgpass, umask = (self._settings.pgpass, self._umask) if script else ("", -1)
         with contextlib.closing(reader), secret_environment(conn, pgpass) as secrets:
             env = {**secrets, **_kerberos(self._settings), **marker_environment(self._settings.data_dir)}
@@ -440,6 +442,11 @@ class ReplicaBuilder:
                 echo=script,
             )
         return replace(done, stderr=without_counts(done.stderr))
+
+    def _publish_progress(self, progress: Progress | None) -> None:
+        if progress and self._releases_wal:
+            progress = replace(progress, restart_lsn=restart_position(self._settings.data_dir))
+        self._publish(progress)
 
     def _clear(self, *, keep_empty: bool = False) -> bool:
         """Empty the data directory. Return False, and log why, if it holds a database cluster that no attempt has

@@ -386,9 +386,11 @@ def _target(plan: SlotPlan, slot: SlotInfo, position: int | None, snapshot: Serv
 
     A standby that has just started may not have replayed up to its slots yet.
     """
-    if snapshot.server_version < 110000 or slot.type != "physical" or slot.active or slot.name in plan.active:
+    if snapshot.server_version < 110000 or slot.type != "physical" or slot.active:
         return 0
-    if slot.xmin or position is None or slot.restart_lsn is None:
+    if (slot.xmin or slot.name in plan.active) and slot.name not in plan.cloning:
+        return 0
+    if position is None or slot.restart_lsn is None:
         return 0
     target = min(position, snapshot.replay_lsn if snapshot.in_recovery else snapshot.flush_lsn)
     return target if slot.restart_lsn < target else 0

@@ -303,7 +303,7 @@ def _member_slots(
         if name != slot_name(obs.name) and (
             name in followers or (can_advance(obs) and (everywhere or name in permanent))
         ):
-            found[name] = None if name in followers else _position(obs, member, name)
+            found[name] = member.clone_lsn or (None if name in followers else _position(obs, member, name))
     return found
 
 
@@ -329,6 +329,7 @@ def _with_member_slots(obs: Observation, found: SlotPlan, permanent: _Permanent)
         found,
         physical=physical,
         active=frozenset(followers | expected),
+        cloning=frozenset(slot_name(m.name) for m in others if m.clone_lsn),
         retained=frozenset(retained),
         feedback=_feedback(obs, permanent.logical),
         leader=upstream_of(leader) if leader and leader.conn_kwargs and not obs.owner else None,

@@ -61,6 +61,24 @@ def test_the_leader_advances_the_permanent_slot_of_a_cascading_standby(ttl: int)
     assert plan(observation(PRIMARY, cluster("n1", *members), dynamic)).physical == {"n2": None, "n3": 850}
 
 
+@pytest.mark.parametrize("tags", [{}, {"replicatefrom": "n1"}, {"replicatefrom": "n2"}])
+@pytest.mark.parametrize(
+    ("state", "progress", "position"),
+    [
+        ("creating replica", {"restart_lsn": 850}, 850),
+        ("creating replica", {"restart_lsn": "soon"}, None),
+        ("creating replica", None, None),
+        ("stopped", {"restart_lsn": 850}, None),
+    ],
+)
+def test_all_slots_of_a_member_follow_its_base_backup(tags: Any, state: str, progress: Any, position: Any) -> None:
+    clone = member("n3", state=state, progress=progress, tags=tags)
+    on_primary = plan(leader(member("n1", role="primary"), member("n2"), clone))
+    on_standby = plan(standby(member("n1"), member("n2", role="primary"), clone))
+    assert on_primary.physical["n3"] == on_standby.physical["n3"] == position
+    assert on_primary.cloning == on_standby.cloning == ({"n3"} if position else set())
+
+
 def test_a_standby_follows_with_the_positions_of_the_leader() -> None:
     wanted = plan(standby())
     assert wanted.physical == {"backup": 800, "n2": None, "n3": None}
