@@ -115,21 +115,29 @@ def test_the_streaming_standby_takes_over_during_a_rebuild() -> None:
         cluster.until_replayed(writer, standby)
 
 
-def test_a_rewound_primary_is_rebuilt_but_only_once_a_day() -> None:
+@pytest.mark.parametrize("long_absence", [True, False])
+def test_a_rewound_primary_is_rebuilt_but_only_once_a_day(long_absence: bool) -> None:
+    """If only the first segment of the new timeline is gone, PostgreSQL requests the second one instead."""
     with members(2) as (cluster, former):
         former.kill()
         leader = cluster.leader(other_than=former)
         remove_wal(cluster, leader)
+        if long_absence:
+            remove_wal(cluster, leader)
         former.start()
-        cluster.until_logged(former, "running pg_rewind")
+        cluster.until_logged(former, "pg_rewind", "has succeeded")
+        if not long_absence:
+            cluster.ctl("edit-config", "--force", "-s", "postgresql.use_slots=false", member=leader)
+            cluster.sql(leader, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
+            remove_wal(cluster, leader)
         cluster.until_logged(former, BEGINS)
-        cluster.until_value(former, ROWS, 2)
+        cluster.until_value(former, ROWS, 3)
         cluster.wait(lambda: not kept(former), 60, "the deletion of the old data")
 
         stay_away(cluster, leader, former)
         until_state(cluster, "degraded", f"less than a day ago.*reinit batman {former.name}", via=leader)
         cluster.ctl("reinit", "batman", former.name, "--force", member=leader)
-        cluster.until_value(former, ROWS, 3)
+        cluster.until_value(former, ROWS, 4)
 
 
 def test_two_standbys_wait_for_the_end_of_a_pause_and_for_each_other() -> None:
@@ -198,7 +206,7 @@ def test_the_backup_repository_must_answer_that_it_lacks_the_segment() -> None:
         standby.start()
         cluster.until_logged(standby, "not rebuilt, because the backup repository may have", "repo2")
         backups.configure(standby, {"repo1-path": cluster.where / "unmounted"})
-        cluster.until_logged(standby, "not rebuilt, because the backup repository may have", "repo1")
+        cluster.until_logged(standby, "not rebuilt, because the backup repository may have", "code 103")
         assert BEGINS not in standby.log_text()
         backups.configure(standby)
         cluster.until_logged(standby, BEGINS, file.name[:24])

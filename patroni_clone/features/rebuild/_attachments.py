@@ -30,8 +30,8 @@ from ._examination import KEPT_REASON, ArchiveDoubt, Examination, Postponed
 from ._procedure import rebuild
 
 _INTERVAL_SECONDS, _LONGEST_INTERVAL_SECONDS = 5.0, 120.0
-_IDLE_FACTOR = 20
-"""An examination is repeated only after this multiple of its duration, because it may measure a large database."""
+_IDLE_FACTOR = 10
+"""After an obstacle, the next examination waits this many times as long as the last took. It may measure much data."""
 _CLAIM_CYCLES = 3
 
 
@@ -86,7 +86,8 @@ class Rebuilds:
             with logged:
                 work()
             now = time.monotonic()
-            self._due = now + min(max(_INTERVAL_SECONDS, (now - began) * _IDLE_FACTOR), _LONGEST_INTERVAL_SECONDS)
+            idle = (now - began) * _IDLE_FACTOR if self._obstacle else 0
+            self._due = now + min(max(_INTERVAL_SECONDS, idle), _LONGEST_INTERVAL_SECONDS)
 
         if began >= self._due:
             self._due = inf

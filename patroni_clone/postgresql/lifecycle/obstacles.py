@@ -41,19 +41,22 @@ def fatal_error(argv: Sequence[str], data_dir: str) -> str:
     return found[0] if found else ""
 
 
-def awaited_segment(postmaster: Postmaster | None, seconds: float) -> str:
+def awaited_segment(postmaster: Postmaster | None, seconds: float, *, waits_for_wal: bool = False) -> str:
     """Return the name, without its timeline, of the segment that a standby can get only by streaming, or ''.
 
     A server that is starting answers no query, but the title of its startup process names the segment. That process
     keeps the file open while replay runs, is delayed or is paused. It sleeps without one only after pg_wal and the
-    archive have failed. A running restore_command is given `seconds` to end."""
+    archive have failed. A running restore_command is given `seconds` to end.
+
+    The file also stays open if the server has streamed a part of it. `waits_for_wal` means that a query has shown the
+    wait."""
     startup = _startup_process(postmaster)
     if startup is None:
         return ""
     with suppress(psutil.Error):
         if wait_until(lambda: not processes.children(startup.pid), seconds):
             found = _SEGMENT.search(processes.title(startup.pid).strip())
-            replays = any(_SEGMENT.search(file.path) for file in startup.open_files())
+            replays = not waits_for_wal and any(_SEGMENT.search(file.path) for file in startup.open_files())
             if found and not replays and startup.status() == psutil.STATUS_SLEEPING and not startup.children():
                 return found[1]
     return ""

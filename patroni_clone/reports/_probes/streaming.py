@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import NamedTuple
 
 from ...domain.inspection import Inspection
@@ -18,6 +19,10 @@ from .successors import as_wal_receiver
 
 _UNDEFINED_FILE = "58P01"
 _STREAM_SECONDS = 1.0
+_WAITS_FOR_WAL = (
+    "SELECT 1 FROM pg_catalog.pg_stat_activity "
+    "WHERE wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream', 'RecoveryWalAll')"
+)
 
 
 class Segment(NamedTuple):
@@ -41,10 +46,10 @@ def removed_segment(logins: Logins, receive_lsn: int, source: Upstream | None = 
 
 
 def _probe(logins: Logins, receive_lsn: int, source: Upstream | None) -> tuple[Inspection, Segment | None]:
-    settings, postmaster = logins.runtime.settings, logins.runtime.held_postmaster
+    settings = logins.runtime.settings
     recovery = in_files(settings)
     conn = parse_conninfo(recovery.get("primary_conninfo", ""))
-    segment = awaited_segment(postmaster, SECONDS) if conn else ""
+    segment = _awaited_segment(logins) if conn else ""
     if not (conn and segment):
         return Inspection(), None
     if source is not None:
@@ -71,6 +76,13 @@ def _probe(logins: Logins, receive_lsn: int, source: Upstream | None) -> tuple[I
         return Inspection(streaming_error=f"{error} (upstream {conn.get('host')}:{conn.get('port', 5432)})"), None
 
 
+def _awaited_segment(logins: Logins) -> str:
+    runtime, waits = logins.runtime, False
+    with suppress(QueryError):
+        waits = not runtime.starting and bool(runtime.restapi.query(_WAITS_FOR_WAL, timeout=SECONDS))
+    return awaited_segment(runtime.held_postmaster, SECONDS, waits_for_wal=waits)
+
+
 def _request(logins: Logins, session: Connection, segment: str, position: int, timeline: int) -> Inspection | None:
     """Return the result if the upstream lacks the WAL. Raises QueryError for other errors."""
     try:
@@ -78,7 +90,7 @@ def _request(logins: Logins, session: Connection, segment: str, position: int, t
     except QueryError as error:
         if error.sqlstate != _UNDEFINED_FILE:
             raise
-        if awaited_segment(logins.runtime.held_postmaster, SECONDS) == segment:  # The archive may have answered since.
+        if _awaited_segment(logins) == segment:  # The archive may have answered since.
             return Inspection(streaming_error=str(error), wal_removed=True)
     return None
 
