@@ -27,6 +27,7 @@ from patroni_clone.domain.health import DiskSpace, Probe, ProbeState, Vitals
 from patroni_clone.domain.inspection import DcsServer, Inspection
 from patroni_clone.domain.model import Role
 from patroni_clone.features.backup.report import Archiving, LastBackup, Report
+from patroni_clone.features.setup.plan import UNITS
 from patroni_clone.reports._state.overview import Overview, State
 from patroni_clone.rest.metrics import metrics
 from patroni_clone.rest.status import Facts
@@ -374,14 +375,16 @@ def test_dashboard(served: dict[str, set[str]]) -> None:
 
 def test_no_update_of_a_library_restarts_a_member() -> None:
     """Ubuntu's needrestart would restart all members within an hour at night, so the package excludes the service."""
-    services = ("patroni.service", "patroni@15-main.service", "postfix.service")
+    ours = [f"{unit.name}{instance}.service" for unit in UNITS for instance in ("", "@15-main")]
+    others = ("postfix", "etcd", "pgbouncer", "keepalived", "etcd-patroni-backup", "my-etcd-patroni")
+    services = (*ours, *(f"{name}.service" for name in others))
     program = """
         do shift or defined $nrconf{override_rc} or die "$@ $!";
         my $rules = $nrconf{override_rc};
         for my $name (@ARGV) { print "$name\\n" if grep { $name =~ /$_/ && !$rules->{$_} } keys %$rules }
     """
     done = run("perl", "-e", program, EXTRAS / "needrestart" / "patroni.conf", *services)
-    assert (done.stdout.split(), done.stderr) == (list(services[:2]), "")
+    assert (done.stdout.split(), done.stderr) == (ours, "")
 
 
 # ---------------------------------------------------------------- installation
