@@ -32,7 +32,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run(*CREATE)
 
 
-def job(before: Record | None = None, *, force: bool = False, **postgresql: Any) -> Job:
+def job(before: Record | None = None, *, force: bool = False, programs: Path = PROGRAMS, **postgresql: Any) -> Job:
     """Return the installation of these settings in a cluster that is down, and whose superuser is not the OS user."""
     (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": postgresql}))
     run("continue")
@@ -40,7 +40,7 @@ def job(before: Record | None = None, *, force: bool = False, **postgresql: Any)
     members = tuple(replace(member, host="127.0.0.1", ip="127.0.0.1") for member in bundle.plan.members)
     ports, roles = replace(bundle.plan.ports, rest=free_ports(1)[0]), replace(bundle.plan.roles, superuser="patroni")
     bundle = replace(bundle, plan=replace(bundle.plan, members=members, ports=ports, roles=roles))
-    layout = Layout(os.path.abspath("etc"), os.path.abspath("data"), str(PROGRAMS), "/tmp", USER.pw_name)
+    layout = Layout(os.path.abspath("etc"), os.path.abspath("data"), str(programs), "/tmp", USER.pw_name)
     return Job(bundle, before, Record("db1", "", bundle.plan, layout, tuple(bundle.secrets)), USER, force=force)
 
 
@@ -77,6 +77,20 @@ def test_a_rule_that_prevents_the_start_is_named_without_its_password(capsys: py
     text = capsys.readouterr().out
     assert "rule that begins with 'host shop all all'" in text
     assert "hunter2" not in text
+
+
+@pytest.mark.parametrize(
+    "sample", ["logging_collector = on", "log_error_verbosity = terse", "log_min_messages = panic", "ssl = on"]
+)
+def test_a_bad_rule_is_refused_whatever_the_distributions_sample_sets(sample: str, tmp_path: Path) -> None:
+    (programs := tmp_path / "bin").mkdir()
+    for program in PROGRAMS.iterdir():
+        if program.name != "initdb":
+            (programs / program.name).symlink_to(program)
+    (programs / "initdb").touch(0o755)
+    (programs / "initdb").write_text(f'#!/bin/sh\n{PROGRAMS}/initdb "$@" && echo "{sample}" >>"$2/postgresql.conf"')
+    installation = job(programs=programs, pg_hba=["host shop all all ldap ldapbasedn=dc=example,dc=org"])
+    assert "rule that begins with 'host shop all all'" in refusal(installation)
 
 
 def test_a_problem_that_the_member_already_has_does_not_block_a_change(capsys: pytest.CaptureFixture[str]) -> None:

@@ -32,6 +32,7 @@ from ...config.checks.parameters import TOO_MANY, surplus
 from ...config.finding import MOST_NAMED
 from ...config.schema import Suggestions
 from ...domain.values import parse_bool, parse_int
+from ..server._scratch import scratch_options
 from ..server.commands import Completed
 from ..server.controldata import run_tool
 from ..server.time_limits import DEFAULT_LIMITS, TimeLimits
@@ -68,15 +69,6 @@ _RANGE = re.compile(
     r"^(?P<value>\S+)(?: \S+)? is outside the valid range for parameter \S+ "
     r"\((?P<low>\S+)(?: \S+)? \.\. (?P<high>\S+?)(?: \S+)?\)$"
 )
-# These fix where and how the program reports errors. On its command line they override the checked file.
-_REPORTING = {
-    "log_destination": "stderr",
-    "logging_collector": "off",
-    "log_line_prefix": "",
-    "log_min_messages": "warning",
-    "log_error_verbosity": "default",
-    "lc_messages": "C",
-}
 
 
 SETTINGS_QUERY = (
@@ -497,7 +489,6 @@ class GucCheck:
         text = "".join(f"{name} = {quoted(value)}\n" for name, value in parameters.items())
         try:
             with secret_file(text) as path:
-                reporting = [part for name, value in _REPORTING.items() for part in ("-c", f"{name}={value}")]
                 return _run_program(
                     self._program,
                     self._limits.parameter_check,
@@ -505,7 +496,7 @@ class GucCheck:
                     "-D",
                     data_dir,
                     f"--config-file={path}",
-                    *reporting,
+                    *scratch_options(),
                 )
         except (OSError, UnicodeError) as error:
             return Completed(None, "", str(error))

@@ -10,12 +10,12 @@ from pathlib import Path
 import psutil
 
 from ..server import controldata, processes
+from ..server._scratch import scratch_options
 from ..server.postmaster import Postmaster, wait_until
 
 STARTUP_TITLE = re.compile(r"postgres: (?:.*: )?startup\b")
 _SEGMENT = re.compile(r"\b[0-9A-F]{8}([0-9A-F]{16})$")
 _NO_RULES = "/dev/null"
-_DRY_START = (f"hba_file={_NO_RULES}", "logging_collector=off", "log_destination=stderr", "lc_messages=C")
 _DRY_START_SECONDS = 2.0
 
 
@@ -27,7 +27,7 @@ def fatal_error(argv: Sequence[str], data_dir: str) -> str:
     last_options, saved = Path(data_dir, "postmaster.opts"), None
     with suppress(OSError):
         saved = last_options.read_bytes()
-    options = [word for setting in _DRY_START for word in ("-c", setting)]
+    options = scratch_options({"hba_file": _NO_RULES})
     output = controldata.run_tool([*argv, *options], timeout=_DRY_START_SECONDS).stderr
     with suppress(OSError):  # `pg_ctl restart` would reuse these options.
         if saved is None:

@@ -27,6 +27,7 @@ from ....postgresql.configuration import Configuration, recovery, roles, wal_lim
 from ....postgresql.configuration.conninfo import public_conninfo
 from ....postgresql.lifecycle import promote
 from ....postgresql.server import controldata, postmaster
+from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.commands import child_environment
 from ....postgresql.server.connection import QueryError, run_once
 from ....postgresql.server.runtime import ServerRuntime
@@ -62,9 +63,7 @@ _ISOLATION = {
     "listen_addresses": "",
     "unix_socket_permissions": "0700",
     "ssl": "off",
-    "logging_collector": "off",
-    "log_destination": "stderr",
-    "lc_messages": "C",
+    "log_line_prefix": "%m [%p] ",  # A recovery can take hours, and the operator may read its log.
     "hot_standby": "on",
     "archive_mode": "on",  # The new timeline's files are marked for archiving, and wait for a command.
     "archive_command": "",
@@ -177,7 +176,7 @@ class PrivateServer:
         overrides |= values if major >= 120000 else {}
         overrides |= {**self._parameters, **({} if standby else _WITHOUT_WORKERS)}
         argv = [settings.program("postgres"), "-D", settings.data_dir, f"--config-file={settings.postgresql_conf}"]
-        argv += [*arguments, *(part for name, value in overrides.items() for part in ("-c", f"{name}={value}"))]
+        argv += [*arguments, *scratch_options(overrides)]
         env = child_environment(for_server=True)
         if stranger := postmaster.foreign_pid(settings.data_dir):
             env["PG_GRANDPARENT_PID"] = str(stranger)

@@ -6,6 +6,7 @@ import os
 import platform
 import pwd
 import re
+import shlex
 import shutil
 import subprocess
 import tempfile
@@ -17,6 +18,7 @@ from pathlib import Path
 from ....config import versions
 from ....domain.values import lookup
 from ....postgresql.copies.source_inventory import Login, column, current_settings, in_all_databases, query
+from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.connection import QueryError, failure_of, run_once
 from .. import probes
 from ..bundle import Bundle
@@ -29,6 +31,14 @@ from ..settings import validation
 from . import pgbackrest_file
 
 _LOGIN_SECONDS = 15.0
+_ISOLATED = {
+    "listen_addresses": "",
+    "port": "5432",
+    "shared_buffers": "4MB",
+    "huge_pages": "off",
+    "archive_mode": "off",
+    "fsync": "off",
+}
 _UNDEFINED_FILE = "58P01"
 _LOST = "If the cluster was already promoted, and has lost all its machines, run: patronictl setup apply --new-cluster"
 _LIBRARIES = "SELECT DISTINCT probin FROM pg_proc WHERE probin <> '' AND oid >= 16384"
@@ -128,10 +138,15 @@ def empty_server(programs: Path, user: pwd.struct_passwd) -> Iterator[Login]:
             done = run_as(user, programs / program, "-D", f"{private}/data", *arguments)
             return f"{program} has failed: {' '.join(done.stderr.split())}" if done.returncode else ""
 
-        options = f"-c listen_addresses= -k {private} -p 5432 -c shared_buffers=4MB -c fsync=off"
+        def start() -> str:
+            with machine.as_user(user):  # This goes into a file, because `trial` restarts the server with TLS.
+                Path(private, "data", "postgresql.auto.conf").write_text("ssl = off\n", encoding="ascii")
+            options = scratch_options({**_ISOLATED, "unix_socket_directories": private})
+            return run("pg_ctl", "start", "-l", f"{private}/log", "-o", shlex.join(options))
+
         try:
-            failure = run("initdb", "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8")
-            if failure := failure or run("pg_ctl", "start", "-l", f"{private}/log", "-o", options):
+            failure = run("initdb", "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8") or start()
+            if failure:
                 raise SetupError(f"A temporary server in {private} is needed to check this machine, but {failure}")
             yield {"host": private, "port": 5432, "user": "postgres", "dbname": "postgres"}
         finally:

@@ -22,6 +22,7 @@ from ....domain.upgrading import Examination, Finding, Level
 from ....domain.values import format_major, format_version, mapping_at
 from ....postgresql.configuration.pgpass import secret_environment
 from ....postgresql.server import postmaster
+from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.commands import Commands
 from ....postgresql.server.connection import QueryError, failure_of, run_once
 from ....postgresql.server.runtime import ServerRuntime
@@ -472,7 +473,7 @@ class Checker:
                 *("--old-bindir", settings.bin_dir or os.path.dirname(shutil.which("postgres") or "")),
                 *("--new-bindir", self._target.bin_dir, "--old-datadir", old),
                 *("--new-datadir", server.data_dir, "--username", user, "--old-port", str(port)),
-                *("--new-options", " ".join(f"-c {shlex.quote(f'{name}={value}')}" for name, value in needed.items())),
+                *("--new-options", shlex.join(scratch_options(needed))),
             ]
             with secret_environment({"password": settings.superuser.password}) as env:
                 done = self._commands.run(argv, env=env, timeout=PG_UPGRADE_SECONDS, cwd=where, c_locale=True)

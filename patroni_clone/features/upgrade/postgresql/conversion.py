@@ -30,6 +30,7 @@ from ....postgresql.directory import directories, note_names
 from ....postgresql.directory.kept_copies import move_kept_copies
 from ....postgresql.directory.protection import ProtectedError
 from ....postgresql.directory.sidecar_notes import Note, noted_place, stamp
+from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.commands import Commands, Completed, child_environment, kill_tree
 from ....postgresql.server.controldata import major_version
 from ....postgresql.server.durable import make_durable
@@ -168,22 +169,21 @@ class Conversion(Struct, frozen=True):
         parameters for the new server.
         """
         hba, conf = os.path.join(self.work_dir, "pg_hba.conf"), os.path.join(self.work_dir, "postgresql.conf")
-        rules = shlex.quote(f"hba_file={hba}")
         with open(hba, "w", encoding="utf-8") as file:
             file.write(_TRUST)
         with open(conf, "w", encoding="utf-8") as file:
             given = {**settings, **_quiet(target.major)}
             file.writelines(f"{name} = {quoted(value)}\n" for name, value in given.items())
-        config_file = shlex.quote(f"config_file={old['config_file']}")
         locks = 100 * int(settings.get("max_locks_per_transaction", 64)) // int(old.get("locks") or 64)
         others = _for_old_server(major_version(self.data_dir), locks)
+        old_options = scratch_options({"config_file": old["config_file"], "hba_file": hba, **others})
         with tempfile.TemporaryDirectory(prefix="pg-") as sockets:  # the path of a socket must be short
             argv = [
                 *(target.program("pg_upgrade"), "--link", "--jobs", str(os.cpu_count() or 1), "--username", user),
                 *("--old-bindir", old["bin_dir"], "--new-bindir", target.bin_dir, "--socketdir", sockets),
                 *("--old-datadir", self.data_dir, "--new-datadir", self.new_dir),
-                *("--old-options", " ".join(f"-c {option}" for option in (config_file, rules, *others))),
-                *("--new-options", f"-c {shlex.quote(f'config_file={conf}')} -c {rules}"),
+                *("--old-options", shlex.join(old_options)),
+                *("--new-options", shlex.join(scratch_options({"config_file": conf, "hba_file": hba}))),
                 *(["--no-sync"] if target.major >= 150000 else []),  # `completed` syncs faster
             ]
             done = self._supervise(argv, commands)
@@ -366,7 +366,7 @@ def _quiet(major: int) -> dict[str, str]:
     return {"max_worker_processes": "0", **({"event_triggers": "off"} if major >= 170000 else {})}
 
 
-def _for_old_server(major: int, connections: int) -> list[str]:
+def _for_old_server(major: int, connections: int) -> dict[str, str]:
     """Return the old server's parameters while pg_upgrade reads its catalogs.
 
     pg_dump locks all tables at once, so the lock table must be large. It is enlarged through unused autovacuum slots
@@ -374,7 +374,7 @@ def _for_old_server(major: int, connections: int) -> list[str]:
     this server wrote, and would stop at a higher value of such a parameter.
     """
     slots = "autovacuum_worker_slots" if major >= 180000 else "autovacuum_max_workers"
-    found = {
+    return {
         **_quiet(major),
         slots: str(min(connections + 10, 200_000)),
         "shared_buffers": "128MB",  # otherwise the lock table may not fit into the machine's huge pages
@@ -384,7 +384,6 @@ def _for_old_server(major: int, connections: int) -> list[str]:
         "wal_keep_size" if major >= 130000 else "wal_keep_segments": str(_ALL),
         **({"wal_recycle": "off"} if major >= 120000 else {}),  # it would write into segments that are kept
     }
-    return [f"{name}={value}" for name, value in found.items()]
 
 
 def _is_empty(directory: str) -> bool:

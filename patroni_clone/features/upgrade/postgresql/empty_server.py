@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ....postgresql.configuration.guc import quoted
+from ....postgresql.server._scratch import REPORTING
 from ....postgresql.server.commands import Completed
 from ....postgresql.server.connection import QueryError, run_once
 from ....postgresql.server.orphans import marker_environment
@@ -75,6 +76,7 @@ class EmptyServer(ScratchServer):
         `include` names a file that is read before them. Raises EmptyServerError.
         """
         fixed = {
+            **REPORTING,  # PostgreSQL refuses a bad value in the file even if an option overrides it.
             "data_directory": self.data_dir,
             "hba_file": os.path.join(self.data_dir, "pg_hba.conf"),
             "ident_file": os.path.join(self.data_dir, "pg_ident.conf"),
@@ -85,16 +87,11 @@ class EmptyServer(ScratchServer):
             "huge_pages": "off",
             "ssl": "off",
             "archive_mode": "off",
-            "logging_collector": "off",
-            "log_destination": "stderr",
             "external_pid_file": "",
             "fsync": "off",
             "synchronous_standby_names": "",
             "min_wal_size": "2GB",  # at least twice the largest segment size
             "max_wal_size": "2GB",
-            "log_min_messages": "warning",
-            "lc_messages": "C",
-            "log_line_prefix": "",
             "default_transaction_read_only": "off",
             "statement_timeout": "0",
         }

@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import psutil
 
+from ....postgresql.server._scratch import scratch_options
 from ....postgresql.server.commands import child_environment, kill_tree
 from ....postgresql.server.orphans import marker_environment, stop_orphans
 from ....postgresql.server.postmaster import await_ends, read_pid_file
@@ -74,7 +75,7 @@ class ScratchServer:
         try:
             with open(log, "wb") as output:
                 self._server = subprocess.Popen(
-                    argv,
+                    [*argv, *scratch_options()],
                     env=child_environment(marker_environment(self._directory), for_server=True, c_locale=True),
                     stdin=subprocess.DEVNULL,
                     stdout=output,

@@ -38,11 +38,6 @@ _ISOLATED = {
     "max_worker_processes": "0",  # a subscription or a scheduler would act on other systems
     "external_pid_file": "",
     "fsync": "off",
-    "logging_collector": "off",
-    "log_destination": "stderr",
-    "log_line_prefix": "",
-    "log_min_messages": "warning",
-    "lc_messages": "C",
 }
 _SMALL = {"shared_buffers": "16MB", "huge_pages": "off"}
 
