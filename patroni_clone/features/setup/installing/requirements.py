@@ -31,14 +31,9 @@ from ..settings import validation
 from . import pgbackrest_file
 
 _LOGIN_SECONDS = 15.0
-_ISOLATED = {
-    "listen_addresses": "",
-    "port": "5432",
-    "shared_buffers": "4MB",
-    "huge_pages": "off",
-    "archive_mode": "off",
-    "fsync": "off",
-}
+_ISOLATED = {"listen_addresses": "", "port": "5432", "shared_buffers": "4MB", "fsync": "off"}
+_AFTER_SAMPLE = b"\nssl = off\narchive_mode = off\nhuge_pages = off\n"
+"""These override the distribution's sample. Unlike options, they can be changed for a restart."""
 _UNDEFINED_FILE = "58P01"
 _LOST = "If the cluster was already promoted, and has lost all its machines, run: patronictl setup apply --new-cluster"
 _LIBRARIES = "SELECT DISTINCT probin FROM pg_proc WHERE probin <> '' AND oid >= 16384"
@@ -139,8 +134,8 @@ def empty_server(programs: Path, user: pwd.struct_passwd) -> Iterator[Login]:
             return f"{program} has failed: {' '.join(done.stderr.split())}" if done.returncode else ""
 
         def start() -> str:
-            with machine.as_user(user):  # This goes into a file, because `trial` restarts the server with TLS.
-                Path(private, "data", "postgresql.auto.conf").write_text("ssl = off\n", encoding="ascii")
+            with machine.as_user(user), open(f"{private}/data/postgresql.conf", "ab") as file:
+                file.write(_AFTER_SAMPLE)
             options = scratch_options({**_ISOLATED, "unix_socket_directories": private})
             return run("pg_ctl", "start", "-l", f"{private}/log", "-o", shlex.join(options))
 
