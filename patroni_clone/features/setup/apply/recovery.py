@@ -44,7 +44,7 @@ def recover(
     pending = plan.dcs == "raft" and plan.recoveries != record.plan.recoveries
     passwords: dict[SecretName, str] = {"raft": new_password()} if pending else {}
     plan = plan.of_existing_cluster()
-    if not publish(directory, stored, plan, days, dry_run=dry_run, passwords=passwords, quiet=not dry_run):
+    if not publish(directory, stored, plan, days, dry_run=dry_run, passwords=passwords, quiet=not dry_run, lost=True):
         return
     own = bundle.read(str(directory / f"{member.name}.bundle"))
     run_install = partial(

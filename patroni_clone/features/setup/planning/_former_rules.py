@@ -17,10 +17,11 @@ from ..settings import merging, validation
 MOVE_HEADER = "# Carried over from the source by patronictl setup. After an edit, run: patronictl setup apply\n"
 
 
-def revise_settings(directory: Path, stored: Plan, plan: Plan) -> str | None:
+def revise_settings(directory: Path, stored: Plan, plan: Plan, *, lost: bool) -> str | None:
     """Return the text of settings.yml without such rules, or None to keep it, and print the rules.
 
-    Only a file that a move has written is changed. The operator's own file gets a warning."""
+    Only a file that a move has written is changed, and only for a `lost` machine, because any other may still run an
+    application. The remaining rules get a warning."""
     text = validation.read(directory, plan)
     data = validation.parse(text).data
     rules = lookup(data, "postgresql.pg_hba")
@@ -33,7 +34,7 @@ def revise_settings(directory: Path, stored: Plan, plan: Plan) -> str | None:
     entries = [["-", *fields(rule)] for rule in stale]
     revised = "".join(line for line in text.splitlines(keepends=True) if fields(line) not in entries)
     with suppress(SetupError):  # The operator may have changed the layout of the list.
-        if MOVE_HEADER in text and validation.parse(revised).data == merging.without_empty(wanted):
+        if lost and MOVE_HEADER in text and validation.parse(revised).data == merging.without_empty(wanted):
             _output.say(f"These rules for a former member are removed from {validation.FILE}:{listed}")
             return revised
     _output.say(

@@ -361,11 +361,13 @@ def publish(
     repository_secrets: Mapping[SecretName, str] | None = None,
     settings: str | None = None,
     pass_on: bool = True,
+    lost: bool = False,
 ) -> bool:
     """Bring the directory in line with the plan. Return False in a dry run.
 
     `given` has secrets for a new directory, `passwords` replace existing ones, and `trusted` has the previous CAs.
-    `settings` replaces the text of the operator's settings. `pass_on` updates the other site's directory too."""
+    `settings` replaces the text of the operator's settings. `pass_on` updates the other site's directory too.
+    `lost` means that the machines that leave the cluster stay switched off."""
     check(plan)
     if stored is not None and stored.dcs != plan.dcs and (stored.ca_step or stored.raft_step):
         raise SetupError(
@@ -375,7 +377,7 @@ def publish(
     if stored is not None and not quiet:
         hba.show_planned(stored, plan)
     if stored is not None and settings is None:
-        settings = _former_rules.revise_settings(directory, stored, plan)
+        settings = _former_rules.revise_settings(directory, stored, plan, lost=lost)
     changes = Changes()
     changes.directory(directory, 0o700, adopt=stored is None)
     for name in ("members", "secrets"):  # These come first, because `_is_unfinished` looks for them.
@@ -414,7 +416,7 @@ def publish(
     if not (dry_run or quiet):
         _steps.report_written(directory, stored, plan, changed=bool(changes))
     if pass_on and not dry_run and (stored is not None or not plan.pending_follow):
-        _update_other_site(directory, plan)
+        _update_other_site(directory, plan, lost=lost)
     if dry_run and not quiet:
         _output.say("This was a dry run. Nothing was written.")
     return not dry_run
@@ -437,7 +439,7 @@ def _as_successor(stored: Plan, plan: Plan) -> Plan:
     return revisions.as_successor(stored, replace(plan, former_voters=former, former_members=left))
 
 
-def _update_other_site(directory: Path, plan: Plan) -> None:
+def _update_other_site(directory: Path, plan: Plan, *, lost: bool) -> None:
     """Write new bundles for the other site if it needs them. A failure is only reported, because it may be lost."""
     if plan.other_site is None:
         return
@@ -448,7 +450,7 @@ def _update_other_site(directory: Path, plan: Plan) -> None:
             raise SetupError(f"{path} is not its setup directory")
         other, passwords = link.updated(stored, path, plan, directory)
         if other != stored:
-            publish(path, stored, other, DEFAULT_DAYS, dry_run=False, passwords=passwords, pass_on=False)
+            publish(path, stored, other, DEFAULT_DAYS, dry_run=False, passwords=passwords, pass_on=False, lost=lost)
             link.show_pending(plan, other, path, passwords=bool(passwords))
     except SetupError as error:
         link.show_not_updated(directory, plan.other_site, error.message)

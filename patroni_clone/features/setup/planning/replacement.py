@@ -24,7 +24,7 @@ def replace_member(directory: Path, given: str, *, days: int, dry_run: bool) -> 
     new = parse_member(given) if "=" in given else lost
     plan = replace(stored, witness=replace(new, founder=False)) if stored.is_witness(lost) else stored
     plan = plan.with_members(new if member == lost else member for member in stored.members).of_existing_cluster()
-    if not publish(directory, stored, plan, days, dry_run=dry_run):
+    if not publish(directory, stored, plan, days, dry_run=dry_run, lost=True):
         return
     _output.add_step("prepare", f"Keep the former machine of {name} switched off.")
     show_next_steps(directory, plan, last=name)
