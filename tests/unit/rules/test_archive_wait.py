@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from patroni_clone.domain.cluster import FlushedWal, Member, Status, SyncState
+from patroni_clone.domain.cluster import FlushedWal, Member, RawKey, Status, SyncState, parse_status
+from patroni_clone.domain.model import LocalCommitter
 from patroni_clone.reports._state.overview import Overview
 from patroni_clone.rules.leading import enforce_primary
+from patroni_clone.rules.protected_commits import flushed_wal
 from patroni_clone.rules.replication.sync_memory import SyncMemory
 from patroni_clone.rules.steps import Begin
 from tests.support.evidence import DETACHED, inspected, seen, view
@@ -17,6 +19,7 @@ from tests.support.overview import troubleshooting_section
 from tests.support.rules import (
     ME,
     POSITION,
+    PRIMARY,
     STANDBY,
     SYSTEM_ID,
     answered,
@@ -61,6 +64,14 @@ def test_a_standby_that_was_elected_by_sync_needs_no_archive(mode: object) -> No
 )
 def test_any_other_promotion_waits_for_the_archive(situation: dict[str, Any]) -> None:
     assert needs_archive(**situation)
+
+
+@pytest.mark.parametrize("committers", [(), (LocalCommitter("server", "", ""),)])
+def test_local_commits_are_known_without_the_member_key(committers: tuple[LocalCommitter, ...]) -> None:
+    """A standby no longer has the primary's key if its daemon has restarted, or its promotion was postponed."""
+    primary = observation(replace(PRIMARY, local_committers=committers), cluster(), {"synchronous_mode": True})
+    stored, _ = parse_status(RawKey(Status(POSITION, flushed=flushed_wal(primary)).encode(), 1))
+    assert needs_archive(flushed=stored.flushed) is bool(committers)
 
 
 def report(role: str = "promoted", seconds: int = 12, **config: Any) -> Overview:
