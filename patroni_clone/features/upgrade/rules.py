@@ -275,10 +275,20 @@ def _upgrade_in_turn(obs: Observation, upgrade: Upgrade) -> Decision:
             names = ", ".join(m.name for m in busy)
             # The turns of the waiting members begin only after that.
             return done(f"waiting until {names} has {to}", memory.progress_seen(seen, moved, obs.now))
-    before = [m.name for m in _other_standbys(obs) if m.upgrade == WAITING and _ranks_before(obs, upgrade, m)]
+    before = [m.name for m in _other_standbys(obs) if _is_awaited(obs, upgrade, m)]
     if before and obs.now < since + TURN_SECONDS * len(before):
         return done(f"waiting for {', '.join(before)} to upgrade to {to} first")
     return done(f"upgrading to {to} from {leader.name}", Begin(f"upgrade to {to}", UpgradeReplica(upstream_of(leader))))
+
+
+def _is_awaited(obs: Observation, upgrade: Upgrade, member: Member) -> bool:
+    """Return True if this member leaves the turn to another standby, which has not begun yet.
+
+    A member that copies its data also waits for one that may not have noticed the upgrade. Otherwise that standby
+    would wait for the whole copy, and so would synchronous commits."""
+    unaware = member.upgrade is None and member.replication_state != "streaming" and not member.tags.nostream
+    waiting = member.upgrade == WAITING or (unaware and upgrade.holders == (obs.name,))
+    return waiting and _ranks_before(obs, upgrade, member)
 
 
 def _being_upgraded(obs: Observation) -> list[Member]:

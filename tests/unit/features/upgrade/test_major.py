@@ -108,6 +108,8 @@ def test_the_plan_names_the_cost_and_the_remedy_if_no_copy_fits(strict: bool) ->
         ("bc", "b", "auto", "copy"),
         ("bc", "a", "auto", "replica"),
         ("bc", "abc", "replica", "replica"),
+        ("bc", "abc", "none", "none"),
+        ("bc", "abc", "clone", "none"),
         ("b", "ab", "auto", "none"),
         ("bx", "x", "auto", "copy"),
         ("bx", "b", "auto", "replica"),

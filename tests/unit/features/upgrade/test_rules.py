@@ -87,6 +87,23 @@ def test_replicas_take_turns_and_those_that_may_be_promoted_go_first() -> None:
     assert steps(replace(obs, cluster=replace(obs.cluster, members=(last, *others[1:])))) == [Begin]
 
 
+@pytest.mark.parametrize(
+    ("other", "seconds", "begins"),
+    [
+        ({}, 1, False),
+        ({}, 61, True),
+        ({"replication_state": "streaming"}, 1, True),
+        ({"upgrade": data_version.FAILED}, 1, True),
+        ({"tags": {"nostream": True}}, 1, True),
+    ],
+)
+def test_the_copy_waits_for_a_standby_that_has_not_noticed_the_upgrade(other: Any, seconds: int, begins: bool) -> None:
+    obs = seen("follow", STANDBY, "n2", {"holders": ("n1",)})
+    view = replace(obs.cluster, members=(member("n1"), member("n2", role="primary"), member("n3", **other)))
+    memory = memory_with(obs.memory, outdated_since=obs.now - seconds)
+    assert (steps(replace(obs, cluster=view, memory=memory)) == [Begin]) is begins
+
+
 def test_a_replica_at_work_keeps_the_others_waiting_as_long_as_it_gets_on() -> None:
     """A full clone takes hours. With a minute for each, all standbys would be down at the same time."""
 
