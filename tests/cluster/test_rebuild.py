@@ -163,6 +163,37 @@ def test_two_standbys_wait_for_the_end_of_a_pause_and_for_each_other() -> None:
         assert max(clones) == 1
 
 
+def test_a_cascading_standby_is_rebuilt() -> None:
+    """The password file of its WAL receiver has no line for the primary."""
+    with members(3, plain=True) as (cluster, leader):
+        standby, upstream = cluster.replicas()
+        standby.config["tags"] = {"replicatefrom": upstream.name}
+        configure(cluster, standby)
+        cluster.until_value(upstream, "SELECT count(*) FROM pg_stat_replication", 1)
+        cluster.stop_daemon(standby)
+        stay_away(cluster, leader, upstream)
+        cluster.until_value(upstream, ROWS, 2)
+        standby.start()
+        cluster.until_logged(standby, "WARNING", "WAL", "segment")
+        assert "may still have" not in standby.log_text()
+        cluster.until_value(standby, ROWS, 2)
+
+
+def test_a_diverged_member_keeps_the_rows_that_only_it_has() -> None:
+    with members(2, plain=True, postgresql=SECTION | {"use_pg_rewind": False}) as (cluster, former):
+        [leader] = cluster.replicas()
+        cluster.stop_daemon(leader)
+        cluster.sql(former, "INSERT INTO t VALUES (7), (8)")
+        former.kill()
+        cluster.expire_lock()
+        leader.start()
+        remove_wal(cluster, cluster.leader(other_than=former))
+        remove_wal(cluster, leader)
+        former.start()
+        cluster.until_logged(former, "not rebuilt, because", "diverged", seconds=60)
+        cluster.until_value(former, "SELECT max(n) FROM t", 8)
+
+
 def test_a_delay_and_an_unknown_restore_command_prevent_it() -> None:
     with members(2) as (cluster, leader):
         [standby] = cluster.replicas()

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ...domain.inspection import Inspection
 from ...domain.model import Upstream
 from ...domain.values import format_lsn
-from ...postgresql.configuration.conninfo import parse_conninfo
+from ...postgresql.configuration.conninfo import parse_conninfo, primary_conninfo
 from ...postgresql.configuration.recovery import in_files
 from ...postgresql.lifecycle.obstacles import awaited_segment
 from ...postgresql.server.connection import Connection, QueryError
@@ -52,8 +52,8 @@ def _probe(logins: Logins, receive_lsn: int, source: Upstream | None) -> tuple[I
     segment = _awaited_segment(logins) if conn else ""
     if not (conn and segment):
         return Inspection(), None
-    if source is not None:
-        conn = {**conn, **source.conn_kwargs}
+    if source is not None:  # The password file of the WAL receiver covers only its own upstream.
+        conn = primary_conninfo(settings, source, logins.runtime.known_major, standby_leader=False)
     control = read_control_data(settings)
     if not control.segment_size:
         return Inspection(), None
