@@ -23,8 +23,8 @@ class Disposal(Struct, frozen=True):
     shared_wal: tuple[tuple[int, int], ...] = ()
     """The timelines that the primary has too, each with the position up to which it has them."""
     superseded_at: tuple[int, int] | None = None
-    """If this timeline and position are set, it is kept only until the member streams from a primary that has passed
-    them. Such an interim copy is always required, and does not count against the number of kept directories."""
+    """If this timeline and position are set, it is an interim copy until the member follows a primary that has passed
+    them, and expendable afterwards. An interim copy is always required, and is not limited by a count."""
 
 
 PROTECTED = Disposal()

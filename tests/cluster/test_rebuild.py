@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -67,6 +68,11 @@ def kept(member: Member) -> list[str]:
     return kept_directories(str(member.data_dir))
 
 
+def until_expendable(cluster: TestCluster, member: Member) -> None:
+    label = Path(*kept(member), "why-kept.json")
+    cluster.wait(lambda: json.loads(label.read_text())["expendable"], 60, "the release of the old data")
+
+
 def fail_during_rebuild(cluster: TestCluster, leader: Member, standby: Member) -> None:
     configure(cluster, standby, basebackup={"max-rate": "100k", "checkpoint": "fast"})
     stay_away(cluster, leader, standby)
@@ -77,7 +83,7 @@ def fail_during_rebuild(cluster: TestCluster, leader: Member, standby: Member) -
 
 
 @pytest.mark.ci("rebuild")
-def test_the_only_standby_keeps_its_data_until_the_clone_streams() -> None:
+def test_the_only_standby_protects_its_data_until_the_clone_streams() -> None:
     with members(2, plain=True) as (cluster, leader):
         [standby] = cluster.replicas()
         fail_during_rebuild(cluster, leader, standby)
@@ -85,8 +91,24 @@ def test_the_only_standby_keeps_its_data_until_the_clone_streams() -> None:
         assert Path(old, "global", "pg_control").exists()
         leader.start()
         cluster.until_value(standby, ROWS, 2)
-        cluster.wait(lambda: not kept(standby), 60, "the deletion of the old data")
+        until_expendable(cluster, standby)
         assert SETTING in cluster.ctl("events")
+
+
+def test_a_clone_that_has_been_promoted_releases_its_old_data() -> None:
+    with members(2, plain=True) as (cluster, leader):
+        [standby] = cluster.replicas()
+        configure(cluster, standby, basebackup={"max-rate": "8M", "checkpoint": "fast"})
+        stay_away(cluster, leader, standby)
+        cluster.until_logged(standby, "The old data directory is kept")
+        label = Path(*kept(standby), "why-kept.json")
+        hidden = label.rename(cluster.where / "label")  # The standby must not release the data before its promotion.
+        cluster.until_value(standby, ROWS, 2)
+        cluster.settle()
+        cluster.stop_daemon(leader)
+        assert cluster.leader(other_than=leader) is standby
+        hidden.rename(label)
+        until_expendable(cluster, standby)
 
 
 def test_the_kept_data_can_be_promoted_if_the_primary_never_returns() -> None:
@@ -132,7 +154,7 @@ def test_a_rewound_primary_is_rebuilt_but_only_once_a_day(long_absence: bool) ->
             remove_wal(cluster, leader)
         cluster.until_logged(former, BEGINS)
         cluster.until_value(former, ROWS, 3)
-        cluster.wait(lambda: not kept(former), 60, "the deletion of the old data")
+        until_expendable(cluster, former)
 
         stay_away(cluster, leader, former)
         until_state(cluster, "degraded", f"less than a day ago.*reinit batman {former.name}", via=leader)

@@ -70,8 +70,8 @@ class Rebuilds:
             self._claim = None
         elif not (self._runtime.settings.remove_on_missing_wal and _rules.is_detached(obs)):
             self._claim, self._obstacle = None, ""
-            if obs.server.running and obs.server.receiving and self._keeps_old_data():
-                self._start_if_due(partial(self._delete_old_data, state, upstream_of(leader)))
+            if obs.server.running and (obs.server.receiving or obs.owner) and self._keeps_old_data():
+                self._start_if_due(partial(self._release_old_data, state, upstream_of(leader)))
         elif claim is None:
             self._start_if_due(partial(self._examine, state, obs, upstream_of(leader)))
         elif _rules.obstacle(obs) or leader.name != claim.primary.name or time.monotonic() > claim.until:
@@ -127,6 +127,6 @@ class Rebuilds:
     def _keeps_old_data(self) -> bool:
         return any(kept.reason == KEPT_REASON for kept in self._runtime.inventory.kept)
 
-    def _delete_old_data(self, state: LoopState, primary: Upstream) -> None:
+    def _release_old_data(self, state: LoopState, primary: Upstream) -> None:
         if remote := state.parts.server.remote_position(primary):
-            Keeper(self._runtime.settings, inventory=self._runtime.inventory).delete_superseded(remote)
+            Keeper(self._runtime.settings, inventory=self._runtime.inventory).release_superseded(remote)

@@ -188,8 +188,7 @@ class Keeper:
         space = CloneSpace(path, needed)
         problem = f"an operator ran {_DISCARD}" if disposal.discard else self._keep(keep, space, disposal)
         if not problem:
-            end = "It is deleted when the clone streams" if disposal.superseded_at else f"{_SETTING} sets for how long"
-            logger.warning("The old data directory is kept because %s. %s", keep, end)
+            logger.warning("The old data directory is kept because %s. %s sets for how long", keep, _SETTING)
             return True
         if self._must_keep(disposal):
             logger.error("%s", self._refusal_message(keep, problem, disposal))
@@ -354,12 +353,15 @@ class Keeper:
         if read_head(self._data_dir).system_identifier:
             self._prune()
 
-    def delete_superseded(self, primary: RemotePosition) -> None:
-        """Delete the interim copies whose WAL is in the history of the primary from which this member streams."""
+    def release_superseded(self, primary: RemotePosition) -> None:
+        """Make the interim copies expendable whose position is in the history of this member's primary.
+
+        They are not deleted, because a position does not show that the primary was reset or returned to a snapshot."""
         for path, (timeline, position) in self._interim().items():
             reached = primary.position if timeline == primary.timeline else primary.switchpoint(timeline) or 0
             if reached >= position and read_head(path).system_identifier == primary.system_identifier:
-                self._delete(path, "The clone that has replaced it is streaming.")
+                write_label(path, "its WAL was too old to be compared with the primary's", expendable=True)
+        self.prune()
 
     def _interim(self) -> dict[str, tuple[int, int]]:
         return {path: at for path in kept_directories(self._data_dir) if (at := _read_label(path).superseded_at)}

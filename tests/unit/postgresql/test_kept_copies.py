@@ -251,7 +251,8 @@ def test_an_interim_copy_is_required_whatever_the_settings(disk: Disk, section: 
         (RemotePosition(2, False, system_identifier="another", position=5000), False),
     ],
 )
-def test_an_interim_copy_goes_once_the_primary_has_its_wal(disk: Disk, primary: RemotePosition, superseded) -> None:
+def test_an_interim_copy_is_expendable_once_the_primary_has_passed_it(disk: Disk, primary, superseded) -> None:
     protected, interim = disk.keep(PROTECTED), disk.keep(INTERIM)
-    disk.keeper().delete_superseded(primary)
-    assert (protected.exists(), interim.exists()) == (True, not superseded)
+    disk.keeper().release_superseded(primary)
+    expendable = {Path(each.path): each.expendable for each in disk.keeper().listing()}
+    assert expendable == {protected: False, interim: superseded}
