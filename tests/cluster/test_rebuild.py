@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +18,7 @@ from tests.support.backup import backed_up_cluster
 from tests.support.cluster import TestCluster, running_cluster
 from tests.support.overview import until_state
 from tests.support.own_disks import cluster_on_own_disks
+from tests.support.postgres import bin_dir
 
 SETTING, BEGINS = "remove_data_directory_on_missing_wal", "Reinitializing this standby"
 SECTION = {SETTING: True, "use_pg_rewind": True, "pg_ctl_timeout": 5, "parameters": {"wal_keep_size": "16MB"}}
@@ -214,6 +216,28 @@ def test_a_diverged_member_keeps_the_rows_that_only_it_has() -> None:
         former.start()
         cluster.until_logged(former, "not rebuilt, because", "diverged", seconds=60)
         cluster.until_value(former, "SELECT max(n) FROM t", 8)
+
+
+def test_a_standby_keeps_the_commits_that_pg_resetwal_has_discarded_on_the_primary() -> None:
+    with members(2, plain=True, postgresql=SECTION | {"use_slots": False}) as (cluster, leader):
+        [standby] = cluster.replicas()
+        cluster.pause()
+        cluster.sql(leader, "CHECKPOINT")
+        cluster.sql(leader, "CREATE TABLE lost AS SELECT 1 AS n")
+        cluster.until_value(standby, "TABLE lost", 1)
+        for program, *arguments in (("pg_ctl", "stop", "-mi"), ("pg_resetwal", "-f"), ("pg_ctl", "start")):
+            command = [f"{bin_dir()}/{program}", "-D", str(leader.data_dir), *arguments]
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=120)
+        assert cluster.value(leader, "SELECT to_regclass('lost') IS NULL")
+        cluster.until_logged(standby, "not rebuilt, because the cluster is paused")
+        remove_wal(cluster, leader)
+        cluster.resume()
+        cluster.wait(lambda: any(text in standby.log_text() for text in (BEGINS, "pg_resetwal")), 120, "the decision")
+        assert BEGINS not in standby.log_text()
+        until_state(cluster, "degraded", f"pg_resetwal.*reinit batman {standby.name}", via=leader)
+        assert cluster.value(standby, "TABLE lost") == 1
+        cluster.ctl("reinit", "batman", standby.name, "--force", member=leader)
+        cluster.until_value(standby, ROWS, 2)
 
 
 def test_a_delay_and_an_unknown_restore_command_prevent_it() -> None:

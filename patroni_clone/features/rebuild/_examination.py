@@ -11,10 +11,11 @@ from ...loop import replaced_data
 from ...loop.state import LoopState
 from ...postgresql.configuration.parameters import value_after_restart
 from ...postgresql.configuration.recovery import in_files
+from ...postgresql.server.connection import QueryError
 from ...postgresql.server.runtime import ServerRuntime
 from ...reports import Logins, Segment, removed_segment
 from ...rules.model import Observation
-from . import _daily_limit, _rules
+from . import _daily_limit, _rules, _wal_reset
 
 KEPT_REASON = "no other standby was streaming when its rebuild began"
 
@@ -30,13 +31,15 @@ class Examination:
     def __init__(self, runtime: ServerRuntime, archive_doubt: ArchiveDoubt) -> None:
         self._runtime, self._archive_doubt = runtime, archive_doubt
         self._logins = Logins(runtime, tuple)
+        self._lost_in_reset: Segment | None = None
 
     def run(self, state: LoopState, obs: Observation, primary: Upstream) -> Segment | None:
         """Return the segment whose loss justifies a rebuild, or None if no WAL is missing. Raises Postponed."""
         segment = removed_segment(self._logins, obs.server.receive_lsn)
         if segment is None:
             return None
-        if obstacle := _rules.obstacle(obs) or self._local_obstacle(segment):
+        reset = self._check_for_reset(primary, segment)  # The evidence may be recycled before a pause ends.
+        if obstacle := _rules.obstacle(obs) or self._local_obstacle(segment) or reset:
             raise Postponed(obstacle)
         # The upstream may be another standby. Besides, the server may have got the segment meanwhile.
         if removed_segment(self._logins, obs.server.receive_lsn, primary) != segment:
@@ -45,6 +48,16 @@ class Examination:
         if refusal := state.parts.server.refusal_to_clear(keep, primary, disposal):
             raise Postponed(refusal if keep else f"its data cannot be replaced: {refusal}")
         return segment
+
+    def _check_for_reset(self, primary: Upstream, segment: Segment) -> str:
+        """Return an obstacle if pg_resetwal may have discarded the segment, and remember a confirmed reset."""
+        try:
+            if segment != self._lost_in_reset and not _wal_reset.was_reset(self._logins, primary):
+                return ""
+        except QueryError as error:
+            return f"the primary's WAL cannot be read with the rewind credentials: {error}"
+        self._lost_in_reset = segment
+        return "pg_resetwal was run on the primary, which may therefore lack commits that this standby has"
 
     def _local_obstacle(self, segment: Segment) -> str:
         if parse_int(self._recovery_setting("recovery_min_apply_delay") or "0", "ms") != 0:

@@ -1,0 +1,33 @@
+"""Recognizes a primary whose WAL was discarded by pg_resetwal.
+
+Such a primary keeps its timeline and skips to a later position. A standby therefore seems to be behind, although it may
+have the only copy of the last commits, and the only consistent data."""
+
+from __future__ import annotations
+
+import os
+import struct
+
+from ...domain.model import Upstream
+from ...postgresql.copies.source_sessions import address
+from ...reports import Logins
+
+_SECONDS = 5.0
+_HEADERS = struct.Struct("=16xI20xI4xQ")
+"""`xlp_rem_len` of a segment's first page, and `xl_tot_len` and `xl_prev` of its first record."""
+_OLDEST_SEGMENT = """
+SELECT pg_catalog.pg_read_binary_file(%s || '/' || name, 0, %s, false)
+FROM (SELECT name FROM pg_catalog.pg_ls_dir(%s, false, false) AS name WHERE name ~ '^[0-9A-F]{24}$'
+      ORDER BY pg_catalog.substr(name, 9) COLLATE "C" LIMIT 1) AS oldest
+"""
+
+
+def was_reset(logins: Logins, primary: Upstream) -> bool:
+    """Return True if the primary's oldest WAL record has no predecessor. Raises QueryError."""
+    settings = logins.runtime.settings
+    conn = {**address(primary, settings.rewind_login(logins.runtime.major)), "dbname": settings.database}
+    directory = os.path.basename(settings.wal_dir)
+    with logins.session(conn) as session:
+        [[content]] = session.query(_OLDEST_SEGMENT, [directory, _HEADERS.size, directory], timeout=_SECONDS)
+    continued, length, previous = _HEADERS.unpack(bytes(content).ljust(_HEADERS.size, b"\0"))
+    return bool(length) and not (continued or previous)
