@@ -241,6 +241,11 @@ def _standby(
     cluster: Cluster, leader: Member, member: Member, delay: int, status: MemberStatus
 ) -> Iterator[CheckResult]:
     name = member.name
+    state = member.replication_state or "no WAL receiver"
+    if member.upgrade and state != "streaming":  # Its timeline and its WAL are not comparable with the leader's.
+        remedy = f"It has not completed the change of the major version ({member.upgrade}). If that lasts, read its log"
+        yield _DETACHED(name, state=state, remedy=remedy)
+        return
     if held_up := replay_remedy(status):
         held_up = f"Its WAL replay is {'paused' if status.replay_paused else 'blocked by a query'}. {held_up}"
     diverged = f"{_DIVERGED} {name}" if member.diverged else ""
@@ -256,7 +261,6 @@ def _standby(
             remedy = "Wait, and do not reinitialize it. Watch the leader's disk, because its slot retains WAL meanwhile"
             yield hint("members", text, remedy, name)
             return
-        state = member.replication_state or "no WAL receiver"
         yield _DETACHED(name, state=state, remedy=lost_wal or held_up or diverged)
         if lost_wal:
             return  # That also explains its timeline and its lag.

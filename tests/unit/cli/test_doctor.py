@@ -613,6 +613,16 @@ def test_a_delayed_replica_that_does_not_stream_yet_is_not_to_be_reinitialized()
     assert "do not reinitialize it" in found.remedy
 
 
+@pytest.mark.parametrize("upgrade", [None, "waiting", "in progress", "failed, trying again"])
+def test_a_standby_with_data_from_before_an_upgrade_is_not_to_be_reinitialized(upgrade: str | None) -> None:
+    """The slots of the new primary begin after all WAL of the old version."""
+    standby = member("n2", timeline=2, xlog_location=100, receive_lsn=100, upgrade=upgrade)
+    view = cluster(status=Status(96 << 20, slots={"n2": 96 << 20}), members=(member("n1", timeline=1), standby))
+    [found] = of_cluster.replication(view)
+    assert ("patronictl reinit" in found.remedy) == (upgrade is None)
+    assert (upgrade or "no longer retains") in found.remedy
+
+
 def test_the_answer_of_a_member_counts_more_than_its_key() -> None:
     """After a switchover the key shows the former timeline for up to `loop_wait`."""
     before = member("n2", timeline=1, xlog_location=100)
