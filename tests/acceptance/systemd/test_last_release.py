@@ -11,10 +11,12 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+import yaml
 
 from patroni_clone import RELEASE
+from patroni_clone.demo.members import wait_until
 from tests.support.life.application import CLIENT, DEBIAN_CLUSTER, VIRTUAL_IP
-from tests.support.life.assertions import assert_fails_over, assert_intact
+from tests.support.life.assertions import assert_fails_over, assert_healthy, assert_intact
 from tests.support.life.cluster import OPTIONS, SCHEMA, Cluster, blocks, build_template
 from tests.support.life.operations import OPERATIONS
 from tests.support.released import released_tree
@@ -163,6 +165,58 @@ def return_to_debian(cluster: Cluster) -> None:
     application.machine.run(f"psql -c 'CREATE TABLE alone ()' '{application.server} user=shop'", 60)
     *_, user, job = server.run("cat /etc/cron.d/batman-backup").split(maxsplit=6)
     server.run(f"runuser -u {user} -- {job}")  # A backup fails unless its WAL is archived.
+
+
+def survive_dcs_outage(cluster: Cluster) -> None:
+    """Stop all etcd servers until the application has written for twice the lifetime of the leader lock."""
+    assert_healthy(cluster)
+    primary, ledger = cluster.members[cluster.primary()], cluster.application.ledger
+    ttl = yaml.safe_load(cluster.run("patronictl show-config"))["ttl"]
+    with undisturbed_application(cluster):
+        cluster.on_all("systemctl stop etcd-patroni")
+        primary.wait_for("curl -sk https://$address:8008/patroni | grep failsafe_mode_is_active")
+        end = time.time() + 2 * ttl
+        wait_until(lambda: ledger.acknowledged()[-1].sent > end, 4 * ttl, "commits without the DCS")
+        cluster.on_all("systemctl start etcd-patroni")
+        assert_healthy(cluster)
+
+
+@pytest.mark.timeout(2400)
+def test_a_cluster_of_1_5_survives_failures_while_its_members_are_upgraded_in_turn() -> None:
+    with released_template("96ac331") as template, Machines() as machines:
+        cluster = Cluster(machines, template, 1)
+        cluster.set_up("new-etcd")
+        old, backup = cluster.primary(), cluster.take_backup()
+        new, tagged = sorted(cluster.members.keys() - {old})
+        cluster.run("patronictl edit-config --force -s failsafe_mode=true")
+        tag = "echo 'tags: {nofailover: true}' >>/etc/patroni/patroni.yml; sync /etc/patroni/patroni.yml"
+        cluster.members[tagged].run(f"{tag}; systemctl reload patroni")
+        cluster.wait_for("patronictl list | grep nofailover")
+
+        def upgrade_standby(name: str, left: int) -> None:
+            assert_healthy(cluster)
+            cluster.members[name].run(f"apt-get install -y {PACKAGE}; sync --file-system /", 900)
+            with undisturbed_application(cluster):
+                cluster.members[name].run("systemctl restart patroni")
+                assert_healthy(cluster)
+            assert len(re.findall(r"db\d: .*1\.5\.0", cluster.run("patronictl version batman --release"))) == left
+
+        upgrade_standby(new, 2)
+        for primary in (old, new):
+            assert cluster.primary() == primary
+            survive_dcs_outage(cluster)
+            assert_fails_over(cluster)
+        upgrade_standby(tagged, 1)
+        cluster.run(f"patronictl switchover --candidate {new} --force")
+        upgrade_standby(old, 0)
+        # A member with this tag keeps no copy of the subscriber's slot.
+        cluster.members[tagged].run("sed -i /^tags:/d /etc/patroni/patroni.yml; systemctl reload patroni")
+        cluster.wait_for("! patronictl list | grep nofailover")
+        assert_healthy(cluster)
+        cluster.run("patronictl setup apply")
+        assert "missing_wal" not in cluster.run("patronictl show-config")
+        assert backup in cluster.run(f"patronictl backup verify --backup {backup}")
+        assert_intact(cluster)
 
 
 @pytest.mark.timeout(2400)
