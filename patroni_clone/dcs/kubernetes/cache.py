@@ -119,11 +119,12 @@ class Cache:
             if known is None or known.stored_at < asked_at or version > known.version:
                 self._set(kind, name, resource, version, news)
 
-    def store_list(self, kind: str, found: ResourceList, asked_at: float) -> None:
+    def store_list(self, kind: str, found: ResourceList, asked_at: float) -> int:
+        """Apply a list, unless one that was requested later is known. Return the version from which to watch."""
         with self._changing() as news:
             collection, version = self._collections[kind], int(found.metadata.resource_version)
             if asked_at < collection.listed_at:
-                return
+                return collection.listed_version
             items = {resource.name: resource for resource in found.items or ()}
             for name in {*collection.entries, *items}:
                 known = collection.entries.get(name)
@@ -135,6 +136,7 @@ class Cache:
             if collection.listed_at == -inf:
                 news.clear()
             collection.listed_at, collection.listed_version = asked_at, version
+        return version
 
     @contextmanager
     def writing(self, name: str, changes: Changes, written: Collection[str]) -> Iterator[None]:

@@ -115,8 +115,7 @@ class Reader:
             began = time.monotonic()
             try:
                 found = self._list(kind, Budget(self._timing().retry_timeout))
-                self._cache.store_list(kind, found, began)
-                version = found.metadata.resource_version
+                version = str(self._cache.store_list(kind, found, began))
                 while True:
                     began = time.monotonic()
                     version = self._watch(kind, version)
