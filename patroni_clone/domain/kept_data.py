@@ -28,6 +28,8 @@ class Disposal(Struct, frozen=True):
 
 
 PROTECTED = Disposal()
+UNCOMPARED = "its WAL was too old to be compared with the primary's"
+"""Why the old data of a rebuilt standby are kept. The primary may have been reset, or returned to a snapshot."""
 
 
 class KeptDirectory(Struct, frozen=True):

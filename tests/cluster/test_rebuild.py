@@ -133,7 +133,7 @@ def test_the_streaming_standby_takes_over_during_a_rebuild() -> None:
         standby, successor = cluster.replicas()
         with cluster.writing() as writer:
             fail_during_rebuild(cluster, leader, standby)
-            assert not kept(standby)
+            until_expendable(cluster, standby)
             assert cluster.leader(other_than=leader) is successor
             cluster.until_written(writer)
         cluster.until_replayed(writer, standby)
@@ -287,4 +287,25 @@ def test_the_backup_repository_must_answer_that_it_lacks_the_segment() -> None:
         assert BEGINS not in standby.log_text()
         backups.configure(standby)
         cluster.until_logged(standby, BEGINS, file.name[:24])
+        cluster.until_value(standby, ROWS, 1)
+
+
+def test_the_old_data_are_deleted_if_space_is_short_and_another_standby_streams() -> None:
+    with cluster_on_own_disks(400, dynamic=DYNAMIC, count=3) as (cluster, disks):
+        leader = cluster.bootstrap()
+        standby = cluster.replicas()[0]
+
+        def set_nostream(value: bool) -> None:  # The member's disk exists only while its daemon runs.
+            standby.config["tags"] = {"nostream": value}
+            configure(cluster, standby)
+
+        set_nostream(True)
+        cluster.until_value(leader, "SELECT count(*) FROM pg_stat_replication", 1)
+        remove_wal(cluster, leader)
+        disk = disks[standby.name]
+        disk.fill()
+        disk.inside("truncate", "--size=-50M", f"{disk.where}/filler")
+        set_nostream(False)
+        cluster.until_logged(standby, "Removing", "too old to be compared")
+        cluster.until_logged(standby, "The WAL that the primary may lack")
         cluster.until_value(standby, ROWS, 1)

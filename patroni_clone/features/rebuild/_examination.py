@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ...domain.kept_data import Disposal
+from ...domain.kept_data import UNCOMPARED, Disposal
 from ...domain.model import Upstream
 from ...domain.values import parse_int
 from ...loop import replaced_data
@@ -46,7 +46,7 @@ class Examination:
             raise Postponed(f"the primary may still have the segment {segment.name}")
         keep, disposal = choose_disposal(state, obs, primary, segment)
         if refusal := state.parts.server.refusal_to_clear(keep, primary, disposal):
-            raise Postponed(refusal if keep else f"its data cannot be replaced: {refusal}")
+            raise Postponed(refusal if disposal.superseded_at else f"its data cannot be replaced: {refusal}")
         return segment
 
     def _check_for_reset(self, primary: Upstream, segment: Segment) -> str:
@@ -82,12 +82,12 @@ class Examination:
 
 
 def choose_disposal(state: LoopState, obs: Observation, primary: Upstream, segment: Segment) -> tuple[str, Disposal]:
-    """Return why the old directory is kept during the clone, or '', and until when. Raises Postponed."""
+    """Return why the old directory is kept, and for how long it is protected. Raises Postponed."""
     if why := replaced_data.reason_to_keep_data(state, primary, obs.server):
         raise Postponed(why)
     remote = state.parts.server.remote_position(primary)
     if remote is None:
         raise Postponed("the primary does not answer")
     if _rules.another_streams(state.parts.peers.ask(_rules.others(obs)).values(), remote, segment.end):
-        return "", Disposal()
+        return UNCOMPARED, Disposal(expendable=True)
     return KEPT_REASON, Disposal(superseded_at=(remote.timeline, segment.end))

@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 from ...config.section import Section
-from ...domain.kept_data import PROTECTED, Disposal, KeptDirectory
+from ...domain.kept_data import PROTECTED, UNCOMPARED, Disposal, KeptDirectory
 from ...domain.model import RemotePosition, Unfinished
 from ..server.controldata import read_head
 from ..server.inventory import Inventory
@@ -273,11 +273,11 @@ class Keeper:
             # A replica method with keep_data could overwrite a linked file.
             saved_wal.save(segments, path, link=not self._keep_data)
         except OSError as error:
-            logger.warning("The WAL that the primary lacks is not saved: %s", error)
+            logger.warning("The WAL that the primary may lack is not saved: %s", error)
             with contextlib.suppress(OSError):
                 directories.remove_tree(path, self._data_dir)
         else:
-            logger.warning("The WAL that the primary lacks has been saved in %s", path)
+            logger.warning("The WAL that the primary may lack has been saved in %s", path)
 
     def _give_up(self, keep: str, cause: str) -> bool:
         size = size_of(self._data_dir)
@@ -360,7 +360,7 @@ class Keeper:
         for path, (timeline, position) in self._interim().items():
             reached = primary.position if timeline == primary.timeline else primary.switchpoint(timeline) or 0
             if reached >= position and read_head(path).system_identifier == primary.system_identifier:
-                write_label(path, "its WAL was too old to be compared with the primary's", expendable=True)
+                write_label(path, UNCOMPARED, expendable=True)
         self.prune()
 
     def _interim(self) -> dict[str, tuple[int, int]]:
