@@ -12,7 +12,8 @@ def needs_archive(obs: Observation) -> bool:
     That requires an election that this daemon has won on the basis of `/sync`, and a last leader whose commits have all
     waited for the members there. A standby leader's have not, and it publishes no positions."""
     memory, flushed = obs.memory.replication.sync, published_wal(obs)
-    if memory.raced is None or memory.unproven or flushed is None or not flushed.positions or flushed.local_commits:
+    if memory.raced is None or memory.unproven or flushed is None or not flushed.positions:
         return True
-    view = obs.memory.election.last_led_view  # A leader before 1.6.0 reports local commits only in its member key.
-    return bool(view and view.leader_member and view.leader_member.data.get("local_committers"))
+    # A session can turn off the wait unnoticed, so any WAL that this standby is known to lack may contain commits.
+    lacks_wal = obs.server.position < max(obs.cluster.status.optime, *flushed.positions.values())
+    return lacks_wal or flushed.local_commits is not False

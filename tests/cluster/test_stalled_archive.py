@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
 import shlex
+import signal
 import time
 
 import pytest
@@ -14,9 +17,8 @@ from tests.support.patronictl import run_process
 from tests.support.setup_cluster import setup_cluster
 
 
-def stall_archive(cluster: TestCluster, leader: Member) -> None:
-    """Give the standbys a `restore_command` that never returns. They run it when they lose their connection."""
-    command = "sleep 600; false"
+def stall_archive(cluster: TestCluster, leader: Member, command: str = "sleep 600; false") -> None:
+    """Give the standbys a `restore_command` that hangs. They run it when they lose their connection."""
     change = {"postgresql": {"recovery_conf": {"restore_command": command}}}
     assert cluster.rest(leader, "PATCH", "/config", change)[0] == 200
     for standby in cluster.replicas():
@@ -100,3 +102,31 @@ def test_a_quorum_failover_does_not_wait_for_the_archive() -> None:
             cluster.until_written(writer)
         cluster.until_logged(successor, "restore_command", "blocks the promotion")
         assert writer.missing(successor.pg_port) == []
+
+
+def test_a_quorum_failover_waits_for_the_archived_commit_of_a_session_that_did_not_wait() -> None:
+    with setup_cluster(etcd=True, count=2) as cluster:
+        leader = cluster.bootstrap()
+        [standby] = cluster.replicas()
+        archive = cluster.where / "archive"
+        command = f"until test -d {archive}; do sleep 0.1; done; cp {archive}/%f %p"
+        stall_archive(cluster, leader, command)
+        cluster.sql(leader, "SELECT pg_switch_wal()")
+        cluster.sql(leader, "CREATE TABLE streamed ()")
+        os.kill(cluster.value(leader, "SELECT pid FROM pg_stat_replication"), signal.SIGSTOP)
+        cluster.sql(leader, "SET synchronous_commit = local; CREATE TABLE archived AS SELECT 1")
+        end = cluster.value(leader, "SELECT (pg_switch_wal() - '0/0')::bigint")
+        cluster.wait(lambda: json.loads(cluster.stored("status").value)["optime"] >= end, 30, "the leader's position")
+        leader.kill()
+        cluster.expire_lock()
+        cluster.until_logged(standby, "promoted self to leader")
+
+        def has_outlasted_the_limit() -> bool:
+            assert cluster.value(standby, "SELECT pg_is_in_recovery()") is not False
+            text = " ".join(run_process("-c", str(standby.config_file), "status").stdout.split())
+            return any(int(seconds) > 32 for seconds in re.findall(r"restore_command for (\d+) s", text))
+
+        cluster.wait(has_outlasted_the_limit, 90, "a wait of more than 30 seconds")
+        archive.symlink_to(leader.data_dir / "pg_wal")
+        cluster.until_value(standby, "SELECT pg_is_in_recovery()", False)
+        assert cluster.value(standby, "SELECT count(*) FROM archived") == 1

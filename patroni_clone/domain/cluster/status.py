@@ -60,8 +60,9 @@ class FlushedWal(Struct, frozen=True):
     positions: dict[str, int]
     protected: int = 0
     """A position that every possible successor has, or 0 if it is unknown."""
-    local_commits: bool = False
-    """True if `synchronous_commit` lets some of the primary's commits return without waiting for a standby."""
+    local_commits: bool | None = None
+    """True if `synchronous_commit` lets some of the primary's commits return without waiting for a standby. It is
+    None if the primary ran a release before 1.6.0."""
 
 
 class Status(Struct, frozen=True):
@@ -102,7 +103,7 @@ class Status(Struct, frozen=True):
     def encode(self) -> str:
         content: dict[str, Any] = {"optime": self.optime}
         if self.flushed and self.flushed.positions:
-            content["flushed"] = {k: v for k, v in to_builtins(self.flushed).items() if v is not False}
+            content["flushed"] = {k: v for k, v in to_builtins(self.flushed).items() if v is not None}
         if self.announced_by:
             content["announced_by"] = self.announced_by
         if self.current_site:

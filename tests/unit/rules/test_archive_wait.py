@@ -24,23 +24,21 @@ from tests.support.rules import (
     SYSTEM_ID,
     answered,
     cluster,
-    member,
     memory_with,
     observation,
     steps,
 )
 
-FLUSHED = FlushedWal(SYSTEM_ID, "n2", 1, 1, {"n2": POSITION, ME: POSITION})
+FLUSHED = FlushedWal(SYSTEM_ID, "n2", 1, 1, {"n2": POSITION, ME: POSITION}, local_commits=False)
 ELECTED = SyncMemory(raced=4, proven=5)
 
 
 def needs_archive(
-    mode: object = True, flushed: FlushedWal | None = FLUSHED, sync: SyncMemory = ELECTED, **former_key: Any
+    mode: object = True, flushed: FlushedWal | None = FLUSHED, sync: SyncMemory = ELECTED, optime: int = POSITION
 ) -> bool:
     """Return what the winner of an election tells its server when it begins the promotion."""
-    keys = cluster(sync=SyncState(ME, revision=5) if mode else SyncState(), status=Status(POSITION, flushed=flushed))
-    before = cluster("n2", member(ME), member("n2", role="primary", **former_key))
-    server, memory = replace(STANDBY, synchronous_standby_names=""), memory_with(sync=sync, last_led_view=before)
+    keys = cluster(sync=SyncState(ME, revision=5) if mode else SyncState(), status=Status(optime, flushed=flushed))
+    server, memory = replace(STANDBY, synchronous_standby_names=""), memory_with(sync=sync)
     obs = observation(server, keys, {"synchronous_mode": mode}, memory=memory)
     [begun] = steps(enforce_primary(answered(obs, announced=True), "", "promoted"), Begin)
     return bool(begun.procedure.needs_archive)
@@ -59,7 +57,9 @@ def test_a_standby_that_was_elected_by_sync_needs_no_archive(mode: object) -> No
         pytest.param({"flushed": None}, id="after a Patroni member"),
         pytest.param({"sync": replace(ELECTED, unproven=True)}, id="forced failover"),
         pytest.param({"sync": replace(ELECTED, raced=None)}, id="no election by /sync"),
-        pytest.param({"local_committers": [{"kind": "server", "name": ""}]}, id="synchronous_commit is local"),
+        pytest.param({"flushed": FlushedWal(SYSTEM_ID, "n2", 1, 1, FLUSHED.positions)}, id="after release 1.5.0"),
+        pytest.param({"optime": POSITION + 8}, id="the primary had more WAL"),
+        pytest.param({"flushed": replace(FLUSHED, positions={"n2": POSITION + 8})}, id="the same, after a new optime"),
     ],
 )
 def test_any_other_promotion_waits_for_the_archive(situation: dict[str, Any]) -> None:
