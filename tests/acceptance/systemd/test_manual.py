@@ -41,7 +41,7 @@ ELSEWHERE = {
     "/usr/share/patroni_clone/detach-postgresql ": "test_adoption.py",
     "patroni_raft_controller ": "needs the section raft: tests/support/stores.py",
     "systemctl restart postgresql": "belongs to a single server, which would take the port of the member",
-    "systemctl edit ": "opens an editor",
+    "systemctl edit": "opens an editor",
     "etcdctl auth enable": "needs a user root: test_etcd3_access.py",
     "ls -l /dev/watchdog": "needs the device of a real machine",
     "echo softdog ": "the same",
@@ -116,8 +116,9 @@ def machines(network: Machines) -> Mapping[str, Machine]:
 
 @pytest.fixture(scope="module")
 def cluster(machines: Mapping[str, Machine]) -> Mapping[str, Machine]:
-    """The cluster that the page makes of them."""
-    follow(machines, blocks("manual-setup.md"))
+    """The cluster that the page makes of them, after the switchover to which its last step refers."""
+    follow(machines, blocks("manual-setup.md") + blocks("start.md", "Try a switchover"))
+    machines["db1"].run("patronictl explain")
     until_whole(machines["db3"])
     return machines
 
