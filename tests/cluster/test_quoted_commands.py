@@ -137,6 +137,7 @@ def test_it_is_answered(cluster: TestCluster, query: str) -> None:
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_it_does_its_work(cluster: TestCluster, command: str) -> None:
+    command = command.replace("CLUSTER MEMBER", "batman db2")
     words = shlex.split(command)
     prepare(cluster, words)
     shown = patronictl(cluster, command, answers(words).replace("{leader}", cluster.leader().name))
