@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 import urllib3
 
+from patroni_clone.cli.endpoints import unreachable_message
 from patroni_clone.dcs import Dcs, DcsConfigError, DcsError, create_dcs
 from patroni_clone.dcs.etcd_common import servers
 from patroni_clone.dcs.etcd_common.endpoints import Endpoint
@@ -498,10 +499,12 @@ def test_a_server_that_has_moved_is_found_at_its_new_address(
 
 def test_the_command_line_tool_names_what_it_tried(link: Callable[..., Dcs]) -> None:
     first, second = free_ports(2)
+    section = {"hosts": f"127.0.0.1:{first}, 127.0.0.1:{second}"}
     with pytest.raises(DcsError) as failure:
-        link({"hosts": f"127.0.0.1:{first}, 127.0.0.1:{second}"}, ctl=True, timing=SHORT)
-    assert f"http://127.0.0.1:{first}" in str(failure.value)
-    assert f"http://127.0.0.1:{second}" in str(failure.value)
+        link(section, ctl=True, timing=SHORT)
+    message = unreachable_message({"etcd": section}, failure.value)
+    assert f"http://127.0.0.1:{first}" in message
+    assert f"http://127.0.0.1:{second}" in message
 
 
 def test_names_are_looked_up_within_the_time_given() -> None:

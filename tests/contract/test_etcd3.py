@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from patroni_clone.cli.endpoints import unreachable_message
 from patroni_clone.dcs import DcsError, DcsSettings, Vacant
 from patroni_clone.dcs.budget import Budget
 from patroni_clone.dcs.etcd3 import Etcd3
@@ -553,9 +554,10 @@ def test_the_command_line_tool_names_what_it_tried() -> None:
             tool.start()
     finally:
         tool.close()
-    assert f"http://127.0.0.1:{first}" in str(failure.value)
-    assert f"http://127.0.0.1:{second}" in str(failure.value)
-    assert "\n" not in str(failure.value)
+    message = unreachable_message({"etcd3": section}, failure.value)
+    assert f"http://127.0.0.1:{first}" in message
+    assert f"http://127.0.0.1:{second}" in message
+    assert "\n" not in message
 
 
 def test_the_daemon_waits_for_the_dcs(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
