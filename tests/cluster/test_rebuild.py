@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from patroni_clone.demo.members import Member
-from patroni_clone.postgresql.directory.kept_copies import kept_directories
+from patroni_clone.postgresql.directory.kept_copies import kept_directories, write_label
+from patroni_clone.postgresql.directory.sidecar_notes import stamp
 from tests.support.backup import backed_up_cluster
 from tests.support.cluster import TestCluster, running_cluster
 from tests.support.overview import until_state
@@ -309,3 +310,14 @@ def test_the_old_data_are_deleted_if_space_is_short_and_another_standby_streams(
         cluster.until_logged(standby, "Removing", "too old to be compared")
         cluster.until_logged(standby, "The WAL that the primary may lack")
         cluster.until_value(standby, ROWS, 1)
+
+
+def test_the_old_data_yield_to_a_directory_that_is_already_kept() -> None:
+    with members(3, plain=True) as (cluster, leader):
+        standby = cluster.replicas()[0]
+        earlier = f"{standby.data_dir}.kept-{stamp()}"
+        Path(earlier).mkdir()
+        write_label(earlier, "it has diverged", expendable=True)
+        stay_away(cluster, leader, standby)
+        cluster.until_value(standby, ROWS, 2)
+        assert kept(standby) == [earlier]

@@ -146,6 +146,14 @@ def test_doctor_reports_when_applications_get_no_connection(used: int, severity:
     assert [f.severity for f in found] == ([severity] if severity else [])
 
 
+@pytest.mark.parametrize("expendable", [False, True])
+def test_an_expendable_directory_does_not_make_a_disk_too_small(expendable: bool) -> None:
+    kept = [{"path": "/data.kept", "size": 35 << 30, "reason": "it is old", "expendable": expendable}]
+    leader = MemberFacts(member("n1"), {"free": {"data": 65 << 30}, "size": {"data": 100 << 30}})
+    standby = MemberFacts(member("n2", kept=kept), {"free": {"data": 30 << 30}, "size": {"data": 100 << 30}})
+    assert len(list(members.disk_space([leader, standby], "n1"))) == (0 if expendable else 1)
+
+
 def test_doctor() -> None:
     def found(name: str, **told: Any) -> MemberFacts:
         return MemberFacts(member(name), {"free": {"data": 50 << 30}, "size": {"data": 100 << 30}, **told})

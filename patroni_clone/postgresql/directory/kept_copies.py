@@ -87,7 +87,7 @@ def _stamped(data_dir: str, kind: str) -> list[str]:
     return [os.path.join(parent, entry) for entry in found if _kept_at(entry) > 0]
 
 
-def _copies_and_wal(data_dir: str) -> list[str]:
+def copies_and_wal(data_dir: str) -> list[str]:
     """Return the kept directories and the saved WAL in the order in which they are given up."""
     return [path for kind in (_COPY, _WAL) for path in reversed(_stamped(data_dir, kind))]
 
@@ -106,7 +106,7 @@ def move_kept_copies(before: str, after: str) -> None:
 
     Errors are logged.
     """
-    for path in _copies_and_wal(before) if before != after else ():
+    for path in copies_and_wal(before) if before != after else ():
         try:
             directories.rename(path, f"{after}{path[len(before.rstrip('/')) :]}")
         except OSError as error:
@@ -221,7 +221,7 @@ class Keeper:
     def _blocking_copies(self, space: CloneSpace) -> list[str]:
         """Return the fewest protected copies, beginning with the oldest, whose deletion lets the clone fit."""
         leaving = [self._data_dir, *self._deletable()]
-        protected = [path for path in _copies_and_wal(self._data_dir) if path not in leaving]
+        protected = [path for path in copies_and_wal(self._data_dir) if path not in leaving]
         choices = (protected[:number] for number in range(len(protected) + 1) if protected)
         return next((choice for choice in choices if not space.problem([*leaving, *choice])), [])
 
@@ -315,7 +315,7 @@ class Keeper:
     def listing(self, measure: Callable[[str], int] = size_of) -> list[KeptDirectory]:
         """Describe the kept directories and the saved WAL, in the order in which they are given up."""
         found = []
-        for path in _copies_and_wal(self._data_dir):
+        for path in copies_and_wal(self._data_dir):
             if Path(path).suffix.startswith(_WAL):
                 reason, expendable = "the primary may lack this WAL of a deleted data directory", True
             else:
@@ -370,9 +370,10 @@ class Keeper:
         expendable, interim = self._expendable(), self._interim()
         for kind in (_COPY, _WAL):
             paths = _stamped(self._data_dir, kind)
+            # A copy never displaces one that is more likely to have the only copy of some data.
+            worth = {path: (path not in expendable, _read_label(path).reason != UNCOMPARED) for path in paths}
             for index, path in enumerate(paths):
-                # An expendable copy never displaces a protected one.
-                newer = {other for other in paths[:index] if path in expendable or other not in expendable}
+                newer = {other for other in paths[:index] if worth[other] >= worth[path]}
                 expires = self.expiry(_kept_at(path))
                 if expires is not None and time.time() >= expires:
                     self._delete(path, f"It had expired, because {_SETTING}.days is {self.days}.")

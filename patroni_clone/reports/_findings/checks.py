@@ -15,6 +15,7 @@ from ...domain.cluster import Cluster, Member
 from ...domain.diagnosis import CheckResult, Effect, MemberFacts, Topic, hint, ok, transient
 from ...domain.dynamic import Dynamic
 from ...domain.health import CRASH_LOOP, DISKS, SCARCE
+from ...domain.kept_data import parse_kept
 from ...domain.member import shortened
 from ...domain.member_status import MemberStatus
 from ...domain.values import format_size, format_version, mapping_at, parse_int
@@ -405,6 +406,7 @@ def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Che
     for member in facts:
         name, status = member.name, member.reported
         yield from _faults(member, leader)
+        expendable = sum(kept.size for kept in parse_kept(member.member.data.get("kept")) if kept.expendable)
         disks: dict[tuple[int, int], list[str]] = {}  # Places with the same figures share a file system.
         for disk, size in status.size.items():
             disks.setdefault((size, free[name].get(disk, size)), []).append(disk)
@@ -412,7 +414,7 @@ def disk_space(facts: Sequence[MemberFacts], leader: str | None) -> Iterator[Che
             where, shown = " and ".join(names), format_size(left)
             yield from low_space(name, where, left, size, faulty=bool(status.fault))
             theirs = free.get(leader or "", {}).get(names[0])
-            if theirs and left < theirs / 2:
+            if theirs and left + expendable < theirs / 2:
                 yield _SMALLER_DISK(name, free=shown, directories=where, leader=leader, more=format_size(theirs))
         if status.lacks_reserve:
             yield _NO_RESERVE(name)

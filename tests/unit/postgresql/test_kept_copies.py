@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from patroni_clone.domain.kept_data import PROTECTED, Disposal, parse_kept
+from patroni_clone.domain.kept_data import PROTECTED, UNCOMPARED, Disposal, parse_kept
 from patroni_clone.domain.model import HistoryLine, RemotePosition
 from patroni_clone.postgresql.directory.kept_copies import Keeper, kept_directories
 from patroni_clone.postgresql.directory.kept_listing import KeptListing
@@ -57,8 +57,8 @@ class Disk:
             header = struct.pack("=8xQ", content * UNIT)
             (self.data / "pg_wal" / f"00000001{number:016X}").write_bytes(header.ljust(UNIT, b"x"))
 
-    def keep(self, disposal: Disposal) -> Path:
-        assert self.keeper().clear(WHY, SIZE, disposal)
+    def keep(self, disposal: Disposal, why: str = WHY) -> Path:
+        assert self.keeper().clear(why, SIZE, disposal)
         self.clone()
         return Path(kept_directories(str(self.data))[0])
 
@@ -256,3 +256,10 @@ def test_an_interim_copy_is_expendable_once_the_primary_has_passed_it(disk: Disk
     disk.keeper().release_superseded(primary)
     expendable = {Path(each.path): each.expendable for each in disk.keeper().listing()}
     assert expendable == {protected: False, interim: superseded}
+
+
+def test_the_data_of_a_rebuilt_standby_displace_only_those_of_an_earlier_rebuild(disk: Disk) -> None:
+    diverged = disk.keep(EXPENDABLE)
+    for _ in range(2):
+        rebuilt = disk.keep(EXPENDABLE, UNCOMPARED)
+    assert kept_directories(str(disk.data)) == [str(rebuilt), str(diverged)]
