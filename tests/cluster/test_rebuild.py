@@ -305,7 +305,7 @@ def test_the_old_data_are_deleted_if_space_is_short_and_another_standby_streams(
         remove_wal(cluster, leader)
         disk = disks[standby.name]
         disk.fill()
-        disk.inside("truncate", "--size=-50M", f"{disk.where}/filler")
+        disk.inside("truncate", "--size=-20M", f"{disk.where}/filler")
         set_nostream(False)
         cluster.until_logged(standby, "Removing", "too old to be compared")
         cluster.until_logged(standby, "The WAL that the primary may lack")
