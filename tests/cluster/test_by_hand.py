@@ -31,7 +31,7 @@ def template(programs: str) -> Iterator[Path]:
         yield Path(directory)
 
 
-IN_CI = ("restore_an_old_backup_while_paused", "start_over_on_another_member")
+IN_CI = ("restore_an_old_backup_while_paused",)
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.ci] * (name in IN_CI)) for name in PROCEDURES])

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import time
 
-import pytest
-
 from tests.support.setup_cluster import setup_cluster
 
 
-@pytest.mark.ci
 def test_a_quiet_failover_is_counted_from_the_last_response() -> None:
     with setup_cluster(etcd=True, count=2, plain=True) as cluster:
         primary = cluster.bootstrap()

@@ -54,7 +54,6 @@ def network(tmp_path: Path) -> Iterator[Network]:
         print(log.name, log.read_text()[-3000:], sep="\n")
 
 
-@pytest.mark.ci
 def test_writes_follow_a_switchover(network: Network, tmp_path: Path) -> None:
     shipped = tmp_path / "share/sample-cluster"
     shipped.mkdir(parents=True)

@@ -104,10 +104,9 @@ def _check_rollback(upgrading: Upgrading) -> None:
     assert cluster.value(old, "SELECT count(*) FROM old") == 10000
 
 
-@pytest.mark.ci("upgrade")
+@pytest.mark.parametrize("victim", ["pg_upgrade", pytest.param("daemon", marks=pytest.mark.ci("upgrade"))])
 @pytest.mark.timeout(1200)
-def test_an_upgrade_is_interrupted_repeated_and_rolled_back(upgrading: Upgrading) -> None:
-    _check_kill_before_the_commit_changes_nothing(upgrading, "pg_upgrade")
-    _check_kill_before_the_commit_changes_nothing(upgrading, "daemon")
+def test_an_upgrade_is_interrupted_repeated_and_rolled_back(upgrading: Upgrading, victim: str) -> None:
+    _check_kill_before_the_commit_changes_nothing(upgrading, victim)
     _check_all_members_get_the_new_version(upgrading)
     _check_rollback(upgrading)

@@ -5,7 +5,6 @@ import signal
 import subprocess
 import sys
 
-import pytest
 import yaml
 
 from tests.support.setup_cluster import setup_cluster
@@ -23,7 +22,6 @@ def status(member):
     return " ".join(output.partition("\n\n")[0].split())
 
 
-@pytest.mark.ci
 def test_a_standby_is_promoted_after_its_tag_is_removed_as_status_advises():
     with setup_cluster(dynamic={"failsafe_mode": True}) as cluster:
         first = cluster.bootstrap()

@@ -247,7 +247,6 @@ def test_copies_that_are_kept_for_some_days_go_along_with_the_data(tmp_path: Pat
     assert (len(found), found[-1].name, os.listdir(tmp_path / "18")) == (2, earlier, [])
 
 
-@pytest.mark.ci
 def test_a_configuration_apart_from_the_data_as_on_debian(where: Path) -> None:
     """The new version gets its own directory, with the settings of the old files and their includes. An unreadable file
     or a large core file in the data directory must not break or delay the upgrade."""
