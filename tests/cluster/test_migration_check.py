@@ -117,7 +117,9 @@ def test_what_would_degrade_the_cluster_has_its_later_severity(cluster: TestClus
 
 
 def test_a_wrong_cluster_name_is_an_error(cluster: TestCluster) -> None:
-    assert texts(report(cluster["n1"].config_file, "robin"), "error") == ["None: the DCS lists no members"]
+    refused = run(cluster["n1"].config_file, "doctor", "--migration", "robin")
+    assert refused.exit_code == 3
+    assert "There is no cluster robin in the DCS" in refused.stderr
 
 
 @pytest.mark.parametrize(("command", "expected"), [("doctor --migration", "0 errors"), ("status", "Cluster batman")])
