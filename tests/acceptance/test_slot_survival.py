@@ -120,6 +120,7 @@ def test_standbys_restart_in_turn_to_copy_a_slot(cluster: NetworkedCluster) -> N
 def test_status_warns_before_the_limit_and_gives_the_remedy_after_it(cluster: NetworkedCluster) -> None:
     leader, absent = cluster.leader(), cluster.replicas()[0]
     cluster.sql(leader, CREATE, [False])
+    ctl(leader, "edit-config", "--force", "-s", "postgresql.remove_data_directory_on_missing_wal=false")
     cluster.stop_daemon(absent)
     write_segments(cluster, leader, 7)
     until_reported(cluster, f"will invalidate replication slot {absent.name}")
