@@ -312,7 +312,7 @@ def test_the_old_data_are_deleted_if_space_is_short_and_another_standby_streams(
         cluster.until_value(standby, ROWS, 1)
 
 
-def test_the_old_data_yield_to_a_directory_that_is_already_kept() -> None:
+def test_the_old_data_stay_beside_a_directory_that_is_already_kept() -> None:
     with members(3, plain=True) as (cluster, leader):
         standby = cluster.replicas()[0]
         earlier = f"{standby.data_dir}.kept-{stamp()}"
@@ -320,4 +320,6 @@ def test_the_old_data_yield_to_a_directory_that_is_already_kept() -> None:
         write_label(earlier, "it has diverged", expendable=True)
         stay_away(cluster, leader, standby)
         cluster.until_value(standby, ROWS, 2)
-        assert kept(standby) == [earlier]
+        rebuilt, older = kept(standby)
+        assert older == earlier
+        assert Path(rebuilt, "PG_VERSION").exists()

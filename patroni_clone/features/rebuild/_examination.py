@@ -11,7 +11,6 @@ from ...loop import replaced_data
 from ...loop.state import LoopState
 from ...postgresql.configuration.parameters import value_after_restart
 from ...postgresql.configuration.recovery import in_files
-from ...postgresql.directory.kept_copies import copies_and_wal
 from ...postgresql.server.connection import QueryError
 from ...postgresql.server.runtime import ServerRuntime
 from ...reports import Logins, Segment, removed_segment
@@ -45,7 +44,7 @@ class Examination:
         # The upstream may be another standby. Besides, the server may have got the segment meanwhile.
         if removed_segment(self._logins, obs.server.receive_lsn, primary) != segment:
             raise Postponed(f"the primary may still have the segment {segment.name}")
-        keep, disposal = choose_disposal(state, obs, primary, segment, self._runtime.settings.data_dir)
+        keep, disposal = choose_disposal(state, obs, primary, segment)
         if refusal := state.parts.server.refusal_to_clear(keep, primary, disposal):
             raise Postponed(refusal if disposal.superseded_at else f"its data cannot be replaced: {refusal}")
         return segment
@@ -82,16 +81,13 @@ class Examination:
         return value
 
 
-def choose_disposal(
-    state: LoopState, obs: Observation, primary: Upstream, segment: Segment, data_dir: str
-) -> tuple[str, Disposal]:
-    """Return why the old directory is kept, or '', and for how long it is protected. Raises Postponed."""
+def choose_disposal(state: LoopState, obs: Observation, primary: Upstream, segment: Segment) -> tuple[str, Disposal]:
+    """Return why the old directory is kept, and for how long it is protected. Raises Postponed."""
     if why := replaced_data.reason_to_keep_data(state, primary, obs.server):
         raise Postponed(why)
     remote = state.parts.server.remote_position(primary)
     if remote is None:
         raise Postponed("the primary does not answer")
     if _rules.another_streams(state.parts.peers.ask(_rules.others(obs)).values(), remote, segment.end):
-        # These data must not take the disk space of others that the primary is more likely to lack.
-        return "" if copies_and_wal(data_dir) else UNCOMPARED, Disposal(expendable=True)
+        return UNCOMPARED, Disposal(expendable=True)
     return KEPT_REASON, Disposal(superseded_at=(remote.timeline, segment.end))

@@ -25,7 +25,7 @@ def rebuild(
         stopped = server.stop(StopMode.IMMEDIATE, timeout=parts.config.timing.retry_timeout, on_shutdown=lambda _: None)
         if not stopped:
             raise Postponed("PostgreSQL could not be stopped")
-        keep, disposal = choose_disposal(state, obs, primary, segment, data_dir)  # A member may have failed meanwhile.
+        keep, disposal = choose_disposal(state, obs, primary, segment)  # A member may have failed meanwhile.
     except (Postponed, OSError) as error:
         logger.error("reinitialize: the data directory was not changed: %s", error)
         return True

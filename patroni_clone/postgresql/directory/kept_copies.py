@@ -87,9 +87,15 @@ def _stamped(data_dir: str, kind: str) -> list[str]:
     return [os.path.join(parent, entry) for entry in found if _kept_at(entry) > 0]
 
 
-def copies_and_wal(data_dir: str) -> list[str]:
+def _copies_and_wal(data_dir: str) -> list[str]:
     """Return the kept directories and the saved WAL in the order in which they are given up."""
-    return [path for kind in (_COPY, _WAL) for path in reversed(_stamped(data_dir, kind))]
+    paths = (path for kind in (_COPY, _WAL) for path in reversed(_stamped(data_dir, kind)))
+    return sorted(paths, key=lambda path: not _is_from_rebuild(path))
+
+
+def _is_from_rebuild(path: str) -> bool:
+    """The primary almost certainly has all commits of a standby that was only behind, so its data yield to others."""
+    return _read_label(path).reason == UNCOMPARED
 
 
 def _kept_at(path: str) -> float:
@@ -106,7 +112,7 @@ def move_kept_copies(before: str, after: str) -> None:
 
     Errors are logged.
     """
-    for path in copies_and_wal(before) if before != after else ():
+    for path in _copies_and_wal(before) if before != after else ():
         try:
             directories.rename(path, f"{after}{path[len(before.rstrip('/')) :]}")
         except OSError as error:
@@ -159,8 +165,8 @@ class Keeper:
             return ""
         space = CloneSpace(self._data_dir, needed)
         if keep and self._must_keep(disposal) and os.path.lexists(self._data_dir):
-            reserve = self._needs_reserve(disposal)
-            problem = space.problem(self._deletable(), reserve=reserve) or _rename_problem(self._data_dir)
+            reserve, older = self._needs_reserve(disposal), self._yielding_to(keep, disposal)
+            problem = space.problem(older, reserve=reserve) or _rename_problem(self._data_dir)
             return problem and self._refusal_message(keep, problem, disposal)
         if not keep and (problem := _removal_problem(self._data_dir)):
             return problem
@@ -194,7 +200,7 @@ class Keeper:
             logger.error("%s", self._refusal_message(keep, problem, disposal))
             return False
         with _freeing_space:
-            self._save_wal(space, disposal)
+            self._save_wal(keep, space, disposal)
             return self._give_up(keep, problem)
 
     def _must_keep(self, disposal: Disposal) -> bool:
@@ -219,15 +225,15 @@ class Keeper:
         )
 
     def _blocking_copies(self, space: CloneSpace) -> list[str]:
-        """Return the fewest protected copies, beginning with the oldest, whose deletion lets the clone fit."""
+        """Return the fewest protected copies, in the usual order, whose deletion lets the clone fit."""
         leaving = [self._data_dir, *self._deletable()]
-        protected = [path for path in copies_and_wal(self._data_dir) if path not in leaving]
+        protected = [path for path in _copies_and_wal(self._data_dir) if path not in leaving]
         choices = (protected[:number] for number in range(len(protected) + 1) if protected)
         return next((choice for choice in choices if not space.problem([*leaving, *choice])), [])
 
     def _keep(self, reason: str, space: CloneSpace, disposal: Disposal) -> str:
         """Rename the data directory if the clone fits beside it. Return why that was not possible, or ''."""
-        reserve, older = self._needs_reserve(disposal), self._deletable()
+        reserve, older = self._needs_reserve(disposal), self._yielding_to(reason, disposal)
         if problem := space.problem(older, reserve=reserve):
             return problem
         suffix = self._new_suffix(_COPY)
@@ -260,7 +266,7 @@ class Keeper:
             times.append(os.stat(os.path.join(self._data_dir, "global", "pg_control")).st_mtime)
         return f"{kind}{stamp(max(times))}"
 
-    def _save_wal(self, space: CloneSpace, disposal: Disposal) -> None:
+    def _save_wal(self, reason: str, space: CloneSpace, disposal: Disposal) -> None:
         """Save the WAL that the primary lacks, if it fits beside the clone. Errors are logged."""
         path = self._data_dir + self._new_suffix(_WAL)
         try:
@@ -277,6 +283,8 @@ class Keeper:
             with contextlib.suppress(OSError):
                 directories.remove_tree(path, self._data_dir)
         else:
+            if reason == UNCOMPARED:
+                write_label(path, reason, expendable=True)
             logger.warning("The WAL that the primary may lack has been saved in %s", path)
 
     def _give_up(self, keep: str, cause: str) -> bool:
@@ -312,10 +320,15 @@ class Keeper:
     def _deletable(self) -> list[str]:
         return [path for path in self._expendable() if not runs_in(path)]
 
+    def _yielding_to(self, reason: str, disposal: Disposal) -> list[str]:
+        """Return the directories that may be deleted in order to keep the current data."""
+        rebuilding = reason == UNCOMPARED or disposal.superseded_at
+        return [path for path in self._deletable() if not rebuilding or _is_from_rebuild(path)]
+
     def listing(self, measure: Callable[[str], int] = size_of) -> list[KeptDirectory]:
         """Describe the kept directories and the saved WAL, in the order in which they are given up."""
         found = []
-        for path in copies_and_wal(self._data_dir):
+        for path in _copies_and_wal(self._data_dir):
             if Path(path).suffix.startswith(_WAL):
                 reason, expendable = "the primary may lack this WAL of a deleted data directory", True
             else:
@@ -332,12 +345,14 @@ class Keeper:
         """Delete expendable directories while one of their disks needs the space. Return False after an error.
 
         They stay if the member neither has other data nor is receiving them."""
-        succeeded = True
-        for path in self._expendable():
+        succeeded, expendable = True, self._expendable()
+        for index, path in enumerate(expendable):
             if _freeing_space.locked():
                 break
             with contextlib.suppress(OSError):
-                if self._must_yield_space(path) and (cloning or read_head(self._data_dir).system_identifier):
+                # A larger directory is due sooner, so the data of a rebuild go as soon as any directory is due.
+                due = any(map(self._must_yield_space, expendable[index:] if _is_from_rebuild(path) else [path]))
+                if due and not runs_in(path) and (cloning or read_head(self._data_dir).system_identifier):
                     succeeded &= self._delete(path, "Less than 10% of its disk was free.")
         return succeeded
 
@@ -371,7 +386,7 @@ class Keeper:
         for kind in (_COPY, _WAL):
             paths = _stamped(self._data_dir, kind)
             # A copy never displaces one that is more likely to have the only copy of some data.
-            worth = {path: (path not in expendable, _read_label(path).reason != UNCOMPARED) for path in paths}
+            worth = {path: (path not in expendable, not _is_from_rebuild(path)) for path in paths}
             for index, path in enumerate(paths):
                 newer = {other for other in paths[:index] if worth[other] >= worth[path]}
                 expires = self.expiry(_kept_at(path))

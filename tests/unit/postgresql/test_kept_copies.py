@@ -263,3 +263,46 @@ def test_the_data_of_a_rebuilt_standby_displace_only_those_of_an_earlier_rebuild
     for _ in range(2):
         rebuilt = disk.keep(EXPENDABLE, UNCOMPARED)
     assert kept_directories(str(disk.data)) == [str(rebuilt), str(diverged)]
+
+
+@pytest.mark.parametrize(("why", "disposal"), [(UNCOMPARED, EXPENDABLE), ("no other standby streams", INTERIM)])
+def test_a_rebuild_does_not_take_the_space_of_diverged_data(disk: Disk, why: str, disposal: Disposal) -> None:
+    diverged, disk.copies = disk.keep(EXPENDABLE), 3
+    waits = disposal is INTERIM
+    assert bool(disk.keeper().refusal(why, SIZE, disposal)) is waits
+    assert disk.keeper().clear(why, SIZE, disposal) is not waits
+    assert kept_directories(str(disk.data)) == [str(diverged)]
+
+
+def test_a_rebuild_takes_the_space_of_an_earlier_rebuild(disk: Disk) -> None:
+    earlier, disk.copies = disk.keep(EXPENDABLE, UNCOMPARED), 3
+    assert disk.keep(INTERIM).exists()
+    assert not earlier.exists()
+
+
+def test_a_filling_disk_gives_up_the_data_of_a_rebuild_first(disk: Disk) -> None:
+    diverged = disk.keep(EXPENDABLE)
+    disk.keep(EXPENDABLE, UNCOMPARED)
+    disk.copies = 3.1
+    assert disk.keeper().relieve_disks(cloning=True)
+    assert kept_directories(str(disk.data)) == [str(diverged)]
+
+
+def test_the_data_of_a_rebuild_yield_to_larger_diverged_data(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    diverged, rebuilt = disk.keep(EXPENDABLE), disk.keep(EXPENDABLE, UNCOMPARED)
+    disk.inventory.kept = tuple(disk.keeper().listing({str(diverged): 7 << 30, str(rebuilt): 5 << 30}.get))
+    free = {True: 6 << 30, False: 11 << 30}
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=100 << 30, free=free[rebuilt.exists()]))
+    assert disk.keeper().relieve_disks(cloning=True)
+    assert kept_directories(str(disk.data)) == [str(diverged)]
+
+
+def test_the_saved_wal_of_a_rebuild_does_not_displace_diverged_wal(disk: Disk) -> None:
+    disk.copies = 1.5
+    for why in (WHY, UNCOMPARED, UNCOMPARED):
+        assert disk.keeper().clear(why, SIZE, EXPENDABLE)
+        disk.clone()
+    diverged, _, latest = sorted(disk.where.glob("data.saved-wal-*"))
+    disk.copies = 10
+    disk.keep(PROTECTED)  # This applies the limit on their number.
+    assert sorted(disk.where.glob("data.saved-wal-*")) == [diverged, latest]

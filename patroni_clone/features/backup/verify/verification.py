@@ -164,9 +164,11 @@ class Verification:
         except OSError as error:
             raise _Refused(f"{path} cannot be used: {error.strerror or error}. {_OTHER_DIRECTORY}") from None
         if free < needed + reserve:
+            kept = ", ".join(each.path for each in self._context.server.inventory.kept)
             raise _Refused(
                 f"Disk space is short: the copy needs {format_size(needed)} and a reserve of "
                 f"{format_size(reserve)}, but {path} has {format_size(free)}. {_OTHER_DIRECTORY}"
+                + (f". This member also keeps old data in {kept}" if kept else "")
             )
 
     def _check_tablespaces(self, label: str) -> None:

@@ -44,7 +44,7 @@ def test_a_verification_gives_way_to_rollback_data(tmp_path: Path, monkeypatch: 
     Note(str(data), "before").write(str(old))
     with closing(Housekeeper(runtime, ArchiveGap(runtime), ())):
         eventually(verification._reason_to_stop)
-    with pytest.raises(_Refused, match="space is short"):
+    with pytest.raises(_Refused, match=f"space is short.*This member also keeps old data in {old}"):
         verification._create_directory(2 * GIGABYTE)
     kept.expire(str(data))
     assert kept.location(str(data)) == str(old)
