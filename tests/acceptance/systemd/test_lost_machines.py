@@ -167,7 +167,7 @@ class TestOneLostMachine:
         site.await_healthy(2)
 
         site.lose(site.db3)
-        site.db1.wait_for("patronictl status | tr -s ' \n' ' ' | grep 'patronictl setup replace-member db3'")
+        site.db1.wait_for("patronictl status | tr -s ' \n' ' ' | grep 'db3 is missing from the DCS'")
         site.add(third="10.0.0.4")
         [(_, commands)] = shell_blocks("incidents.md", "Replace a lost machine")
         site.run(commands, twice=True)
