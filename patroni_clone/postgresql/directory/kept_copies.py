@@ -12,7 +12,7 @@ import os
 import re
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import msgspec
@@ -165,8 +165,8 @@ class Keeper:
             return ""
         space = CloneSpace(self._data_dir, needed)
         if keep and self._must_keep(disposal) and os.path.lexists(self._data_dir):
-            reserve, older = self._needs_reserve(disposal), self._yielding_to(keep, disposal)
-            problem = space.problem(older, reserve=reserve) or _rename_problem(self._data_dir)
+            older = self._yielding_to(keep, disposal)
+            problem = self._space_problem(space, disposal, older) or _rename_problem(self._data_dir)
             return problem and self._refusal_message(keep, problem, disposal)
         if not keep and (problem := _removal_problem(self._data_dir)):
             return problem
@@ -210,10 +210,15 @@ class Keeper:
             return False
         return not disposal.expendable if self._required is None else self._required
 
-    def _needs_reserve(self, disposal: Disposal) -> bool:
-        """An expendable copy that used the disk's reserve would be deleted during the clone, and its WAL with it. An
-        interim copy would fill the disk for a clone that no operator has requested."""
-        return bool(disposal.superseded_at) or (disposal.expendable and not self._required)
+    def _space_problem(self, space: CloneSpace, disposal: Disposal, without: Iterable[str] = ()) -> str:
+        """Return why the clone would not fit beside the current data after the deletion of `without`, or ''.
+
+        An expendable copy that used the disk's reserve would be deleted during the clone, and its WAL with it. An
+        interim copy would fill the disk, or displace diverged data, for a clone that no operator has requested."""
+        if disposal.superseded_at:
+            diverged = [path for path in self._expendable() if not _is_from_rebuild(path)]
+            return space.problem(without, reserve=True, beside=diverged)
+        return space.problem(without, reserve=disposal.expendable and not self._required)
 
     def _refusal_message(self, keep: str, problem: str, disposal: Disposal) -> str:
         if disposal.superseded_at:
@@ -233,11 +238,11 @@ class Keeper:
 
     def _keep(self, reason: str, space: CloneSpace, disposal: Disposal) -> str:
         """Rename the data directory if the clone fits beside it. Return why that was not possible, or ''."""
-        reserve, older = self._needs_reserve(disposal), self._yielding_to(reason, disposal)
-        if problem := space.problem(older, reserve=reserve):
+        older = self._yielding_to(reason, disposal)
+        if problem := self._space_problem(space, disposal, older):
             return problem
         suffix = self._new_suffix(_COPY)
-        while older and space.problem(reserve=reserve):
+        while older and self._space_problem(space, disposal):
             self._delete(older.pop(0), "A new base backup needed the disk space.")
         if problem := directories.rename_aside(self._data_dir, suffix):
             return problem

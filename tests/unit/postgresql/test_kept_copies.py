@@ -297,6 +297,24 @@ def test_the_data_of_a_rebuild_yield_to_larger_diverged_data(disk: Disk, monkeyp
     assert kept_directories(str(disk.data)) == [str(diverged)]
 
 
+@pytest.mark.parametrize(("gigabytes", "rebuilt"), [(2, False), (4, True)])
+def test_a_rebuild_leaves_the_reserve_of_larger_diverged_data(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch, gigabytes: int, rebuilt: bool
+) -> None:
+    diverged = disk.keep(EXPENDABLE)
+    for number in range((3 << 30) // SIZE):  # Each link counts toward the size.
+        os.link(diverged / "rows", diverged / str(number))
+    needed = 2 << 30
+    space = SimpleNamespace(total=100 << 30, free=needed + (gigabytes << 30))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: space)
+    refusal = disk.keeper().refusal(WHY, needed, INTERIM)
+    if disk.keeper().clear(WHY, needed, INTERIM):
+        space.free -= needed
+    assert disk.keeper().relieve_disks(cloning=True)
+    assert diverged.exists()
+    assert bool(refusal) is disk.data.exists() is not rebuilt
+
+
 def test_the_saved_wal_of_a_rebuild_does_not_displace_diverged_wal(disk: Disk) -> None:
     disk.copies = 1.5
     for why in (WHY, UNCOMPARED, UNCOMPARED):
