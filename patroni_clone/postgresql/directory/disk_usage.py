@@ -73,11 +73,11 @@ class CloneSpace:
             share = size / total if total else float(not number)
             self._wanted[device] = int((needed or total) * share * _SPACE_FACTOR)
 
-    def problem(self, without: Iterable[str] = (), *, reserve: bool = False, beside: Iterable[str] = ()) -> str:
+    def problem(self, without: Iterable[str] = (), *, reserve: bool = False) -> str:
         """Return why the clone would not fit after the deletion of the directories `without`, or ''.
 
-        With `reserve`, it must leave so much free that the current data and the directories `beside` can stay."""
-        freed, kept = list(map(_usage, without)), max(map(size_of, (self._data_dir, *beside))) if reserve else 0
+        With `reserve`, it must leave so much free that the current data can stay beside it."""
+        freed, kept = list(map(_usage, without)), size_of(self._data_dir) if reserve else 0
         for device, directory in self._disks.items():
             try:
                 disk = disk_space(directory)

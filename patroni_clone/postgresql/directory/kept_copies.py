@@ -12,7 +12,7 @@ import os
 import re
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -165,8 +165,8 @@ class Keeper:
             return ""
         space = CloneSpace(self._data_dir, needed)
         if keep and self._must_keep(disposal) and os.path.lexists(self._data_dir):
-            older = self._yielding_to(keep, disposal)
-            problem = self._space_problem(space, disposal, older) or _rename_problem(self._data_dir)
+            reserve, older = self._needs_reserve(disposal), self._yielding_to(keep, disposal)
+            problem = space.problem(older, reserve=reserve) or _rename_problem(self._data_dir)
             return problem and self._refusal_message(keep, problem, disposal)
         if not keep and (problem := _removal_problem(self._data_dir)):
             return problem
@@ -210,15 +210,10 @@ class Keeper:
             return False
         return not disposal.expendable if self._required is None else self._required
 
-    def _space_problem(self, space: CloneSpace, disposal: Disposal, without: Iterable[str] = ()) -> str:
-        """Return why the clone would not fit beside the current data after the deletion of `without`, or ''.
-
-        An expendable copy that used the disk's reserve would be deleted during the clone, and its WAL with it. An
-        interim copy would fill the disk, or displace diverged data, for a clone that no operator has requested."""
-        if disposal.superseded_at:
-            diverged = [path for path in self._expendable() if not _is_from_rebuild(path)]
-            return space.problem(without, reserve=True, beside=diverged)
-        return space.problem(without, reserve=disposal.expendable and not self._required)
+    def _needs_reserve(self, disposal: Disposal) -> bool:
+        """An expendable copy that used the disk's reserve would be deleted during the clone, and its WAL with it. An
+        interim copy would fill the disk for a clone that no operator has requested."""
+        return bool(disposal.superseded_at) or (disposal.expendable and not self._required)
 
     def _refusal_message(self, keep: str, problem: str, disposal: Disposal) -> str:
         if disposal.superseded_at:
@@ -238,11 +233,11 @@ class Keeper:
 
     def _keep(self, reason: str, space: CloneSpace, disposal: Disposal) -> str:
         """Rename the data directory if the clone fits beside it. Return why that was not possible, or ''."""
-        older = self._yielding_to(reason, disposal)
-        if problem := self._space_problem(space, disposal, older):
+        reserve, older = self._needs_reserve(disposal), self._yielding_to(reason, disposal)
+        if problem := space.problem(older, reserve=reserve):
             return problem
         suffix = self._new_suffix(_COPY)
-        while older and self._space_problem(space, disposal):
+        while older and space.problem(reserve=reserve):
             self._delete(older.pop(0), "A new base backup needed the disk space.")
         if problem := directories.rename_aside(self._data_dir, suffix):
             return problem
@@ -350,22 +345,25 @@ class Keeper:
         """Delete expendable directories while one of their disks needs the space. Return False after an error.
 
         They stay if the member neither has other data nor is receiving them."""
-        succeeded, expendable = True, self._expendable()
+        succeeded, interim, expendable = True, bool(self._interim()), self._expendable()
         for index, path in enumerate(expendable):
             if _freeing_space.locked():
                 break
             with contextlib.suppress(OSError):
                 # A larger directory is due sooner, so the data of a rebuild go as soon as any directory is due.
-                due = any(map(self._must_yield_space, expendable[index:] if _is_from_rebuild(path) else [path]))
+                deciding = expendable[index:] if _is_from_rebuild(path) else [path]
+                due = any(self._must_yield_space(each, interim=interim) for each in deciding)
                 if due and not runs_in(path) and (cloning or read_head(self._data_dir).system_identifier):
                     succeeded &= self._delete(path, "Less than 10% of its disk was free.")
         return succeeded
 
-    def _must_yield_space(self, path: str) -> bool:
+    def _must_yield_space(self, path: str, *, interim: bool) -> bool:
         if not is_short_of_space(path):
             return False
         listed = {each.path: each.size for each in self._inventory.kept}  # Measuring takes too long for every second.
-        return needs_space_of(path, listed.get(path) or size_of(path)) and not runs_in(path)
+        # An interim copy is about to yield its space, so diverged data stay until the disk is nearly full.
+        size = 0 if interim and not _is_from_rebuild(path) else listed.get(path) or size_of(path)
+        return needs_space_of(path, size) and not runs_in(path)
 
     def prune(self) -> None:
         """Remove the directories beyond the configured number or age, but only if the data directory holds a database

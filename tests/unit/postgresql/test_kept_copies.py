@@ -297,22 +297,16 @@ def test_the_data_of_a_rebuild_yield_to_larger_diverged_data(disk: Disk, monkeyp
     assert kept_directories(str(disk.data)) == [str(diverged)]
 
 
-@pytest.mark.parametrize(("gigabytes", "rebuilt"), [(2, False), (4, True)])
-def test_a_rebuild_leaves_the_reserve_of_larger_diverged_data(
-    disk: Disk, monkeypatch: pytest.MonkeyPatch, gigabytes: int, rebuilt: bool
+@pytest.mark.parametrize(("free", "stays"), [(2 << 30, True), (900 << 20, False)])
+def test_an_interim_copy_displaces_diverged_data_only_from_a_full_disk(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch, free: int, stays: bool
 ) -> None:
-    diverged = disk.keep(EXPENDABLE)
-    for number in range((3 << 30) // SIZE):  # Each link counts toward the size.
-        os.link(diverged / "rows", diverged / str(number))
-    needed = 2 << 30
-    space = SimpleNamespace(total=100 << 30, free=needed + (gigabytes << 30))
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: space)
-    refusal = disk.keeper().refusal(WHY, needed, INTERIM)
-    if disk.keeper().clear(WHY, needed, INTERIM):
-        space.free -= needed
+    diverged, rebuilt, interim = disk.keep(EXPENDABLE), disk.keep(EXPENDABLE, UNCOMPARED), disk.keep(INTERIM)
+    disk.inventory.kept = tuple(disk.keeper().listing(lambda _: 20 << 30))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=100 << 30, free=free))
+    assert rebuilt.exists()
     assert disk.keeper().relieve_disks(cloning=True)
-    assert diverged.exists()
-    assert bool(refusal) is disk.data.exists() is not rebuilt
+    assert (diverged.exists(), rebuilt.exists(), interim.exists()) == (stays, False, True)
 
 
 def test_the_saved_wal_of_a_rebuild_does_not_displace_diverged_wal(disk: Disk) -> None:
