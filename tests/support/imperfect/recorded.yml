@@ -806,7 +806,6 @@ variables_of_libpq_are_left_over:
   env PGUSER=app: before_stop child_of_postgres on_reload on_role_change on_start on_stop pre_promote
 variables_define_a_user:
   env PATRONI_admin_OPTIONS=createrole,createdb: before_stop on_reload on_start on_stop post_bootstrap
-  env PATRONI_admin_PASSWORD=admin: before_stop on_reload on_start on_stop post_bootstrap
 bootstrap_section_is_empty:
   start n1 fsync: null
   start n1 password_encryption: null

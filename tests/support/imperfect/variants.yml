@@ -724,6 +724,7 @@ variables_define_a_user:
     reads the daemon's variables:
       <<: *options
       env PATRONI_admin_OPTIONS=createrole,createdb: before_stop child_of_postgres on_reload on_start on_stop post_bootstrap
+      env PATRONI_admin_PASSWORD=admin: before_stop on_reload on_start on_stop post_bootstrap
     '`bootstrap.users`': {start n1 role admin: f f md5f6fdffe48c}
 
 # New clusters and standbys
