@@ -474,8 +474,8 @@ DIFFERENCES = (
     ),
     Difference(
         "reads the daemon's variables",
-        "Scripts and PostgreSQL get the PATRONI_* variables without secrets, but neither NOTIFY_SOCKET nor "
-        "PATRONI_CONFIGURATION.",
+        "Scripts and PostgreSQL get the PATRONI_* variables without the daemon's own secrets, but neither "
+        "NOTIFY_SOCKET nor PATRONI_CONFIGURATION.",
     ),
     Difference(
         "libpq's variables",
