@@ -25,7 +25,7 @@ long the test keeps the command from watching a source that has shut down cleanl
 SIGNALS = {"Ctrl-C": signal.SIGINT, "hangup": signal.SIGHUP, "SIGKILL": signal.SIGKILL}
 CANCEL = "promote-cluster new --cancel"
 HALTING_CTL = """
-import runpy, signal, sys
+import runpy, select, signal, sys
 from patroni_clone.features.swap.after_shutdown import command
 
 owner, name, wanted_call = {
@@ -42,7 +42,8 @@ def halt(*arguments):
     calls.append(name)
     if len(calls) == wanted_call:
         print("halted", flush=True)
-        input()
+        while not select.select([sys.stdin], [], [], 0.1)[0]:  # input() misses a signal that arrives as it begins.
+            pass
     return original(*arguments)
 
 setattr(owner, name, halt)

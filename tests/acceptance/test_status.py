@@ -50,7 +50,12 @@ def diagnosis(cluster: TestCluster, state: str, *patterns: str, via: Member, fau
         document = until_state(cluster, state, *patterns, via=via)
         page.open()
         page.has(state.capitalize(), "#state")
-        page.has(document["causes"][0]["remedy"] if state != "healthy" else document["reason"])
+
+        def is_shown(report: dict[str, Any]) -> bool:
+            return (report["causes"][0]["remedy"] if state != "healthy" else report["reason"]) in page.text()
+
+        # A remedy becomes more specific as soon as a member has found the cause.
+        page.wait(lambda: is_shown(document) or is_shown(until_state(cluster, state, *patterns, via=via)), "the remedy")
     print(status(via).stdout)
     for problem in document["problems"]:
         assert not problem["degrades"] or troubleshooting_section(problem["message"]), problem

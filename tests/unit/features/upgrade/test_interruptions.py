@@ -467,8 +467,9 @@ def test_a_process_that_has_just_become_a_server_is_shut_down_cleanly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     conversion, pipe, suspend = conversion_in(tmp_path), subprocess.PIPE, psutil.Process.suspend
-    script = "import os, signal; signal.signal(2, lambda *_: os._exit(7)); print(); input(); "
-    script += "open('/proc/self/comm', 'w').write('postgres'); print(); input()"
+    script = "import os, select, signal; signal.signal(2, lambda *_: os._exit(7)); print(); input(); "
+    script += "open('/proc/self/comm', 'w').write('postgres'); print()\n"
+    script += "while not select.select([0], [], [], 0.1)[0]: pass"  # input() misses a signal that arrives as it begins.
     argv = [sys.executable, "-Suc", script]
     with subprocess.Popen(argv, stdin=pipe, stdout=pipe, env=marker_environment(conversion.work_dir)) as server:
 
