@@ -84,6 +84,8 @@ def _lose_all_but_n3(c: ManualCluster) -> None:
     c.stop(c.n3)
     c.wait(lambda: c.key("sync")["sync_standby"] == "n2", TIMEOUT, "only n2 in /sync")
     c.write(c.n1, "lost")
+    for member in (c.n1, c.n2):
+        c.until_cycles(member)  # Its daemon notes that the row was confirmed.
     c.power_off(c.n1, c.n2)
     c.n3.start()
     c.until_read_only(c.n3)
@@ -373,8 +375,13 @@ def restore_the_dcs_from_before_a_switchover(c: ManualCluster) -> None:
     c.write(c.n2, "afterwards")
 
 
-@procedure("https://github.com/CrunchyData/postgres-operator/issues/2132", SYNCHRONOUS)
+@procedure(
+    "https://github.com/CrunchyData/postgres-operator/issues/2132",
+    SYNCHRONOUS,
+    {"A member is not rewound if it has commits that the new primary lacks": {"streaming": []}},
+)
 def delete_sync_after_two_members_have_failed(c: ManualCluster) -> None:
+    """n1 and n2 keep the only copies of the row `lost`."""
     _lose_all_but_n3(c)
     c.delete_key("sync")
     _bring_back(c, c.n1, c.n2, primary=c.n3)
