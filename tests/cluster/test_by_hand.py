@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.book import TOP
-from tests.support.by_hand.cluster import NEW_VERSION
-from tests.support.by_hand.procedures import PROCEDURES
+from tests.support.by_hand.cluster import NEW_VERSION, ManualCluster
+from tests.support.by_hand.procedures import PROCEDURES, SYNCHRONOUS, lose_all_but_n3
 from tests.support.by_hand.run import carry_out, prepare
-from tests.support.by_hand.table import RECORDED, worse
+from tests.support.by_hand.table import RECORDED, Procedure, worse
 from tests.support.programs import needed
 from tests.support.versions import BINARIES
 
@@ -41,6 +41,29 @@ def test_the_outcome_is_not_worse_than_with_patroni(name: str, programs: str, te
     outcome = carry_out(PROCEDURES[name], programs, template, expected)
     facts = worse(outcome, expected)
     assert not facts, "\n".join(f"{fact}: {outcome.get(fact)} instead of {expected.get(fact)}" for fact in facts)
+
+
+def test_deleting_sync_in_strict_mode_keeps_the_only_copies_of_a_row_until_reinit(
+    programs: str, template: Path
+) -> None:
+    def steps(c: ManualCluster) -> None:
+        lose_all_but_n3(c)
+        c.delete_key("sync")
+        c.until_primary(c.n3)
+        for member in (c.n1, c.n2):
+            member.start()
+        for member in (c.n1, c.n2):
+            c.until_logged(member, "The primary lacks acknowledged commits that this member has")
+            c.until_value(member, "SELECT count(*) FROM orders WHERE name = 'lost'", 1)
+        assert not c.commits(c.n3, "SELECT pg_logical_emit_message(true, 'probe', '')")
+        c.patronictl("reinit batman n2 --force")
+        c.write(c.n3, "afterwards")
+        assert c.rows(c.n1) == ["first", "second", "lost"]
+
+    deleted = PROCEDURES["delete_sync_after_two_members_have_failed"]
+    procedure = Procedure(steps, deleted.source, SYNCHRONOUS | {"synchronous_mode_strict": True}, {})
+    expected = deleted.expected | {"streaming": ["n2"]}
+    assert carry_out(procedure, programs, template, expected) == expected
 
 
 def test_patroni_ends_each_procedure_with_one_writable_primary() -> None:

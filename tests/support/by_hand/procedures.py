@@ -77,7 +77,7 @@ def _restore_while_paused(c: ManualCluster, backup: str, target: str = "") -> No
     _resume_and_reinitialize(c)
 
 
-def _lose_all_but_n3(c: ManualCluster) -> None:
+def lose_all_but_n3(c: ManualCluster) -> None:
     """Add n3, and let n1 and n2 fail at once with a confirmed row that n3 lacks."""
     c.n3.start()
     c.until_streaming(c.n3, c.n1)
@@ -382,7 +382,7 @@ def restore_the_dcs_from_before_a_switchover(c: ManualCluster) -> None:
 )
 def delete_sync_after_two_members_have_failed(c: ManualCluster) -> None:
     """n1 and n2 keep the only copies of the row `lost`."""
-    _lose_all_but_n3(c)
+    lose_all_but_n3(c)
     c.delete_key("sync")
     _bring_back(c, c.n1, c.n2, primary=c.n3)
 
@@ -452,7 +452,7 @@ def raise_the_maximum_lag_after_the_primary_has_failed(c: ManualCluster) -> None
 
 @procedure(MANUAL + "replication_modes.html", SYNCHRONOUS)
 def turn_synchronous_mode_off_after_two_members_have_failed(c: ManualCluster) -> None:
-    _lose_all_but_n3(c)
+    lose_all_but_n3(c)
     c.patronictl("edit-config --force -s synchronous_mode=false")
     _bring_back(c, c.n1, c.n2, primary=c.n3)
 
@@ -474,7 +474,7 @@ def allow_a_new_clone_after_a_member_has_diverged(c: ManualCluster) -> None:
 
 @procedure("https://github.com/CrunchyData/postgres-operator/issues/2132", QUORUM)
 def request_a_failover_without_a_quorum(c: ManualCluster) -> None:
-    _lose_all_but_n3(c)
+    lose_all_but_n3(c)
     c.patronictl("failover --candidate n3 --force")
     _bring_back(c, c.n1, c.n2, primary=c.n3)
 
