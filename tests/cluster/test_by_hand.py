@@ -43,9 +43,8 @@ def test_the_outcome_is_not_worse_than_with_patroni(name: str, programs: str, te
     assert not facts, "\n".join(f"{fact}: {outcome.get(fact)} instead of {expected.get(fact)}" for fact in facts)
 
 
-def test_deleting_sync_in_strict_mode_keeps_the_only_copies_of_a_row_until_reinit(
-    programs: str, template: Path
-) -> None:
+@pytest.mark.parametrize("strict", [False, True], ids=["synchronous", "strict"])
+def test_deleting_sync_keeps_the_only_copies_of_a_row_until_reinit(strict: bool, programs: str, template: Path) -> None:
     def steps(c: ManualCluster) -> None:
         lose_all_but_n3(c)
         c.delete_key("sync")
@@ -55,13 +54,13 @@ def test_deleting_sync_in_strict_mode_keeps_the_only_copies_of_a_row_until_reini
         for member in (c.n1, c.n2):
             c.until_logged(member, "The primary lacks acknowledged commits that this member has")
             c.until_value(member, "SELECT count(*) FROM orders WHERE name = 'lost'", 1)
-        assert not c.commits(c.n3, "SELECT pg_logical_emit_message(true, 'probe', '')")
+        assert c.commits(c.n3, "SELECT pg_logical_emit_message(true, 'probe', '')") is not strict
         c.patronictl("reinit batman n2 --force")
         c.write(c.n3, "afterwards")
         assert c.rows(c.n1) == ["first", "second", "lost"]
 
     deleted = PROCEDURES["delete_sync_after_two_members_have_failed"]
-    procedure = Procedure(steps, deleted.source, SYNCHRONOUS | {"synchronous_mode_strict": True}, {})
+    procedure = Procedure(steps, deleted.source, SYNCHRONOUS | {"synchronous_mode_strict": strict}, {})
     expected = deleted.expected | {"streaming": ["n2"]}
     assert carry_out(procedure, programs, template, expected) == expected
 
