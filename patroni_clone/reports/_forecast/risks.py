@@ -173,8 +173,11 @@ def of_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | None:
     if facts.request is None or not eligible:
         return None
     found = _loss_on_request(facts, eligible, switchover=bool(facts.request.leader))
-    warning = verdict.promotion_warning(situation(facts), [c.name for c in eligible])
-    return replace(found, texts=(warning, *found.texts)) if warning else found
+    successors = verdict.requested_successors(facts.cluster, facts.request, field)
+    warning = verdict.promotion_warning(situation(facts), successors)
+    behind = " or ".join(c.name for c in field if c.name in successors and not c.able) if facts.request.leader else ""
+    rivals = behind and f"the new leader may also be {behind}, because the standbys catch up during a switchover"
+    return replace(found, texts=tuple(text for text in (rivals, warning, *found.texts) if text))
 
 
 def _loss_on_request(facts: Facts, eligible: list[Candidacy], *, switchover: bool) -> Guarantees:

@@ -140,6 +140,22 @@ def test_a_dry_run_names_the_fault_of_its_candidate(leader: str | None, need: Ne
     assert "because db3" not in text(of_db2)
 
 
+def test_a_dry_run_names_the_fault_of_a_standby_that_would_catch_up_during_the_switchover() -> None:
+    found = forecast(strict(), failed("db3", Need.RESTORE_COMMAND), request=Failover("db1"), db3=standby(behind=100))
+    assert [candidate.name for candidate in found.candidates if candidate.able] == ["db2"]
+    assert "writes may stop, because db3 has a restore_command that hangs" in text(found)
+    assert "The new leader may also be db3" in text(found)
+
+
+@pytest.mark.parametrize(("candidate", "priority"), [("db2", 1), (None, 2)], ids=["named", "preferred"])
+def test_a_dry_run_omits_a_standby_that_cannot_win(candidate: str | None, priority: int) -> None:
+    cluster = with_key(strict(), "db2", tags={"failover_priority": priority})
+    request = Failover("db1", candidate)
+    found = forecast(cluster, failed("db3", Need.RESTORE_COMMAND), request=request, db3=standby(behind=100))
+    assert "the new leader would be db2." in text(found)
+    assert not any("db3" in each for each in found.guarantees.texts)
+
+
 @pytest.mark.parametrize(("state", "cause"), [("running", "is being stopped"), ("starting", "is not running")])
 def test_a_restarting_standby_is_not_said_to_have_the_tag_nosync(state: str, cause: str) -> None:
     cluster = with_key(NOSYNC, "db3", state=state, tags={"nosync": True, "sync_priority": 0})
