@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ...domain.cluster import ClusterConfig, Member
+from ...domain.cluster import Cluster, ClusterConfig, Failover, Member
 from ...domain.demotion import SWAP_ID_KEY, YIELDS_KEY, YIELDS_TO_KEY
 from ...domain.diagnosis import MemberFacts
 from ...domain.dynamic import Dynamic
 from ...domain.inspection import Inspection
 from ...domain.member_status import MemberStatus
 from ...domain.values import format_size, is_true
+from ...rules.reason_codes import Code
 from .._findings import local_commits, threats, unlogged
 from .._findings.situation import Situation, situation_of
 from .._findings.situation import hosts_of as hosts_of
@@ -173,11 +174,18 @@ def of_request(facts: Facts, field: tuple[Candidacy, ...]) -> Guarantees | None:
     if facts.request is None or not eligible:
         return None
     found = _loss_on_request(facts, eligible, switchover=bool(facts.request.leader))
-    successors = verdict.requested_successors(facts.cluster, facts.request, field)
-    warning = verdict.promotion_warning(situation(facts), successors)
-    behind = " or ".join(c.name for c in field if c.name in successors and not c.able) if facts.request.leader else ""
-    rivals = behind and f"the new leader may also be {behind}, because the standbys catch up during a switchover"
-    return replace(found, texts=tuple(text for text in (rivals, warning, *found.texts) if text))
+    behind = _catching_up(facts.cluster, facts.request, field)
+    warning = verdict.promotion_warning(situation(facts), [*(c.name for c in eligible), *behind])
+    rivals = f"the new leader may also be {' or '.join(behind)}, because the standbys catch up during a switchover"
+    return replace(found, texts=tuple(text for text in (rivals if behind else "", warning, *found.texts) if text))
+
+
+def _catching_up(cluster: Cluster, request: Failover, field: tuple[Candidacy, ...]) -> list[str]:
+    """Return the standbys that yield only because they are behind. With equal WAL, the primary's site goes first."""
+    names = verdict.requested_successors(cluster, request, field) if request.leader else []
+    at_home = [m.name for m in cluster.sites.get(cluster.status.current_site or "", ()) if m.name in names]
+    behind = (c.name for c in field if c.yields_to and any(reason.test == Code.POSITION for reason in c.reasons))
+    return [name for name in behind if name in (at_home or names)]
 
 
 def _loss_on_request(facts: Facts, eligible: list[Candidacy], *, switchover: bool) -> Guarantees:

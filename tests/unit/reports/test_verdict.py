@@ -156,6 +156,17 @@ def test_a_dry_run_omits_a_standby_that_cannot_win(candidate: str | None, priori
     assert not any("db3" in each for each in found.guarantees.texts)
 
 
+@pytest.mark.parametrize("behind", [0, 100])
+def test_a_dry_run_omits_a_standby_outside_the_primarys_site(behind: int) -> None:
+    cluster = replace(strict(), status=Status(END, current_site="dc1"))
+    for name, site in zip(NAMES, ("dc1", "dc1", "dc2"), strict=True):
+        cluster = with_key(cluster, name, site=site)
+    statuses = {"db2": standby(site="dc1"), "db3": standby(behind, site="dc2")}
+    found = forecast(cluster, failed("db3", Need.RESTORE_COMMAND), request=Failover("db1"), **statuses)
+    assert "the new leader would be db2." in text(found)
+    assert not any("db3" in each for each in found.guarantees.texts)
+
+
 @pytest.mark.parametrize(("state", "cause"), [("running", "is being stopped"), ("starting", "is not running")])
 def test_a_restarting_standby_is_not_said_to_have_the_tag_nosync(state: str, cause: str) -> None:
     cluster = with_key(NOSYNC, "db3", state=state, tags={"nosync": True, "sync_priority": 0})
