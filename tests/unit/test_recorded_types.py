@@ -21,7 +21,9 @@ RECORDINGS = [
 ]
 
 
-@pytest.mark.parametrize("commit", ["73cc3a5", "fd71c4f", "9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331"])
+@pytest.mark.parametrize(
+    "commit", ["73cc3a5", "fd71c4f", "9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331", "4b51ae9"]
+)
 def test_every_name_that_a_release_can_record_is_known(commit: str) -> None:
     """If this fails after a rename, add a row to the tables in `loop/recorded_types.py`."""
     lost = []

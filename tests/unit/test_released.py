@@ -34,7 +34,7 @@ from patroni_clone.watchdog import guardian
 from tests.support.interface import keyword_faults, offered, order_changed
 
 RELEASES = Path(__file__).parents[1] / "released"
-COMMITS = ("73cc3a5", "fd71c4f", "9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331")
+COMMITS = ("73cc3a5", "fd71c4f", "9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331", "4b51ae9")
 RELEASED = {commit: json.loads((RELEASES / f"interface-{commit}.json").read_text()) for commit in COMMITS}
 
 RELEASED_DISK_PROGRAM = "postgresql/fitness/disk_program.py"
