@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
-from tests import skips
+from tests import seeds, skips
 from tests.resume import Resume
 from tests.time_log import TimeLog
 
@@ -50,12 +50,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", metavar="I/N", help="divide the modules and classes into N parts, and run part I")
     parser.addoption("--resume", type=Path, metavar="FILE", help="record the outcomes, and omit what has passed before")
     parser.addoption("--time-log", type=Path, metavar="FILE", help="record the duration of each test that passes")
+    seeds.add_options(parser)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "ci(*subjects): CI runs this real scenario, for these DCS types or features")
     config.addinivalue_line("markers", "repeat: further seeds of the simulation, which only scripts/complete runs")
     config.addinivalue_line("markers", "slow: the quick tests leave this unit test to CI")
+    config.pluginmanager.register(seeds)
     if path := config.getoption("--resume"):
         config.pluginmanager.register(Resume(config, path))
     if (path := config.getoption("--time-log")) and not hasattr(config, "workerinput"):
