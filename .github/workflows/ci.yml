@@ -17,7 +17,7 @@ jobs:
     outputs:
       list: ${{ steps.choose.outputs.list }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - id: choose
@@ -43,14 +43,14 @@ jobs:
       volumes: [/var/tmp]
     steps:
       - run: apt-get update && apt-get install -y ca-certificates git
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # The tests of upgrades run earlier releases.
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Allow the user namespaces that Ubuntu's kernel restricts
         run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
-      - uses: mamba-org/setup-micromamba@v2 # Without it, CI skips Kubernetes and PostgreSQL 14.
+      - uses: mamba-org/setup-micromamba@v3 # Without it, CI skips Kubernetes and PostgreSQL 14.
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -61,11 +61,11 @@ jobs:
     needs: test
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: scripts/release "$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: patroni-clone-${{ github.ref_name }}
           path: dist/*/*
