@@ -25,7 +25,7 @@ __all__ = ["DEFECT", "LongAction", "LoopConfig", "LoopState", "Parts", "logged",
 
 
 def _of_lease(name: str) -> property:
-    """Return a property for an attribute of the lease. It can be assigned, because it was a field in 73cc3a5."""
+    """Return a property for an attribute of the lease. It can be assigned, as it was a field before 1.0.0."""
     return property(
         lambda state: getattr(state.lease, name), lambda state, value: setattr(state.lease, f"_{name}", value)
     )

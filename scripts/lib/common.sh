@@ -8,7 +8,7 @@
 #   bin          programs taken out of their packages (consul, promtool)
 #   servers      other versions of PostgreSQL, see servers.sh
 #   tree-<key>   a copy of this checkout (src), and the commands `patroni` and `patronictl` of that copy (bin)
-#   released-<commit>   the program of each release, for the tests of an upgrade
+#   released-<version>  the program of each release, for the tests of an upgrade
 #   durations    the duration of each test in the last runs
 #   moto         an S3 server
 #   patroni-<version>   Patroni from PyPI, for the comparisons with it
@@ -390,13 +390,15 @@ need_tree() {
     touch "$tree"
 }
 
+releases() { grep -v '^#' "$checkout/tests/released/commits.txt"; }
+
 # The copy has no git history, so the released programs are taken out of it here. Sets `released`: the directories of
 # those that are available, separated by colons.
 need_released() {
-    local commit directory new
+    local version commit directory new
     released=
-    for commit in 73cc3a5 fd71c4f 9723a0c d108b42 5d3b047 f3b88dc 96ac331; do
-        directory=$cache/released-$commit
+    while read -r version commit; do
+        directory=$cache/released-$version
         if ! [ -d "$directory" ]; then
             new=$(mktemp -d "$cache/new.XXXXXX")
             if git -C "$checkout" archive "$commit" patroni_clone 2>/dev/null | tar -C "$new" -xf - 2>/dev/null; then
@@ -411,16 +413,17 @@ need_released() {
             touch "$directory"
             released+=${released:+:}$directory
         else
-            say "without the tests of an upgrade from $commit: git is missing, or that commit in its history"
+            say "without the tests of an upgrade from $version: git is missing, or the history lacks the commit $commit"
         fi
-    done
+    done < <(releases)
 }
 
-need_released_package() { # need_released_package COMMIT PYTHON_VERSION builds a release's Debian package with its own scripts.
-    local directory=$cache/released-$1 source code=0
+need_released_package() { # need_released_package VERSION PYTHON_VERSION builds a release's Debian package with its own scripts.
+    local directory=$cache/released-$1 commit source code=0
     ! compgen -G "$directory/*.deb" >/dev/null || return 0
     source=$(mktemp -d)
-    git -C "$checkout" archive "$1" | tar -C "$source" -xf - && DIST=$directory "$source/scripts/deb" "$2" >&2 || code=$?
+    commit=$(releases | sed -n "s/^$1  *//p")
+    git -C "$checkout" archive "$commit" | tar -C "$source" -xf - && DIST=$directory "$source/scripts/deb" "$2" >&2 || code=$?
     rm -rf "$source"
     return $code
 }

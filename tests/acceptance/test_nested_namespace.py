@@ -18,7 +18,7 @@ def _nest(config: dict[str, Any]) -> None:
 def test_cluster_of_1_4_stays_together_in_an_upgrade_and_a_full_restart(etcd: bool) -> None:
     with running_cluster(etcd=etcd, plain=True, change=_nest) as cluster:
         for member in cluster.members:
-            run_from(member, released_tree("f3b88dc"))
+            run_from(member, released_tree("1.4.0"))
         leader = cluster.bootstrap()
         first, second = cluster.replicas()
         with cluster.writing() as writer:

@@ -13,12 +13,12 @@ from tests.support.overview import until_state
 from tests.support.released import released_tree, run_from
 
 
-@pytest.mark.parametrize("commit", ["5d3b047", "f3b88dc"])
-def test_a_mixed_cluster_is_healthy_until_the_primary_under_patroni_is_read_only(commit: str) -> None:
+@pytest.mark.parametrize("release", ["1.3.0", "1.4.0"])
+def test_a_mixed_cluster_is_healthy_until_the_primary_under_patroni_is_read_only(release: str) -> None:
     with running_cluster(etcd=True, plain=True) as cluster:
         patroni, released, ours = cluster.members
         patroni.launcher = foreign_launcher(patroni_program())
-        run_from(released, released_tree(commit))
+        run_from(released, released_tree(release))
         patroni.start()
         cluster.leader()
         cluster.start(released.name, ours.name)

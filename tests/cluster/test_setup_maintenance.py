@@ -38,7 +38,7 @@ def content(directory: Path) -> dict[Path, bytes]:
 
 
 def test_a_member_that_1_1_0_has_installed_takes_new_passwords_and_a_new_ca(site: Site) -> None:
-    old = ("env", f"PYTHONPATH={released_tree('9723a0c')}", *CTL, "setup")
+    old = ("env", f"PYTHONPATH={released_tree('1.1.0')}", *CTL, "setup")
     site.run("db1", *old, "create", "batman", *members(site), "--failover-time", "30", "--bin-dir", bin_dir())
     for name in NAMES[:2]:
         directory_options = ("--config-dir", f"{name}/etc", "--data-dir", f"{name}/data", "--bin-dir", bin_dir())

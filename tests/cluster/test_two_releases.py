@@ -54,8 +54,8 @@ def test_released_and_new_members_lead_in_turn_and_lose_no_row(etcd: bool) -> No
         cluster.until_replayed(writer, new)
 
 
-def test_a_member_of_fd71c4f_and_a_new_one_are_each_promoted_and_lose_no_row() -> None:
-    tree = released_tree("fd71c4f")
+def test_a_member_of_release_1_0_and_a_new_one_are_each_promoted_and_lose_no_row() -> None:
+    tree = released_tree("1.0.0")
     dynamic = {"synchronous_mode": True, "failsafe_mode": True, "loop_wait": 1}
     with running_cluster(plain=True, etcd=True, count=2, dynamic=dynamic) as cluster:
         released, new = cluster.members

@@ -209,7 +209,7 @@ def test_a_major_upgrade():
 def test_a_primary_of_an_earlier_release_offers_no_list():
     with setup_cluster(etcd=True, count=2) as cluster:
         old, new = cluster.members
-        run_from(old, released_tree("96ac331"))
+        run_from(old, released_tree("1.5.0"))
         if cluster.bootstrap() is not old:
             cluster.ctl("switchover", "--candidate", old.name, "--force")
         cluster.wait(lambda: "offers no list" in (progress(new) or {}).get("problem", ""), 60, "the problem")

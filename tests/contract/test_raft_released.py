@@ -20,7 +20,7 @@ from tests.support.ports import given_port
 from tests.support.raft import section
 
 
-@pytest.fixture(params=["73cc3a5", "fd71c4f", "d108b42", "5d3b047", "f3b88dc", "96ac331"])
+@pytest.fixture(params=["pre-1.0", "1.0.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])
 def files(request: pytest.FixtureRequest) -> Path:
     return Path(__file__).parents[1] / "released" / str(request.param) / "raft"
 

@@ -1,8 +1,8 @@
-"""Makes the files of a released commit: `python -m tests.released.record TREE OUT [etcd|raft]`, not as root.
+"""Makes the files of a release: `python -m tests.released.record TREE OUT [etcd|raft]`, not as root.
 
 Real members that run the released code in TREE go through a bootstrap, a copy and a rewind that are killed halfway,
 a switchover and a failover, once on etcd and once on raft. What they stored is copied to OUT, which is named
-after the commit.
+after the version.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ VOTER = "127.73.3.5:1973"
 RAFT = [VOTER + number for number in "123"]
 """The voters know each other by these addresses, so the test has to listen there, too."""
 
-REWIND_ARGUMENTS = {"73cc3a5": "pg_rewind -D"}
-"""A part of the command line of the pg_rewind that changes files. Later commits pass `--no-sync`."""
+REWIND_ARGUMENTS = {"pre-1.0": "pg_rewind -D"}
+"""A part of the command line of the pg_rewind that changes files. Later releases pass `--no-sync`."""
 
 DUMP_SOON = """from pysyncobj.config import SyncObjConf
 made = SyncObjConf.__init__

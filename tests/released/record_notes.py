@@ -1,8 +1,8 @@
-"""Records the notes that fd71c4f writes about an upgrade, tablespaces and divergence. `record.py` lacks them.
+"""Records the notes that 1.0.0 writes about an upgrade, tablespaces and divergence. `record.py` lacks them.
 
 Unpack the commit into TREE and run:
 
-    PYTHONPATH=TREE python -P tests/released/record_notes.py tests/released/fd71c4f/notes
+    PYTHONPATH=TREE python -P tests/released/record_notes.py tests/released/1.0.0/notes
 
 The released classes write each note in a temporary directory, whose path is then replaced by `ROOT`.
 """

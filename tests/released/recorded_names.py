@@ -1,4 +1,4 @@
-"""Prints the names that a commit can store in a recording: `PYTHONPATH=TREE python recorded_names.py`."""
+"""Prints the names that a release can store in a recording: `PYTHONPATH=TREE python recorded_names.py`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The loop calls a program's own subclasses and ports, which have the method names of the release fd71c4f."""
+"""The loop calls a program's own subclasses and ports, which have the method names of release 1.0.0."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_the_loop_calls_the_overrides_of_a_dcs(monkeypatch: pytest.MonkeyPatch) 
 
 
 class Released:
-    """Offers a simulated port with only the names and arguments that it had in fd71c4f."""
+    """Offers a simulated port with only the names and arguments that it had in 1.0.0."""
 
     def __init__(self, port: Any) -> None:
         self.port = port

@@ -23,7 +23,7 @@ from tests.support.kube_apiserver import shared_server
 from tests.support.programs import needed
 
 CHART, MANIFESTS = TOP / "extras/kubernetes/chart", TOP / "extras/kubernetes/manifests.yaml"
-RELEASED_CHART = TOP / "tests/released/chart-9723a0c"
+RELEASED_CHART = TOP / "tests/released/chart-1.1.0"
 RELEASED_OPTIONS = {
     "image": {"repository": "example/postgres", "tag": 17, "pullSecrets": ["pull"]},
     "members": 5,

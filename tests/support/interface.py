@@ -1,8 +1,8 @@
 """What the package offers to programs: its modules, their public functions and classes, and the arguments of these.
 
-tests/released/ keeps this interface for each released commit. To record a commit, unpack it into TREE and run:
+tests/released/ keeps this interface for each release. To record a release, unpack it into TREE and run:
 
-    PYTHONPATH=TREE python -P tests/support/interface.py > tests/released/interface-COMMIT.json
+    PYTHONPATH=TREE python -P tests/support/interface.py > tests/released/interface-VERSION.json
 """
 
 from __future__ import annotations

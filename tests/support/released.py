@@ -1,4 +1,4 @@
-"""The code of a released commit, run as a member beside today's."""
+"""The code of a release, run as a member beside today's."""
 
 from __future__ import annotations
 
@@ -10,14 +10,22 @@ import pytest
 from patroni_clone.demo.members import Member
 
 _TREES = os.environ.get("PATRONI_TEST_RELEASED", "")  # read early: a command that runs in this process may drop it
+_COMMITS = Path(__file__).parents[1] / "released" / "commits.txt"
+
+RELEASES = tuple(line.split()[0] for line in _COMMITS.read_text().splitlines() if not line.startswith("#"))
+"""The versions of all releases, oldest first."""
 
 
-def released_tree(commit: str = "73cc3a5") -> Path:
-    """Return the directory with the package of a released commit. Skip the test if the git history is not available."""
+def releases_since(first: str) -> tuple[str, ...]:
+    return RELEASES[RELEASES.index(first) :]
+
+
+def released_tree(release: str = "pre-1.0") -> Path:
+    """Return the directory with the package of a release. Skip the test if the git history is not available."""
     for tree in map(Path, _TREES.split(":")):
-        if tree.name == f"released-{commit}":
+        if tree.name == f"released-{release}":
             return tree
-    pytest.skip(f"the code of {commit} is not available: scripts/test takes it from the git history")
+    pytest.skip(f"the code of {release} is not available: scripts/test takes it from the git history")
 
 
 def run_from(member: Member, tree: Path | None) -> None:

@@ -12,6 +12,7 @@ from patroni_clone.features.backup.restore import attachments as restore
 from patroni_clone.features.upgrade import attachments as upgrade
 from patroni_clone.loop.recorded_types import RecordedTypes, Registry, registry
 from patroni_clone.loop.wire import WireError, decode
+from tests.support.released import RELEASES
 
 FEATURES = (upgrade.RECORDED_TYPES, restore.RECORDED_TYPES)
 RELEASED = Path(__file__).parents[1] / "released"
@@ -21,13 +22,11 @@ RECORDINGS = [
 ]
 
 
-@pytest.mark.parametrize(
-    "commit", ["73cc3a5", "fd71c4f", "9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331", "4b51ae9"]
-)
-def test_every_name_that_a_release_can_record_is_known(commit: str) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_name_that_a_release_can_record_is_known(release: str) -> None:
     """If this fails after a rename, add a row to the tables in `loop/recorded_types.py`."""
     lost = []
-    for class_name, names in json.loads((RELEASED / f"recorded-names-{commit}.json").read_text()).items():
+    for class_name, names in json.loads((RELEASED / f"recorded-names-{release}.json").read_text()).items():
         kind = registry(FEATURES).find(class_name)
         if issubclass(kind, Enum):
             assert len({registry(FEATURES).member(class_name, name) for name in names}) == len(names)

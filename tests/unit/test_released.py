@@ -1,4 +1,4 @@
-"""What was written against a released commit keeps working: its module paths, functions and arguments."""
+"""What was written against a release keeps working: its module paths, functions and arguments."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ from patroni_clone.system import helper
 from patroni_clone.system.log import Logs
 from patroni_clone.watchdog import guardian
 from tests.support.interface import keyword_faults, offered, order_changed
+from tests.support.released import RELEASES
 
-RELEASES = Path(__file__).parents[1] / "released"
-COMMITS = ("73cc3a5", "fd71c4f", "9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331", "4b51ae9")
-RELEASED = {commit: json.loads((RELEASES / f"interface-{commit}.json").read_text()) for commit in COMMITS}
+RECORDS = Path(__file__).parents[1] / "released"
+RELEASED = {release: json.loads((RECORDS / f"interface-{release}.json").read_text()) for release in RELEASES}
 
 RELEASED_DISK_PROGRAM = "postgresql/fitness/disk_program.py"
 
@@ -48,7 +48,7 @@ REORDERED = {
     "patroni_clone.rest.settings": "Settings",
     "patroni_clone.rules.model": "Memory",
 }
-"""Classes whose fields have different positions in the first two releases. The order of fd71c4f applies."""
+"""Classes whose fields have different positions in the first two releases. The order of 1.0.0 applies."""
 
 TWO_FORMS = {"patroni_clone.postgresql.logical_slots": "LogicalSlots", "patroni_clone.watchdog.guardian": "report"}
 """Callables that accept the positional arguments of both releases. The tests below call each form."""
@@ -64,22 +64,22 @@ def faults_of(before: list[str] | None, now: list[str] | None, *, check_order: b
     return keyword_faults(before, now) + [f"the order changed: add arguments at the end of {before}"] * moved
 
 
-@pytest.mark.parametrize(("commit", "path"), [(commit, path) for commit in RELEASED for path in RELEASED[commit]])
-def test_every_released_module_offers_what_it_did(commit: str, path: str) -> None:
+@pytest.mark.parametrize(("release", "path"), [(release, path) for release in RELEASED for path in RELEASED[release]])
+def test_every_released_module_offers_what_it_did(release: str, path: str) -> None:
     module = importlib.import_module(path)
     assert module is importlib.import_module(MODULES.get(path, path))
     now = offered(module, imported=True)  # what has moved may be imported at its former place
-    any_order = (REORDERED | TWO_FORMS).get(path) if commit == "73cc3a5" else None
+    any_order = (REORDERED | TWO_FORMS).get(path) if release == "pre-1.0" else None
     faults = {
         name: faults_of(before, now[name], check_order=name != any_order) if name in now else ["it was removed"]
-        for name, before in RELEASED[commit][path].items()
+        for name, before in RELEASED[release][path].items()
     }
     assert {name: found for name, found in faults.items() if found} == {}
 
 
 def test_every_released_constant_exists() -> None:
     """`constants.json` lists the names in capitals that a module of any release assigned."""
-    released = json.loads((RELEASES / "constants.json").read_text())
+    released = json.loads((RECORDS / "constants.json").read_text())
     modules = {path: importlib.import_module(path) for path in released}
     assert [
         f"{path}.{name}" for path, names in released.items() for name in names if not hasattr(modules[path], name)
@@ -108,11 +108,11 @@ def test_the_comparison_of_signatures(before: str, now: str, compatible: bool) -
 
 @pytest.mark.parametrize(("path", "name"), (REORDERED | TWO_FORMS).items())
 def test_the_order_is_exempt_only_where_the_releases_conflict(path: str, name: str) -> None:
-    first, second = RELEASED["73cc3a5"][path][name], RELEASED["fd71c4f"][MODULES.get(path, path)][name]
+    first, second = RELEASED["pre-1.0"][path][name], RELEASED["1.0.0"][MODULES.get(path, path)][name]
     assert order_changed(first, second)
     assert order_changed(second, first)
     if path in REORDERED:
-        assert f"{name}`" in (RELEASES.parents[1] / "docs/reference/python-api.md").read_text()
+        assert f"{name}`" in (RECORDS.parents[1] / "docs/reference/python-api.md").read_text()
 
 
 def test_the_guardian_reports_with_the_arguments_of_both_releases(tmp_path: Path) -> None:
@@ -195,13 +195,13 @@ def test_the_disk_program_answers_at_its_released_path(tmp_path: Path) -> None:
     assert answers[1].startswith("t ")
 
 
-@pytest.mark.parametrize("commit", RELEASED)
-def test_the_level_of_a_released_package_reaches_the_modules_that_were_in_it(commit: str) -> None:
+@pytest.mark.parametrize("release", RELEASED)
+def test_the_level_of_a_released_package_reaches_the_modules_that_were_in_it(release: str) -> None:
     logs = Logs()
     try:
-        for package in {path.rpartition(".")[0] for path in RELEASED[commit]} - {""}:
+        for package in {path.rpartition(".")[0] for path in RELEASED[release]} - {""}:
             logs.reload({"loggers": {package: "ERROR"}})
-            inside = [MODULES.get(path, path) for path in RELEASED[commit] if path.startswith(f"{package}.")]
+            inside = [MODULES.get(path, path) for path in RELEASED[release] if path.startswith(f"{package}.")]
             assert [path for path in inside if logging.getLogger(path).isEnabledFor(logging.WARNING)] == [], package
     finally:
         logs.reload({})
@@ -268,7 +268,7 @@ def test_the_state_of_a_loop_is_made_and_read_with_its_former_names() -> None:
 
 def test_what_had_an_effect_in_the_cluster_configuration_has_the_same() -> None:
     """Each line: a change that the released `edit-config` took and that did something, and the settings it changed."""
-    lines = (RELEASES / "settings-73cc3a5.jsonl").read_text().splitlines()
+    lines = (RECORDS / "settings-pre-1.0.jsonl").read_text().splitlines()
     assert len(lines) > 500
     for line in lines:
         change, settings = json.loads(line)

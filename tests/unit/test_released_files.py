@@ -27,11 +27,11 @@ from patroni_clone.rules.model import Memory
 from patroni_clone.rules.steps import Decision, Reason, Remember
 
 RELEASED = Path(__file__).parents[1] / "released"
-COMMITS = ("73cc3a5", "fd71c4f", "d108b42", "5d3b047", "f3b88dc", "96ac331")
+COMMITS = ("pre-1.0", "1.0.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0")
 RECORDINGS = [f"n{number}.{kind}" for number in (1, 2, 3) for kind in ("flight", "idle", "journal")]
 ADDRESSES = ("listen", "connect_address")
 DECIDES_OTHERWISE: dict[str, str] = {}
-"""Maps a place such as `73cc3a5/n1.flight:17` to the reason why today's rules decide differently there."""
+"""Maps a place such as `pre-1.0/n1.flight:17` to the reason why today's rules decide differently there."""
 
 
 class Run(NamedTuple):
@@ -45,12 +45,12 @@ class Run(NamedTuple):
 
 
 RUNS = {
-    "73cc3a5": Run("7721218793063898797", (100761952, 100762448), 100762944, 100663296, 27608),
-    "fd71c4f": Run("7723477036729528086", (100762008, 100770456), 100770912, 100770912, 22818),
-    "d108b42": Run("7724004428455678902", (100761952, 100770400), 100770856, 100770856, 28971),
-    "5d3b047": Run("7724295260489578105", (100761952, 100762408), 100762864, 100762864, 23726),
-    "f3b88dc": Run("7724657067589376185", (100762008, 100762408), 100762864, 100762408, 30142),
-    "96ac331": Run("7725403452587575057", (100761952, 100762352), 100762808, 100762808, 29530),
+    "pre-1.0": Run("7721218793063898797", (100761952, 100762448), 100762944, 100663296, 27608),
+    "1.0.0": Run("7723477036729528086", (100762008, 100770456), 100770912, 100770912, 22818),
+    "1.2.0": Run("7724004428455678902", (100761952, 100770400), 100770856, 100770856, 28971),
+    "1.3.0": Run("7724295260489578105", (100761952, 100762408), 100762864, 100762864, 23726),
+    "1.4.0": Run("7724657067589376185", (100762008, 100762408), 100762864, 100762408, 30142),
+    "1.5.0": Run("7725403452587575057", (100761952, 100762352), 100762808, 100762808, 29530),
 }
 
 
@@ -197,7 +197,7 @@ def test_the_note_of_the_other_members_is_read(tmp_path: Path) -> None:
 
     from patroni_clone.postgresql.directory.sidecar_notes import Note
 
-    shutil.copy(RELEASED / "fd71c4f" / "etcd" / "notes" / "n1.members", tmp_path / "data.members")
+    shutil.copy(RELEASED / "1.0.0" / "etcd" / "notes" / "n1.members", tmp_path / "data.members")
     assert Fellows("n1", Note(str(tmp_path / "data"), "members"), lambda members: {}).names == {"n2", "n3"}
 
 
@@ -208,10 +208,10 @@ def test_the_decision_logs_are_merged_whole(files: Path, tmp_path: Path) -> None
     assert journals(paths) == sorted(written, key=lambda entry: entry["time"])
 
 
-@pytest.mark.parametrize("commit", ["fd71c4f", "d108b42", "5d3b047", "f3b88dc", "96ac331"])
-def test_status_and_upgrade_keys_are_written_back_whole(commit: str) -> None:
+@pytest.mark.parametrize("release", ["1.0.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])
+def test_status_and_upgrade_keys_are_written_back_whole(release: str) -> None:
     """`tests/released/record_simulated.py` collected these values, which cover upgrades and standby clusters."""
-    lines = (RELEASED / commit / "simulated.keys.jsonl").read_text().splitlines()
+    lines = (RELEASED / release / "simulated.keys.jsonl").read_text().splitlines()
     assert {json.loads(line)[0] for line in lines} == {"status", "upgrade"}
     for key, value in map(json.loads, lines):
         view = ViewBuilder().build({key: RawKey(value, 1)})

@@ -1,4 +1,4 @@
-"""The notes that fd71c4f wrote beside a data directory are read whole. `tests/released/record_notes.py` made them."""
+"""The notes that 1.0.0 wrote beside a data directory are read whole. `tests/released/record_notes.py` made them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from patroni_clone.postgresql.directory.sidecar_notes import noted_place, upgrad
 from patroni_clone.rules.memory.rewind_memory import Rewind
 from tests.released.record_notes import ROOT
 
-NOTES = Path(__file__).parents[1] / "released" / "fd71c4f" / "notes"
+NOTES = Path(__file__).parents[1] / "released" / "1.0.0" / "notes"
 
 
 @pytest.fixture

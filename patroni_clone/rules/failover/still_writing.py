@@ -69,7 +69,7 @@ def _unsupervised_server(obs: Observation) -> Upstream | None:
 def check_switchover_leader(obs: Observation, name: str) -> Verdict | None:
     """Refuse the promotion while paused, unless the leader `name` of the switchover answers as a standby.
 
-    No daemon stops that leader while the cluster is paused. Patroni and versions up to 73cc3a5 publish no clean stop,
+    No daemon stops that leader while the cluster is paused. Patroni and releases before 1.0.0 publish no clean stop,
     and become a standby a few seconds after it."""
     former = obs.memory.election.last_led_view.member(name) if obs.memory.election.last_led_view else None
     member = obs.cluster.member(name) or former

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,6 +12,7 @@ import pytest
 from patroni_clone.demo.members import Member
 from tests.support.backup import Backups, backed_up_cluster
 from tests.support.postgres import bin_dir
+from tests.support.released import released_tree
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -99,9 +99,7 @@ def test_a_missing_program_is_refused(backups: Backups) -> None:
 
 
 def test_a_member_of_an_earlier_release_is_refused(backups: Backups) -> None:
-    released = next((d for d in os.environ.get("PATRONI_TEST_RELEASED", "").split(":") if "9723a0c" in d), None)
-    if released is None:
-        pytest.skip("the released program is not available")
+    released = str(released_tree("1.1.0"))
     standby = backups.cluster.replicas()[0]
     standby.launcher = ["env", "-C", released, f"PYTHONPATH={released}"]
     restart_daemon(backups, standby)

@@ -173,7 +173,7 @@ def test_a_rolling_upgrade_from_release_1_2_leaves_no_gap(stanza: str) -> None:
     with backed_up_cluster(schedule={**SCHEDULE, "stanza": stanza}) as backups:
         cluster = backups.cluster
         for member in cluster.members:
-            run_from(member, released_tree("d108b42"))
+            run_from(member, released_tree("1.2.0"))
         leader = backups.bootstrap()
         label = backups.until_backed_up(leader)["label"]
         for member in (*cluster.replicas(), leader):
@@ -194,7 +194,7 @@ def test_the_backups_of_release_1_2_are_restored_after_a_total_loss(upgraded: bo
     schedule = {"every": "365d", "stanza": "custom"}
     with backed_up_cluster(count=1, schedule=schedule) as old:
         [member] = old.cluster.members
-        run_from(member, released_tree("d108b42"))
+        run_from(member, released_tree("1.2.0"))
         label = old.until_backed_up(old.bootstrap())["label"]
         if upgraded:
             old.cluster.stop_daemon(member)

@@ -34,7 +34,7 @@ def test_an_upgrade_from_the_released_chart(run: Run, namespace: str, server_sid
 
 @pytest.mark.parametrize("server_side", ["true", "false"])
 def test_an_upgrade_returns_from_on_delete_to_rolling_updates(run: Run, namespace: str, server_side: str) -> None:
-    previous, options = RELEASED_CHART.with_name("chart-d108b42"), ("--reuse-values", f"--server-side={server_side}")
+    previous, options = RELEASED_CHART.with_name("chart-1.2.0"), ("--reuse-values", f"--server-side={server_side}")
     install(run, namespace, previous, options[1])
     check_installation(namespace)
     metadata = {"labels": {"role": "primary"}, "annotations": {ROLLOUT: "batman"}}

@@ -240,7 +240,7 @@ def test_the_removal_leaves_nothing(node: Node) -> None:
 def test_endpoints_and_the_default_uid_after_an_upgrade_from_the_released_chart(node: Node) -> None:
     node.add_volumes("fourth", "fifth")
     values = "useEndpoints=true,members=2,passwordSecret=batman-passwords"
-    node.run(f"helm install robin tests/released/chart-9723a0c {IMAGE} --set {values}")
+    node.run(f"helm install robin tests/released/chart-1.1.0 {IMAGE} --set {values}")
     node.sql(node.primary("robin", standbys=1), "CREATE TABLE t AS SELECT 1 AS n")
     uids = node.uids()
     node.run(f"helm upgrade robin {CHART} --reuse-values; kubectl rollout status statefulset robin")

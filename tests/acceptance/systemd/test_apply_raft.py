@@ -22,7 +22,7 @@ MOUNT = "mkdir -p /backup /share/backup; mount --bind /share/backup /backup; cho
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     with Machines() as machines:
-        shutil.copytree(Path(released_tree("d108b42"), "patroni_clone"), machines.share / "released/patroni_clone")
+        shutil.copytree(Path(released_tree("1.2.0"), "patroni_clone"), machines.share / "released/patroni_clone")
         cluster = Cluster(machines, "keepalived pgbackrest")
         [(_, create)] = shell_blocks("install.md", "Choose the DCS")
         output = cluster.run(f"{create.strip().replace('patronictl', RELEASED)} --failover-time 30")

@@ -52,8 +52,8 @@ def keep_a_directory(cluster: Cluster, name: str) -> str:
 
 
 @contextmanager
-def released_template(commit: str) -> Iterator[Machine]:
-    [package] = released_tree(commit).glob("*.deb")
+def released_template(release: str) -> Iterator[Machine]:
+    [package] = released_tree(release).glob("*.deb")
     with Machines() as machines:
         shutil.copy(package, machines.share / Path(PACKAGE).name)
         yield build_template(machines)
@@ -183,7 +183,7 @@ def survive_dcs_outage(cluster: Cluster) -> None:
 
 @pytest.mark.timeout(2400)
 def test_a_cluster_of_1_5_survives_failures_while_its_members_are_upgraded_in_turn() -> None:
-    with released_template("96ac331") as template, Machines() as machines:
+    with released_template("1.5.0") as template, Machines() as machines:
         cluster = Cluster(machines, template, 1)
         cluster.set_up("new-etcd")
         old, backup = cluster.primary(), cluster.take_backup()
@@ -222,7 +222,7 @@ def test_a_cluster_of_1_5_survives_failures_while_its_members_are_upgraded_in_tu
 @pytest.mark.timeout(2400)
 @pytest.mark.parametrize("dcs", ["new-etcd", "raft"])
 def test_a_cluster_of_1_4_is_upgraded_and_later_becomes_a_plain_server(dcs: str) -> None:
-    with released_template("f3b88dc") as template, Machines() as machines:
+    with released_template("1.4.0") as template, Machines() as machines:
         cluster = Cluster(machines, template, 1, witness=True)
         cluster.set_up(dcs)
         assert cluster.run("patronictl version batman --release").count("1.4.0") >= 2
@@ -248,7 +248,7 @@ def test_a_cluster_of_1_4_is_upgraded_and_later_becomes_a_plain_server(dcs: str)
 
 @pytest.mark.timeout(1800)
 def test_the_backups_virtual_address_and_kept_directory_of_1_3_survive_the_upgrade() -> None:
-    with released_template("5d3b047") as template, Machines() as machines:
+    with released_template("1.3.0") as template, Machines() as machines:
         cluster = ClusterWithoutPooler(machines, template, 1)
         cluster.set_up("new-etcd")
         assert cluster.run("patronictl version batman --release").count("1.3.0") >= 3

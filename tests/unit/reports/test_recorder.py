@@ -66,7 +66,7 @@ def test_only_what_was_recorded_is_made() -> None:
 
 
 def test_what_another_version_recorded_in_addition_is_left_out(tmp_path: Path) -> None:
-    """A scheduled restart as 73cc3a5 wrote it, with a field that this version does not have."""
+    """A scheduled restart as the first release wrote it, with a field that this version does not have."""
     seen = observation(options=ServerOptions(use_slots=False))
     entry = json.loads(line(seen, cycle.decide(seen)))
     entry["observation"]["options"]["field_of_a_later_version"] = True
@@ -148,7 +148,7 @@ def test_an_incident_replays_identically(tmp_path: Path, capsys: pytest.CaptureF
 
 def test_a_recording_of_a_released_version_can_be_replayed() -> None:
     """It has the names of running actions, and not what they do."""
-    found = list(replay(Path(__file__).parents[2] / "released" / "flight-73cc3a5.jsonl"))
+    found = list(replay(Path(__file__).parents[2] / "released" / "flight-pre-1.0.jsonl"))
     actions = {entry.obs.action.name: entry.obs.action for entry in found if entry.obs.action is not None}
     assert actions["promote"].is_promote
     assert actions["restart"].starts_primary

@@ -146,11 +146,11 @@ def test_recent_events_are_served_while_the_disk_hangs(tmp_path: Path) -> None:
     assert len(recorder.events(Selection())[0]) == 4
 
 
-@pytest.mark.parametrize("commit", ["73cc3a5", "fd71c4f"])
-def test_every_entry_of_a_released_decision_log_is_an_event(commit: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("release", ["pre-1.0", "1.0.0"])
+def test_every_entry_of_a_released_decision_log_is_an_event(release: str, tmp_path: Path) -> None:
     kinds = set()
     for name in ("n1", "n2", "n3"):
-        log = gzip.decompress((RELEASED / commit / "etcd" / "recordings" / f"{name}.journal.jsonl.gz").read_bytes())
+        log = gzip.decompress((RELEASED / release / "etcd" / "recordings" / f"{name}.journal.jsonl.gz").read_bytes())
         (tmp_path / f"{name}.journal.jsonl").write_bytes(b'{"time": "torn\n[]\n\xff\n' + log)
         recorder = Recorder(tmp_path, name)
         events, problem = recorder.events(Selection(limit=MAX_LIMIT))

@@ -26,7 +26,7 @@ from patroni_clone.system.survey import Survey
 from tests.support.api import LivingNode, call, member, node_status, running, view
 from tests.support.certificates import CertificateAuthority
 from tests.support.postgres import eventually
-from tests.support.released import released_tree
+from tests.support.released import released_tree, releases_since
 from tests.support.setup_directory import CREATE, LAYOUT
 
 _ROOT = Path(__file__).parents[3]
@@ -123,7 +123,7 @@ def _load(directory: Path, config: dict[str, Any]) -> Mapping[str, Any]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331", ""])
+@pytest.mark.parametrize("release", [*releases_since("1.1.0"), ""])
 def test_an_unchanged_file_from_setup_still_verifies_the_members(
     release: str, tmp_path: Path, other_ca: CertificateAuthority
 ) -> None:
@@ -158,8 +158,8 @@ def _chart_login(chart: str) -> Any:
     ("config", "verifies"),
     [
         (_chart_login("extras/kubernetes/chart"), True),
-        (_chart_login("tests/released/chart-9723a0c"), True),
-        (_chart_login("tests/released/chart-d108b42"), True),
+        (_chart_login("tests/released/chart-1.1.0"), True),
+        (_chart_login("tests/released/chart-1.2.0"), True),
         ({"restapi": {"authentication": _LOGIN}, "bootstrap": {"founding_members": {"n1": "https://n1"}}}, True),
         ({}, True),
         ({"restapi": {"authentication": {"username": "admin", "password_file": "/none/secrets/restapi"}}}, False),

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from patroni_clone.features.setup import certificates, configuration
 from patroni_clone.features.setup.host import machine
 from patroni_clone.features.setup.plan import Plan
-from tests.support.released import released_tree
+from tests.support.released import released_tree, releases_since
 from tests.support.setup_directory import CREATE, DIRECTORY, V4, files, generated, read, run, secrets
 
 
@@ -23,7 +23,7 @@ def _in_an_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.fixture(params=["current", "9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331"])
+@pytest.fixture(params=["current", *releases_since("1.1.0")])
 def _created(request: pytest.FixtureRequest) -> None:
     if request.param == "current":
         run(*CREATE)

@@ -12,7 +12,7 @@ from msgspec.structs import astuple
 
 from patroni_clone.features.setup import configuration
 from patroni_clone.features.setup.installing import founding
-from tests.support.released import released_tree
+from tests.support.released import released_tree, releases_since
 from tests.support.setup_directory import CREATE, LAYOUT, read
 
 _GENERATE = """
@@ -24,7 +24,7 @@ print(configuration.as_yaml(configuration.daemon(own.plan, own.member, configura
 
 
 @pytest.mark.parametrize("dcs", ["new-etcd", "raft"])
-@pytest.mark.parametrize("release", ["5d3b047", "f3b88dc", "96ac331"])
+@pytest.mark.parametrize("release", releases_since("1.3.0"))
 def test_a_new_setting_is_not_taken_for_one_that_the_operator_has_removed(
     release: str, dcs: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

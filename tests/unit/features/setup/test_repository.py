@@ -14,7 +14,7 @@ import yaml
 from patroni_clone.features.setup.installing import pgbackrest_file
 from patroni_clone.features.setup.plan import SetupError
 from tests.support.programs import needed
-from tests.support.released import released_tree
+from tests.support.released import released_tree, releases_since
 from tests.support.setup_directory import CREATE, DIRECTORY, USER, files, install_files, read, run
 
 KEY_ID, SECRET, PASSPHRASE = "the-key-id", "the/secret+key", "a long #passphrase=1"
@@ -37,7 +37,7 @@ def pgbackrest_option(name: str, subcommand: str = "backup") -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["current", "9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331"])
+@pytest.mark.parametrize("release", ["current", *releases_since("1.1.0")])
 def test_an_existing_cluster_and_its_later_members_get_the_repository(release: str) -> None:
     if release == "current":
         run(*CREATE)

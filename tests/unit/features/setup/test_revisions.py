@@ -13,7 +13,7 @@ import pytest
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.record import Record
-from tests.support.released import released_tree
+from tests.support.released import released_tree, releases_since
 from tests.support.setup_directory import CREATE, DIRECTORY, LAYOUT, read, run
 
 ADMIT, PASSWORD, RENEW = ("add-clients", "10.1.0.0/16"), ("change-passwords", "rewind"), ("renew",)
@@ -63,7 +63,7 @@ def test_a_member_may_miss_any_number_of_changes() -> None:
             check(installed)
 
 
-@pytest.mark.parametrize("release", ["9723a0c", "d108b42", "5d3b047", "f3b88dc", "96ac331"])
+@pytest.mark.parametrize("release", releases_since("1.1.0"))
 def test_a_change_of_an_earlier_release_is_protected(release: str) -> None:
     def run_released(*arguments: str) -> None:
         environment = {**os.environ, "PYTHONPATH": str(released_tree(release))}

@@ -16,7 +16,7 @@ from patroni_clone.features.setup import revisions
 from patroni_clone.features.setup.installing import settings as member
 from patroni_clone.features.setup.planning.directory import publish
 from patroni_clone.features.setup.record import Record, read_record
-from tests.support.released import released_tree
+from tests.support.released import released_tree, releases_since
 from tests.support.setup_directory import CREATE, DIRECTORY, files, install_files, read, run
 
 SETTINGS, CONFIG = DIRECTORY / "settings.yml", Path("etc/patroni.yml")
@@ -229,7 +229,7 @@ changes.make()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["d108b42", "5d3b047", "f3b88dc", "96ac331"])
+@pytest.mark.parametrize("release", releases_since("1.2.0"))
 def test_a_member_of_an_earlier_release_takes_settings_and_has_no_edits(release: str) -> None:
     shutil.rmtree(DIRECTORY)
     program = f"""
@@ -242,7 +242,7 @@ own, user = bundle.read("{DIRECTORY}/db1.bundle"), pwd.getpwuid(os.geteuid())
 layout = configuration.Layout(os.path.abspath("etc"), os.path.abspath("data"), "/bin", "/run", user.pw_name)
 installed = record.Record("db1", "", own.plan, layout, tuple(own.secrets))
 """
-    program += _WRITE_FILES if release == "96ac331" else _WRITE_FILES_BEFORE_1_5
+    program += _WRITE_FILES if release in releases_since("1.5.0") else _WRITE_FILES_BEFORE_1_5
     environment = {**os.environ, "PYTHONPATH": str(released_tree(release))}
     subprocess.run([sys.executable, "-c", program], env=environment, check=True)
     record = install(read_record(Path("etc/setup.json")), postgresql={"pg_hba": [SHOP]})
