@@ -25,7 +25,7 @@ from .lifecycle import stop
 from .lifecycle.replication_login import ReplicationLogin
 from .lifecycle.start import Starter
 from .monitor import Monitor
-from .server import cut_off
+from .server import cut_off, timelines
 from .server.callbacks import Action
 from .server.connection import QueryError, run_once
 from .server.runtime import ServerRuntime
@@ -71,13 +71,14 @@ class Follower:
         if given == self._as_wanted:
             return RecoveryChange.NONE
         wanted = recovery.recovery_settings(runtime.settings, upstream, str(role), major)
-        if self._timeline and (receiver or self._timeline_of(upstream) in (0, self._timeline)):
+        # A walreceiver stays connected after its timeline has ended, so only the upstream can report that end.
+        if self._timeline and self._timeline_of(upstream) in (0, self._timeline):
             wanted[_TARGET] = str(self._timeline)
         rows = self._running_rows(major, files)
         change = recovery.compare(
             rows, receiver, self.configuration.without_rejected(wanted), runtime.settings, upstream, major
         )
-        certain = receiver is not None and self._rows is not None and self._rows[0] == files
+        certain = receiver is not None and not self._timeline and self._rows is not None and self._rows[0] == files
         self._as_wanted = given if certain and change is RecoveryChange.NONE else None
         return change
 
@@ -174,12 +175,11 @@ class Follower:
         result = self.starter.start(role, wanted, timeout=timeout, task=task, callback=callback)
         failed = result is StartResult.FAILED and self.runtime.state is PgState.START_FAILED
         kept = self.upstream is not None and self.upstream.kept_timeline
-        if (
-            not failed
-            or not wanted
-            or not (kept or wanted.get("restore_command"))
-            or not (found := self._timeline_of(self.upstream))
-        ):
+        if not failed or not wanted or not (kept or wanted.get("restore_command")):
+            return result
+        found = self._timeline_of(self.upstream)
+        # PostgreSQL keeps the history file of the timeline that it has tried. Only a newer timeline can be to blame.
+        if not 0 < found < timelines.newest_history(self.runtime.settings.wal_dir):
             return result
         if kept:
             logger.info("Restarting on timeline %d, which has commits that the remote primary lacks", found)

@@ -47,8 +47,17 @@ def parse_history(content: str, origin: str = "timeline history") -> tuple[Histo
 
 def newest_segment(wal_dir: str) -> int:
     """Return the highest timeline of any local WAL segment, or 0 if unknown. No higher one has been replayed."""
+    return _newest(wal_dir, _SEGMENT)
+
+
+def newest_history(wal_dir: str) -> int:
+    """Return the highest timeline of any local history file, or 0 if there is none."""
+    return _newest(wal_dir, _HISTORY)
+
+
+def _newest(wal_dir: str, pattern: re.Pattern[str]) -> int:
     try:
-        return max((int(name[:8], 16) for name in os.listdir(wal_dir) if _SEGMENT.fullmatch(name)), default=0)
+        return max((int(name[:8], 16) for name in os.listdir(wal_dir) if pattern.fullmatch(name)), default=0)
     except OSError:
         return 0
 

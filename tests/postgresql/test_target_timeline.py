@@ -1,0 +1,49 @@
+"""A standby follows the latest timeline, and stays on its leader's only while a foreign one prevents that."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from patroni_clone.domain.model import RecoveryChange, Role, StartResult
+from tests.support.postgres import NO_SLOTS, bin_dir, eventually, member_config, primary, standby
+
+
+def test_one_failed_start_does_not_pin_the_timeline(tmp_path: Path) -> None:
+    flag, program = tmp_path / "fail-once", tmp_path / "postgres"
+    real = Path(bin_dir(), "postgres")
+    program.write_text(f'#!/bin/sh\n[ "$1" = -D ] && rm {flag} 2>&- && exit 1\nexec {real} "$@"\n')
+    program.chmod(0o755)
+    config = member_config(
+        tmp_path, "n2", recovery_conf={"restore_command": "false"}, bin_name={"postgres": str(program)}
+    )
+    with primary(member_config(tmp_path), NO_SLOTS) as leader, standby(config, leader, NO_SLOTS) as replica:
+        assert replica.server.stop()
+        flag.touch()
+        eventually(lambda: replica.server.follow(leader.upstream, Role.REPLICA) is StartResult.UP)
+        assert not flag.exists()
+        assert (replica.server.configuration.recovery or {})["recovery_target_timeline"] == "latest"
+
+
+def test_a_pinned_standby_follows_the_next_promotion(tmp_path: Path) -> None:
+    """Its walreceiver stays connected at the end of the old timeline, although it receives nothing."""
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    (archive / "00000002.history").write_text("1\t0/1000000\tof another cluster\n")
+    fetch = {"restore_command": f"cp {archive}/%f %p"}
+    with (
+        primary(member_config(tmp_path), NO_SLOTS) as old,
+        standby(member_config(tmp_path, "n2", recovery_conf=fetch), old, NO_SLOTS) as new,
+        standby(member_config(tmp_path, "n3", recovery_conf=fetch), old, NO_SLOTS) as replica,
+    ):
+        eventually(lambda: new.server.observe().receiving)
+        assert old.server.stop()
+        assert replica.server.follow(new.upstream, Role.REPLICA) is StartResult.UP
+        eventually(lambda: replica.server.observe().receiving)
+        assert replica.server.recovery_change(new.upstream, Role.REPLICA) is RecoveryChange.NONE
+        assert new.server.promote(wait_seconds=60)
+        eventually(Path(replica.settings.wal_dir, "00000003.history").exists)
+        replica.server.observe()
+        assert replica.server.recovery_change(new.upstream, Role.REPLICA) is RecoveryChange.RESTART
+        assert replica.server.follow(new.upstream, Role.REPLICA) is StartResult.UP
+        new.query("CREATE TABLE t ()")
+        eventually(lambda: replica.query("SELECT 1 FROM pg_class WHERE relname = 't'"))
